@@ -86,8 +86,11 @@ fn run(cli: Cli, launch: &Launch) -> anyhow::Result<()> {
 
 /// Events of this process go to standard error. A node tells of its life, a verb of trouble only.
 fn trace(cli: &Cli) -> anyhow::Result<()> {
-    let default = if matches!(cli.command, Command::Node(_)) { NODE_LOG } else { "warn" };
     let directives = std::env::var(LOG_VARIABLE).unwrap_or_default();
+    // A default that names a library would win over these.
+    let is_hushed = directives.split(',').any(|directive| matches!(directive, "off" | "error"));
+    let tells = matches!(cli.command, Command::Node(_)) && !is_hushed;
+    let default = if tells { NODE_LOG } else { "warn" };
     let filter = EnvFilter::try_new(format!("{default},{directives}")).map_err(|error| {
         let what = format!("{LOG_VARIABLE}=`{directives}` is no filter: {error}");
         ended(Exit::Usage, what, format!("{LOG_VARIABLE}=quorate_raft=debug,info"))
