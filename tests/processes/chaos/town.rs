@@ -149,9 +149,10 @@ impl Town {
 }
 
 /// A program that is `quorate`, or has a bug, in the namespace of the node whose file it is given.
+/// `QUORATE_PROGRAM` may name another build of it.
 fn inside(dir: &Path, fault: Option<&str>) -> PathBuf {
     let quorate = fault.map_or_else(
-        || format!("'{QUORATE}'"),
+        || format!("'{}'", std::env::var("QUORATE_PROGRAM").as_deref().unwrap_or(QUORATE)),
         |fault| format!("'{}' --fault {fault}", env!("CARGO_BIN_EXE_quorate-faulty")),
     );
     let program = dir.join("quorate-inside");
