@@ -440,3 +440,44 @@ async fn rot_is_repaired(shards: u16) {
     assert_eq!(groups, if shards == 1 { 1 } else { usize::from(shards) + 1 }, "{said}");
     assert!(complained(&log, &["written anew from other voters"]), "it says what it did");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rotten_snapshot_is_replaced_by_that_of_any_one_peer() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = lay_out(dir.path(), 3, Vec::new());
+    cluster.start().expect("started");
+    ready(&mut cluster).await;
+    let client = client(&cluster);
+    let mut acked = Vec::new();
+    submit_for(&client, Duration::from_millis(200), &mut acked).await;
+    // More than the 64 MiB of entries after which one is taken.
+    let link =
+        stage::client(cluster.urls(), cluster.token()).connect_stream().await.expect("connected");
+    let value = Value::from("x".repeat(64_000).as_str());
+    for _ in 0..1_100 {
+        link.put("default", "bulk/key", value.clone()).await.expect("acknowledged");
+    }
+    let data = dir.path().join("node-2/data");
+    let snapshot = until("it has a snapshot", || {
+        let mut files =
+            fs::read_dir(data.join("snapshots")).ok()?.flatten().map(|file| file.path());
+        files.find(|file| file.extension().is_some_and(|ending| ending == "snap"))
+    });
+    cluster.kill_node(1).expect("it ran");
+    let mut bytes = fs::read(&snapshot).expect("there");
+    bytes[5_000] ^= 1;
+    fs::write(&snapshot, bytes).expect("writable");
+    assert_eq!(storage("verify", &data).0, Some(7), "it is damaged");
+    cluster.kill_node(2).expect("it ran");
+    cluster.start_node(1).expect("started");
+    let log = cluster.log_file(1).to_owned();
+    until("it is repaired", || complained(&log, &["the snapshot was replaced"]).then_some(()));
+    cluster.start_node(2).expect("started");
+    ready(&mut cluster).await;
+    // The repaired node and one other are a quorum that has everything.
+    cluster.kill_node(0).expect("it ran");
+    assert_all_there(&client, &acked).await;
+    cluster.stop(WITHIN);
+    let (code, said) = storage("verify", &data);
+    assert_eq!(code, Some(0), "{said}");
+}

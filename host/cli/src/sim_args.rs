@@ -80,7 +80,7 @@ pub(crate) struct SimPlanArgs {
     /// Simulated seconds of faults; the time to settle comes on top.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) seconds: Option<u64>,
-    /// Nodes, all of them voters; each seed draws 3, 5 or 7 where absent.
+    /// Voters, at first and at most; where absent each seed draws 3, 5 or 7, and some add more.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=quorate_sim::NODES_MAX))]
     pub(crate) nodes: Option<u64>,
     /// Shards; each seed draws 1 to 3 where absent.

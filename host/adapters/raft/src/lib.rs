@@ -50,6 +50,7 @@ mod tests;
 pub use allow_list::AllowList;
 pub use hand_off::TransferError;
 pub use instance::OpenError;
+pub use log::make_way_for_snapshot;
 pub use members::{MembersError, VOTERS_MAX, check_voters};
 pub use message::{FRAME_VERSION, group_of, version_of};
 pub use observer::Observer;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
 use openraft_rt::{AsyncRuntime, Instant as _, Oneshot, OneshotSender};
-use quorate_storage::{Log, LogError, Record, SubmitError};
+use quorate_storage::{Log, LogError, Record, SnapshotMeta, SubmitError};
 use quorate_types::limits::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};
 use quorate_types::{Disk, Faults, GroupId, Index, NodeId};
 
@@ -124,6 +124,28 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
         let last = self.log.last(self.group).and_then(|(index, term)| log_id(index, term));
         last.or_else(|| self.last_purged())
     }
+}
+
+/// Makes the log of a group that does not run fit for another member's snapshot, durably: entries
+/// that contradict the snapshot were never committed and go (Raft paper, figure 13), and `node` is
+/// in its term at least.
+///
+/// # Errors
+/// The log has stopped, or its vote cannot be read.
+pub async fn make_way_for_snapshot<RT: AsyncRuntime, D: Disk>(
+    log: &Log<RT, D>,
+    (node, group): (NodeId, GroupId),
+    snapshot: &SnapshotMeta,
+) -> io::Result<()> {
+    let mut store = LogStore::new(log.clone(), group);
+    if store.read_vote().await?.is_none_or(|vote| vote.leader_id.term < snapshot.term.0) {
+        store.save_vote(&Vote::new(snapshot.term.0, node.0)).await?;
+    }
+    let entries = log.read(group, Index(0)..store.end());
+    let Some(first) = entries.iter().find(|entry| snapshot.contradicts(entry)) else {
+        return Ok(());
+    };
+    durable::<RT>(|done| log.truncate_after(group, Index(first.index.0 - 1), done)).await
 }
 
 fn entry(record: Record) -> io::Result<Entry> {

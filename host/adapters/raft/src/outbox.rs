@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -22,6 +22,9 @@ use crate::types::{OneshotRx, OneshotTx, locked};
 
 /// The wire, without its type: nothing in this room but `start` needs to know it.
 type SendFrame = Box<dyn Fn(NodeId, Lane, Bytes) -> Result<(), SendError> + Send + Sync>;
+
+/// The id of a request that wants no reply. Older programs give one, which finds nobody.
+const UNASKED: u64 = 0;
 
 /// Why no reply came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +67,8 @@ pub(crate) struct Outbox<RT: AsyncRuntime> {
     gone: Mutex<BTreeSet<NodeId>>,
     /// When each peer last answered anything, in time or not.
     heard: Mutex<BTreeMap<NodeId, RT::Instant>>,
+    /// Whether a read waits for replies, to know that this node still leads.
+    confirms: AtomicBool,
 }
 
 impl<RT: AsyncRuntime> Outbox<RT> {
@@ -72,7 +77,15 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         let send = Box::new(move |to, lane, frame| wire.send(to, lane, frame));
         let next_id = AtomicU64::new(first_id);
         let (waiting, gone, heard) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Arc::new(Self { group, send, next_id, waiting, gone, heard })
+        Arc::new(Self {
+            group,
+            send,
+            next_id,
+            waiting,
+            gone,
+            heard,
+            confirms: AtomicBool::new(false),
+        })
     }
 
     /// Which group.
@@ -112,10 +125,31 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         RT::timeout(timeout, asked).await.unwrap_or(Err(Lost::Late))
     }
 
-    /// Sends a reply, once; whoever asked has a deadline.
+    /// Sends a request that wants no reply, and may be lost.
+    pub(crate) fn tell(&self, peer: NodeId, lane: Lane, message: &Message) {
+        self.send_once(peer, lane, UNASKED, message);
+    }
+
+    /// Sends a reply where one is wanted, once; whoever asked has a deadline.
     pub(crate) fn answer(&self, peer: NodeId, lane: Lane, id: u64, message: &Message) {
+        if id != UNASKED {
+            self.send_once(peer, lane, id, message);
+        }
+    }
+
+    /// From now on a read waits for replies, or none does; one does at a time.
+    pub(crate) fn set_confirms(&self, confirms: bool) {
+        self.confirms.store(confirms, Ordering::SeqCst);
+    }
+
+    /// Whether a read waits for replies.
+    pub(crate) fn confirms(&self) -> bool {
+        self.confirms.load(Ordering::SeqCst)
+    }
+
+    fn send_once(&self, peer: NodeId, lane: Lane, id: u64, message: &Message) {
         if let Err(error) = self.send(peer, lane, id, message) {
-            tracing::debug!(group = %self.group, %peer, ?lane, %error, "reply not sent");
+            tracing::debug!(group = %self.group, %peer, ?lane, %error, "a frame was not sent");
         }
     }
 

@@ -7,6 +7,13 @@
 //!
 //! Lanes keep their order and a follower answers in order, so an answer to the
 //! second append tells that the first is lost, long before its deadline.
+//!
+//! An append without entries behind others is a *notice*: it only says what is
+//! committed, as the next append or heartbeat will again. openraft takes an answer
+//! for one to every request that ends at the same entry, so a notice needs none. For
+//! the same reason an answer that was given before a read began would confirm that
+//! read, by a notice that left after it and perhaps never arrived. So while a read
+//! waits, the notice is answered in the place of the append before it.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -69,6 +76,8 @@ pub(crate) struct Pipeline<RT: AsyncRuntime, S> {
     cut: bool,
     /// One timer for the oldest request, made only when it must be waited for.
     timer: Option<Pin<Box<RT::Sleep>>>,
+    /// Whether a request was taken from the input.
+    begun: bool,
     ended: bool,
 }
 
@@ -96,6 +105,7 @@ where
             unsent: None,
             cut: false,
             timer: None,
+            begun: false,
             ended: false,
         }
     }
@@ -122,10 +132,21 @@ where
                         commit: request.leader_commit,
                         entries: request.entries,
                     };
-                    self.send(Message::Append(append), context);
+                    self.take(append, context);
                 }
             }
         }
+    }
+
+    fn take(&mut self, append: Append, context: &mut Context<'_>) {
+        let follows = std::mem::replace(&mut self.begun, true);
+        if follows && append.entries.is_empty() && self.lane == Lane::Append {
+            let Some(before) = self.sent.pop_back_if(|_before| self.outbox.confirms()) else {
+                return self.outbox.tell(self.peer, self.lane, &Message::Append(append));
+            };
+            self.sent_bytes -= before.bytes;
+        }
+        self.send(Message::Append(append), context);
     }
 
     fn has_room(&self) -> bool {

@@ -213,7 +213,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let (out, admitted) = (Arc::clone(&outbox), allow_list.clone());
         let timing = profile.timing();
         let inbound = Inbound::new(Arc::clone(&slot), out, admitted, log.clone(), timing);
-        let (reads, flags) = (Reads::begin(Arc::clone(&slot), unconfirmed), Flags::default());
+        let reads = Reads::begin(Arc::clone(&slot), Arc::clone(&outbox), unconfirmed);
+        let flags = Flags::default();
         let (stop, stopped) = RT::Oneshot::channel();
         let (tell_ended, ended) = RT::Watch::channel(false);
         let supervisor = Supervisor::new(group, opener, Arc::clone(&slot), observer, flags.clone());
@@ -249,6 +250,19 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let frozen = self.inner.machine.freeze();
         let last = frozen.meta.last_log_id;
         (index_or_none(last.as_ref()), last.as_ref().map_or(Term(0), term_of), frozen.ledger)
+    }
+
+    /// Begins a snapshot, where the newest does not reach `index` and so much is applied.
+    pub fn snapshot_upto(&self, index: Index) {
+        let GroupStatus { group, snapshot, applied, .. } = self.status();
+        let is_due = snapshot < index && index <= applied;
+        if let Some(instance) = self.inner.slot.current().filter(|_| is_due) {
+            drop(RT::spawn(async move {
+                if let Err(error) = instance.trigger().snapshot().await {
+                    tracing::debug!(%group, %error, "no snapshot after the end");
+                }
+            }));
+        }
     }
 
     /// Takes a frame of the lanes append, vote or snapshot. Waits only while this node cannot take

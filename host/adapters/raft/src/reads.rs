@@ -15,6 +15,7 @@ use openraft_rt::{
 use quorate_types::{Disk, Index, NodeId};
 
 use crate::instance::Slot;
+use crate::outbox::Outbox;
 use crate::propose::{ReadError, WAITING_MAX};
 use crate::types::{MpscRx, MpscTx, OneshotTx, index_of};
 
@@ -25,10 +26,14 @@ pub(crate) struct Reads<RT: AsyncRuntime>(MpscTx<RT, OneshotTx<RT, Answer>>);
 
 impl<RT: AsyncRuntime> Reads<RT> {
     /// Planted to be `unconfirmed`, reads ask nobody.
-    pub(crate) fn begin<D: Disk>(slot: Arc<Slot<RT, D>>, unconfirmed: bool) -> Self {
+    pub(crate) fn begin<D: Disk>(
+        slot: Arc<Slot<RT, D>>,
+        outbox: Arc<Outbox<RT>>,
+        unconfirmed: bool,
+    ) -> Self {
         // Readers have a place each before they come here, so that none finds it full.
         let (readers, queue) = RT::Mpsc::channel(WAITING_MAX);
-        drop(RT::spawn(serve(slot, queue, unconfirmed)));
+        drop(RT::spawn(serve(slot, outbox, queue, unconfirmed)));
         Self(readers)
     }
 
@@ -42,6 +47,7 @@ impl<RT: AsyncRuntime> Reads<RT> {
 
 async fn serve<RT: AsyncRuntime, D: Disk>(
     slot: Arc<Slot<RT, D>>,
+    outbox: Arc<Outbox<RT>>,
     mut queue: MpscRx<RT, OneshotTx<RT, Answer>>,
     unconfirmed: bool,
 ) {
@@ -51,7 +57,9 @@ async fn serve<RT: AsyncRuntime, D: Disk>(
         while let Ok(next) = queue.try_recv() {
             readers.push(next);
         }
+        outbox.set_confirms(true);
         let answer = if unconfirmed { believe(&slot) } else { confirm(&slot).await };
+        outbox.set_confirms(false);
         for reader in readers.drain(..) {
             // A reader may have gone meanwhile.
             drop(reader.send(answer.clone()));

@@ -153,6 +153,8 @@ pub(crate) fn openraft_config(
     let config = Config {
         cluster_name: name,
         heartbeat_interval: timing.heartbeat_ms,
+        // An append that was answered says all that a heartbeat would.
+        heartbeat_min_interval: Some(timing.heartbeat_ms * 3 / 4),
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         // Off in everything that ships: a leader that crashed with an unflushed entry would come
@@ -189,6 +191,9 @@ mod tests {
             assert_eq!(config.enable_leader_restore, Some(false));
             assert_eq!(config.enable_pre_vote, Some(true));
             assert_eq!(config.allow_log_reversion, Some(false));
+            let spared = config.heartbeat_min_interval.unwrap();
+            let beat = config.heartbeat_interval;
+            assert!((beat / 2..beat).contains(&spared), "no heartbeat stands for the next");
             let probe = config.quorum_loss_probe_interval.unwrap();
             assert!(probe >= 2 * config.election_timeout_max, "{profile:?}");
             assert!(profile.timing().watchdog() >= 2 * profile.timing().election_max());

@@ -7,6 +7,7 @@ mod judges;
 mod load;
 mod members;
 mod mesh;
+mod notices;
 mod planted;
 mod read_back;
 mod scenarios;

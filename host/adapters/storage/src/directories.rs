@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::{Disk, DiskFile, NodeId};
+use quorate_types::{Disk, DiskFile, Faults, NodeId};
 
 use crate::data_dir::{DirectoryId, directory_id};
 use crate::disk_error::{DiskError, failed};
@@ -74,6 +74,8 @@ pub struct Directories<D> {
     known: BTreeMap<NodeId, Life>,
     /// Whether a position was not yet written.
     moved: bool,
+    /// A planted fault: any directory is taken for the one that was known.
+    credulous: bool,
 }
 
 impl<D: Disk> Directories<D> {
@@ -94,7 +96,12 @@ impl<D: Disk> Directories<D> {
                 parse(&bytes).map_err(|reason| DirectoriesError::Damaged { reason })?
             }
         };
-        Ok(Self { disk, known, moved: false })
+        Ok(Self { disk, known, moved: false, credulous: false })
+    }
+
+    /// With the faults that are planted here.
+    pub fn planted(self, faults: &Faults) -> Self {
+        Self { credulous: faults.wiped_returns, ..self }
     }
 
     /// The newest life that this node has voted from.
@@ -106,7 +113,7 @@ impl<D: Disk> Directories<D> {
     pub fn judge(&self, node: NodeId, claim: &Life) -> Verdict {
         let Some(known) = self.of(node) else { return Verdict::Sound };
         if claim.directory != known.directory {
-            Verdict::OtherDirectory
+            if self.credulous { Verdict::Sound } else { Verdict::OtherDirectory }
         } else if claim.boot == known.boot && claim.life == known.life {
             Verdict::Sound
         } else if claim.life < known.life || claim.position < known.position {

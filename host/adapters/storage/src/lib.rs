@@ -46,4 +46,4 @@ pub use log::{
 };
 pub use memory_disk::{MemoryDisk, MemoryFile};
 pub use record::Record;
-pub use snapshots::{SnapshotError, SnapshotFile, SnapshotMeta, Snapshots};
+pub use snapshots::{DamagedSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, Snapshots};

@@ -22,6 +22,7 @@
 //! number (u64, counted through both) and content: one block can be checked
 //! without the rest, and one of another snapshot or place is none here.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -32,6 +33,7 @@ use quorate_types::{Disk, DiskFile, GroupId, Index, Term};
 use crate::data_dir::JOIN_ANEW;
 use crate::disk_error::{DiskError, failed};
 use crate::durable::{make_dir, open_if_there, write_whole};
+use crate::record::Record;
 
 const DIR: &str = "snapshots";
 const MAGIC: &[u8; 8] = b"quorsnap";
@@ -53,6 +55,14 @@ pub struct SnapshotMeta {
     pub membership: Bytes,
 }
 
+impl SnapshotMeta {
+    /// Whether no log that leads to this snapshot has this entry, which then was never committed.
+    pub fn contradicts(&self, entry: &Record) -> bool {
+        let is_too_new = entry.index <= self.index && entry.term > self.term;
+        is_too_new || entry.index == self.index && entry.term != self.term
+    }
+}
+
 /// A snapshot by its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
@@ -68,6 +78,17 @@ pub struct SnapshotFile {
     pub bytes: u64,
 }
 
+/// A group's newest snapshot, which cannot be read.
+#[derive(Debug)]
+pub struct DamagedSnapshot {
+    /// Whose it is.
+    pub group: GroupId,
+    /// The last entry that was in it, by its name.
+    pub index: Index,
+    /// What is wrong with it.
+    pub damage: SnapshotError,
+}
+
 /// Why a snapshot cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
@@ -76,8 +97,8 @@ pub enum SnapshotError {
     Disk(#[from] DiskError),
     /// The newest snapshot cannot be read.
     #[error(
-        "`{file}` is damaged at byte {offset}: {reason}. The log before it is gone, so nothing \
-         older can stand in for it: {JOIN_ANEW}"
+        "`{file}` is damaged at byte {offset}: {reason}. A node that starts fetches another member's; \
+         where that cannot be, {JOIN_ANEW}"
     )]
     Damaged {
         /// The file.
@@ -178,6 +199,22 @@ impl<D: Disk> Snapshots<D> {
     /// Snapshots as they lie there, in order; nothing is made or removed.
     pub fn as_they_lie(disk: D) -> Self {
         Self { disk, writes: Arc::default() }
+    }
+
+    /// Reads the newest snapshot of every group, and gives those that are damaged.
+    pub async fn damaged(&self) -> Result<Vec<DamagedSnapshot>, SnapshotError> {
+        let files = self.list().await?.into_iter();
+        let newest: BTreeMap<GroupId, Index> = files.map(|file| (file.group, file.index)).collect();
+        let mut found = Vec::new();
+        for (group, index) in newest {
+            match self.latest(group).await {
+                Err(damage @ SnapshotError::Damaged { .. }) => {
+                    found.push(DamagedSnapshot { group, index, damage })
+                }
+                sound_or_unread => drop(sound_or_unread?),
+            }
+        }
+        Ok(found)
     }
 
     /// Removes the group's snapshots that cannot be read, for one that takes their place.

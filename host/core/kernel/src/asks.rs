@@ -25,7 +25,8 @@ pub(crate) const ASKS_MAX: usize = 16_384;
 /// A request that waits for a leader, or whose frame may be lost, is tried again after this span.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Where a leader can be reached that does not take it: it has just been elected, or has just gone,
-/// which is over in a round trip or two.
+/// which is mostly over in a round trip or two. Where an election has to be waited for, the span
+/// grows by half with each try, up to the one above.
 const RETRY_LEADER_AFTER: Duration = Duration::from_millis(3);
 const RESEND_AFTER: Duration = Duration::from_millis(1000);
 /// Longest that a peer's request is kept, whatever deadline it names.
@@ -86,7 +87,15 @@ impl Kernel {
     ) {
         let deadline = now.mono + within.min(WITHIN_MAX);
         let stage = Stage::Parked(now.mono);
-        let ask = Ask { origin, target, errand, deadline, stage, is_open: false };
+        let ask = Ask {
+            origin,
+            target,
+            errand,
+            deadline,
+            stage,
+            is_open: false,
+            backoff: RETRY_LEADER_AFTER,
+        };
         let full = match origin {
             Origin::Door(_) | Origin::Peer(..) => self.asks.table.len() >= ASKS_MAX,
             Origin::Own(_) => false,
@@ -147,7 +156,10 @@ impl Kernel {
         });
         // One that is cut off is followed by a connection or another leader, and both are heard of.
         let led = leader.is_some_and(|node| node == self.config.node || self.up.contains(&node));
-        let after = if led { RETRY_LEADER_AFTER } else { RETRY_AFTER };
+        let after = self.asks.table.get_mut(&id).filter(|_| led).map_or(RETRY_AFTER, |ask| {
+            let longer = RETRY_AFTER.min(ask.backoff * 3 / 2);
+            std::mem::replace(&mut ask.backoff, longer)
+        });
         self.asks.set_stage(id, Stage::Parked(now.mono + after));
     }
 
@@ -171,6 +183,7 @@ impl Kernel {
 
     /// Sends again what was under way when the leader changed.
     pub(crate) fn redirect_asks(&mut self, now: Now) {
+        self.asks.table.values_mut().for_each(|ask| ask.backoff = RETRY_LEADER_AFTER);
         let moved: Vec<u64> = self
             .asks
             .table

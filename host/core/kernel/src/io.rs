@@ -95,6 +95,8 @@ pub struct KernelConfig {
     pub supervisors: Vec<Supervisor>,
     /// A lease ends this long after its last sign of life, unless its task says otherwise.
     pub lease_term: Duration,
+    /// Whether members are up to 300 ms apart, there and back, and not in one site.
+    pub spans_sites: bool,
     /// Whether the leader that begins a cluster raises its feature level to what all members know.
     pub raises_when_founding: bool,
     /// Whether a leader of clearly more groups than another voter hands one over.

@@ -26,7 +26,8 @@ const READINGS_EVERY: Duration = Duration::from_millis(10);
 pub(crate) fn membership(config: &KernelConfig, now: Now, seed: u64) -> Membership {
     let members = config.members.keys().copied().collect();
     let incarnation = Incarnation(now.wall.0);
-    Membership::new(membership::Config::new(config.node, members, incarnation), seed)
+    let near = membership::Config::new(config.node, members, incarnation);
+    Membership::new(if config.spans_sites { near.across_sites() } else { near }, seed)
 }
 
 impl Kernel {

@@ -1,5 +1,6 @@
 //! One kernel, bare: the log is a ledger that commits at once, time is a number.
 
+mod asks;
 mod blobs;
 mod employed;
 mod ends;
@@ -131,6 +132,7 @@ impl One {
             agents: agents.collect(),
             supervisors: Vec::new(),
             lease_term: TERM,
+            spans_sites: false,
             raises_when_founding: false,
             spreads_leaders: true,
             records_decisions: true,

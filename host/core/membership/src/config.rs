@@ -82,6 +82,19 @@ impl Config {
         }
     }
 
+    /// With spans for sites that are up to 300 ms apart, there and back: a ping takes that, and one
+    /// through others twice as long. Silence is a suspicion after 2.5 s and a death after 6.5 to 12.5.
+    pub fn across_sites(self) -> Self {
+        let detection = Detection {
+            probe_every: Duration::from_secs(1),
+            ping_timeout: Duration::from_millis(500),
+            indirect_timeout: Duration::from_secs(1),
+            suspicion_min: Duration::from_secs(4),
+            ..self.detection
+        };
+        Self { detection, sync_every: Duration::from_secs(5), ..self }
+    }
+
     /// Panics on a configuration that our own code must not make.
     pub(crate) fn check(&self) {
         let Detection { ping_timeout, indirect_timeout, suspicion_min, suspicion_max, .. } =

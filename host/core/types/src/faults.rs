@@ -24,7 +24,7 @@ pub struct Faults {
     pub cache_trusted: bool,
     /// storage: a start goes on into what an earlier use of a segment has left in it.
     pub recycled_as_new: bool,
-    /// sim, in place of node's admission: a node whose disk was emptied returns under its old id.
+    /// storage: a node whose disk was emptied is taken back under its old id.
     pub wiped_returns: bool,
     /// sim's wire, in place of transport: who was cut off is dialled again much too late.
     pub redialled_late: bool,
@@ -89,11 +89,10 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// Whether it has one that only the simulator's own disk, wire or admission obeys: a real node
+    /// Whether it has one that only the simulator's own disk or wire obeys: a real node
     /// would run as if it had none.
     pub const fn needs_simulator(&self) -> bool {
-        self.wiped_returns
-            || self.redialled_late
+        self.redialled_late
             || self.log_unsynced
             || self.snapshot_unsynced
             || self.blob_unsynced
@@ -192,8 +191,7 @@ mod tests {
     fn faults_of_the_simulators_own_parts_need_it() {
         assert!(!Faults::none().needs_simulator());
         assert!(!Faults { fence_ignored: true, ..Faults::none() }.needs_simulator());
-        let theirs: [fn(&mut Faults) -> &mut bool; 6] = [
-            |faults| &mut faults.wiped_returns,
+        let theirs: [fn(&mut Faults) -> &mut bool; 5] = [
             |faults| &mut faults.redialled_late,
             |faults| &mut faults.log_unsynced,
             |faults| &mut faults.snapshot_unsynced,

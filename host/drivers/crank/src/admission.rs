@@ -124,6 +124,8 @@ struct Inner<RT: AsyncRuntime, D: Disk, W> {
     refused: OnceLock<AdmissionError>,
     /// Peers that are connected.
     up: Table<BTreeSet<NodeId>>,
+    /// Peers that wait to hear that they are accepted: only those name their cluster.
+    unanswered: Table<BTreeSet<NodeId>>,
     spoken: Table<BTreeMap<NodeId, Spoken<RT::Instant>>>,
     places: Table<Places<RT::Instant>>,
     /// Peers that may connect only to hear that the cluster was begun anew.
@@ -158,6 +160,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
             changed: Queue::new(1),
             refused: OnceLock::new(),
             up: Table::default(),
+            unanswered: Table::default(),
             spoken: Table::default(),
             places,
             formers: Arc::default(),
@@ -253,7 +256,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
                 if !self.meets(from, era, claim) {
                     return false;
                 }
-                if let Some((verdict, known)) = self.0.judge(from, claim).await {
+                if let Some((verdict, known)) = self.0.judge(from, claim).await
+                    && (lock(&self.0.unanswered).remove(&from) || verdict != Verdict::Sound)
+                {
                     self.0.say(from, Word::Heard { boot: claim.boot, verdict, known });
                 }
                 false

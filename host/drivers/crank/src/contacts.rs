@@ -20,6 +20,8 @@
 //! before who dialled by it would lose each other. These words pass before admission
 //! has told who is elsewhere, so they tell it themselves.
 
+mod listener;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -28,16 +30,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant};
 use quorate_ledger::{Ledger, Roster, RosterMember};
-use quorate_raft::Observer;
 use quorate_storage::{keep_members, kept_members};
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{
-    Disk, Era, EventKind, GroupId, Inbox, Index, Lane, NodeId, Term, Wire, WireEvent, cbor,
-};
+use quorate_types::{Disk, Era, Inbox, Index, Lane, NodeId, Wire, WireEvent, cbor};
 use serde::{Deserialize, Serialize};
 
 use crate::era::OwnEra;
-use crate::post::Mailbox;
+pub use listener::Listener;
 
 /// Words may be lost, and members come when they come.
 const ASK_EVERY: Duration = Duration::from_millis(250);
@@ -352,8 +351,13 @@ impl<W: Wire> Inner<W> {
         if self.era.is_apart(list.era) || list.at <= self.state().newest(&self.era) {
             return;
         }
+        let before = self.state().listed.clone();
         self.dial_by(&list);
-        self.state().unkept = Some(list);
+        // Whoever is an entry behind is given the same members again, which are worth no sync.
+        let mut state = self.state();
+        if state.listed != before {
+            state.unkept = Some(list);
+        }
     }
 
     fn say<T: Serialize>(&self, to: NodeId, kind: u8, body: &T) {
@@ -370,7 +374,7 @@ impl<W: Wire> Inner<W> {
 async fn look_after<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<Inner<W>>, disk: D) {
     let began = <RT::Instant as Instant>::now();
     let (mut led_at, mut lost_at) = (began, began);
-    loop {
+    for round in 0_usize.. {
         let (begun, unkept) = {
             let Some(node) = node.upgrade() else { return };
             let (begun, is_led, up, unkept) = {
@@ -381,7 +385,10 @@ async fn look_after<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<Inner<W>>, di
             let now = <RT::Instant as Instant>::now();
             *(if is_led { &mut led_at } else { &mut lost_at }) = now;
             node.set_lost(now - led_at >= LOST_AFTER, now - lost_at >= FOUND_AFTER);
-            up.into_iter().for_each(|peer| node.ask(peer));
+            // Who is led gets the list by its log, unless that leader is of the past: it asks in turn.
+            let asked = if begun && is_led { 1 } else { up.len() };
+            let in_turn = up.iter().cycle().skip(round % up.len().max(1));
+            in_turn.take(asked).for_each(|peer| node.ask(*peer));
             (begun, unkept)
         };
         if let Some(list) = unkept
@@ -438,53 +445,6 @@ impl<I: Inbox, W: Wire> Inbox for Usher<I, W> {
             }
         }
         self.inside.deliver(event).await;
-    }
-}
-
-/// Hears what the log room tells the kernel, and looks at the list in each new state.
-#[derive(Debug)]
-pub struct Listener<W> {
-    /// Who follows the list.
-    pub contacts: Contacts<W>,
-    /// The kernel's.
-    pub inside: Mailbox,
-}
-
-impl<W: Wire> Listener<W> {
-    fn look(&self, group: GroupId, view: &Ledger) {
-        if group == GroupId::SYSTEM {
-            self.contacts.follow(view);
-        }
-    }
-}
-
-impl<W: Wire> Observer for Listener<W> {
-    fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
-        self.look(group, view);
-        self.inside.applied(group, index, events, view);
-    }
-
-    fn restored(&self, group: GroupId, index: Index, view: &Arc<Ledger>) {
-        self.look(group, view);
-        self.inside.restored(group, index, view);
-    }
-
-    fn leadership(&self, group: GroupId, leader: Option<NodeId>, term: Term) {
-        if group == GroupId::SYSTEM {
-            self.contacts.0.state().leader = leader;
-        }
-        self.inside.leadership(group, leader, term);
-    }
-
-    fn membership(&self, group: GroupId, voters: &[NodeId], learners: &[NodeId]) {
-        if group == GroupId::SYSTEM {
-            self.contacts.0.state().voters = voters.iter().copied().collect();
-        }
-        self.inside.membership(group, voters, learners);
-    }
-
-    fn failed(&self, group: GroupId, reason: String) {
-        self.inside.failed(group, reason);
     }
 }
 

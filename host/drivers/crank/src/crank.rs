@@ -2,6 +2,7 @@
 //! settle, carry out what comes of it.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -72,6 +73,8 @@ pub struct Crank<RT: AsyncRuntime, D: Disk, W: Wire> {
     works: BTreeMap<WorkId, CancelSender<RT>>,
     origin: RT::Instant,
     backlog: Backlog,
+    /// For when it is set: most steps leave that as it is.
+    timer: Option<(Time, Pin<Box<RT::Sleep>>)>,
     /// Dropped with the loop, which ends the walk over the blobs.
     _turning: CancelSender<RT>,
 }
@@ -94,7 +97,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         drop(RT::spawn(collect::walk(parts.clone(), ended)));
         let works = BTreeMap::new();
         let backlog = Backlog::default();
-        let crank = Self { kernel, parts, waiting, works, origin, backlog, _turning: turning };
+        let crank =
+            Self { kernel, parts, waiting, works, origin, backlog, timer: None, _turning: turning };
         drop(RT::spawn(crank.turn()));
         handle
     }
@@ -153,7 +157,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         if due <= now {
             return inputs.try_pop().map_or(Next::Timer, Next::Input);
         }
-        let sleep = RT::sleep(due.since(now));
+        self.timer.take_if(|(set, _sleep)| *set != due);
+        let at = self.origin + due.since(Time::ZERO);
+        let (_due, sleep) = self.timer.get_or_insert_with(|| (due, Box::pin(RT::sleep_until(at))));
         match RT::select2(inputs.pop(), sleep).await {
             openraft_rt::Select2::First(input) => input.map_or(Next::Closed, Next::Input),
             openraft_rt::Select2::Second(()) => Next::Timer,

@@ -2,6 +2,7 @@
 //! effects. Generic over the runtime, the disk and the wire, so that the code that
 //! orders *persist before send* in `node` is the code that `sim` runs.
 //!
+//! * [`boot`]: from a data directory to groups that run.
 //! * [`crank`]: the loop and what carries each effect out.
 //! * [`handle`]: the node as its doors see it.
 //! * [`admission`]: whether a node may vote from its data directory, and whom its log hears.
@@ -14,7 +15,7 @@
 //! * `dialect`: frames of another version.
 //! * `backup`: the whole cluster's state and content, as one stream.
 //! * [`blobs`]: content between nodes.
-//! * [`repair`]: a damaged log fetched anew from the others.
+//! * [`repair`]: a damaged log or snapshot fetched anew from the others.
 //! * [`queue`]: a bounded queue for any runtime.
 
 #![forbid(unsafe_code)]
@@ -24,6 +25,7 @@ mod backlog;
 mod backup;
 mod bell;
 pub mod blobs;
+pub mod boot;
 pub mod contacts;
 pub mod crank;
 mod dialect;

@@ -14,11 +14,14 @@
 //!
 //! Everybody answers such questions at any time ([`Pharmacy`]). Frames have a head of
 //! their own on the lane `Blob`, which carries bulk; a question without an answer is
-//! asked again. Where a log changes while it is copied (its owner truncates) the copy
-//! begins anew.
+//! asked again. Where a log changes while it is copied (its owner truncates), or its owner
+//! falls silent, all are asked anew.
+//!
+//! A damaged snapshot beside a sound log needs less (`snapshot`).
 
 mod copy;
 mod pharmacy;
+mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
@@ -38,7 +41,7 @@ use serde::{Deserialize, Serialize};
 use crate::era::are_apart;
 use crate::queue::Queue;
 use copy::Copying;
-pub use pharmacy::{Counter, Pharmacy};
+pub use pharmacy::{Counter, Pharmacy, Replicas};
 
 /// Names frames of this room and their version.
 const HEAD: [u8; 4] = *b"fix2";
@@ -46,6 +49,8 @@ const HEAD: [u8; 4] = *b"fix2";
 const PIECE_BYTES: usize = 1 << 20;
 /// A question without an answer is asked again after so long.
 const ASK_EVERY: Duration = Duration::from_millis(200);
+/// Between two copies of a log that changes: an election is over by then.
+const ANEW_AFTER: Duration = Duration::from_millis(500);
 /// How often whoever reads the log is told what this node waits for.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 /// Answers that wait: one a peer and question, and a few that were asked for twice. Whatever is
@@ -69,10 +74,13 @@ pub enum RepairError {
     /// A snapshot that was fetched could not be kept.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    /// The log could not be fitted to a snapshot that was fetched.
+    #[error("the log cannot go on from the snapshot that was fetched")]
+    Fit(#[source] std::io::Error),
     /// A voter cannot say any more what it had in this log.
     #[error(
-        "the log is damaged and stays so: it can be fetched anew only if every other voter says what \
-         it has of it, and node {peer} is of {theirs} now, while this data directory is of {own}. \
+        "what is damaged stays so: it can be fetched anew only if other voters say what \
+         they have of it, and node {peer} is of {theirs} now, while this data directory is of {own}. \
          Decide which of them counts; where that one has no quorum left, `quorate cluster recover` on \
          a sound member comes first. Then {JOIN_ANEW}"
     )]
@@ -151,6 +159,8 @@ enum Word {
     WantSnapshot { group: GroupId, offset: u64 },
     /// A part of it; nothing where there is none.
     Snapshot { group: GroupId, offset: u64, found: Option<Piece> },
+    /// Take a snapshot, please, if yours does not reach this entry.
+    WantReach { group: GroupId, index: Index },
 }
 
 impl Word {
@@ -187,19 +197,13 @@ impl Inbox for Ear {
 /// What is left of a log that did not open, for a node that others can help.
 ///
 /// # Errors
-/// Why it did not open, where they cannot: nothing is damaged, or nobody else votes.
-pub async fn salvage<D: Disk>(
+/// Why it did not open, where they cannot: nothing is damaged.
+pub(crate) async fn salvage<D: Disk>(
     disk: &D,
     options: &LogOptions,
     damage: OpenError,
-    others: &BTreeSet<NodeId>,
 ) -> Result<Salvage, RepairError> {
-    let salvage = Salvage::of(disk, options, damage).await??;
-    if others.is_empty() {
-        return Err(salvage.damage.into());
-    }
-    tracing::error!(damage = %salvage.damage, "the log is damaged; it is fetched anew from the other voters");
-    Ok(salvage)
+    Ok(Salvage::of(disk, options, damage).await??)
 }
 
 /// A node whose log is damaged, asking.
@@ -232,19 +236,47 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
 
     /// Writes the log anew, of which `salvage` is left. Asks those who are `listed` as members at
     /// that time, and all who vote as they say. Waits for as long as one of them does not answer.
+    ///
+    /// # Errors
+    /// The damage itself, where there is nobody to ask.
     pub async fn repair(
         &self,
-        salvage: &Salvage,
+        salvage: Salvage,
         listed: impl Fn() -> BTreeSet<NodeId>,
     ) -> Result<(), RepairError> {
-        let answers = self.ask_all(listed).await?;
+        if self.others(listed()).is_empty() {
+            return Err(salvage.damage.into());
+        }
+        loop {
+            let answers = self.ask_all(&listed).await?;
+            if let Some(anew) = self.copy_all(&salvage, &answers).await? {
+                return Ok(salvage
+                    .rewrite(PhantomData::<RT>, &self.disk, &self.options, anew)
+                    .await?);
+            }
+            RT::sleep(ANEW_AFTER).await;
+        }
+    }
+
+    fn others(&self, mut members: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        members.remove(&self.node);
+        members
+    }
+
+    /// Every group as these answers have it; none where they hold no more.
+    async fn copy_all(
+        &self,
+        salvage: &Salvage,
+        answers: &BTreeMap<NodeId, Vec<Standing>>,
+    ) -> Result<Option<BTreeMap<GroupId, Anew>>, RepairError> {
         let of_others = answers.values().flatten().map(|standing| standing.group);
         let groups: BTreeSet<GroupId> = of_others.chain(salvage.groups.keys().copied()).collect();
-        let mut anew = BTreeMap::new();
+        let mut all = BTreeMap::new();
         for group in groups {
-            anew.insert(group, self.group(salvage, &answers, group).await?);
+            let Some(anew) = self.group(salvage, answers, group).await? else { return Ok(None) };
+            all.insert(group, anew);
         }
-        Ok(salvage.rewrite(PhantomData::<RT>, &self.disk, &self.options, anew).await?)
+        Ok(Some(all))
     }
 
     async fn group(
@@ -252,7 +284,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         salvage: &Salvage,
         answers: &BTreeMap<NodeId, Vec<Standing>>,
         group: GroupId,
-    ) -> Result<Anew, RepairError> {
+    ) -> Result<Option<Anew>, RepairError> {
         let standings = || {
             answers.iter().flat_map(|(node, standings)| {
                 standings.iter().filter(|one| one.group == group).map(|one| (*node, one))
@@ -263,14 +295,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
             remains.votes.iter().filter_map(|vote| log_vote(vote).ok().map(|(term, ..)| term));
         let known = standings().map(|(_, one)| one.term.max(term_of(one.last)));
         let term = known.chain(own).fold(remains.term, Term::max);
-        let best = standings().max_by_key(|(_, one)| one.last.map(|(index, term)| (term, index)));
-        let mut anew = match best {
-            Some((node, _)) => Copying { patient: self, from: node, group }.run().await?,
-            None => Anew::default(),
+        let best = standings().max_by_key(|(_, one)| recency(one.last));
+        let copied = match best {
+            Some((from, stood)) => Copying { patient: self, from, group }.run(stood.last).await?,
+            None => Some(Anew::default()),
         };
+        let Some(mut anew) = copied else { return Ok(None) };
+        // The copy may reach into a term that began since.
+        let last = anew.records.last().map_or(term_of(anew.purged), |record| record.term);
+        let term = term.max(last);
         tracing::info!(%group, %term, from = ?best.map(|(node, _)| node), entries = anew.records.len(), "fetched anew");
         anew.vote = Some(vote_for_itself(term, self.node));
-        Ok(anew)
+        Ok(Some(anew))
     }
 
     /// Asks until every other voter has answered: those who are listed, and those of whom the
@@ -321,6 +357,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
             tracing::debug!(%to, %error, "a question was not taken");
         }
     }
+}
+
+/// Orders logs by their last entries.
+fn recency(last: Option<(Index, Term)>) -> Option<(Term, Index)> {
+    last.map(|(index, term)| (term, index))
 }
 
 fn term_of(place: Option<(Index, Term)>) -> Term {

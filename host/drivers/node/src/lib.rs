@@ -8,7 +8,7 @@
 //! * `agents`, `policies`: components as the crank's guests; `hosted`: one agent, `versions`: what is
 //!   compiled of them.
 //! * `figures`: what `/metrics` says of its rooms.
-//! * `kept`: what lies in the data directory; `learnt`: what policies know; `secrets`: keys and tokens.
+//! * `network`: its peers; `learnt`: what policies know; `secrets`: keys and tokens.
 //! * [`node`]: start and stop.
 //! * [`storage`]: a data directory that no node has open, for people.
 //!
@@ -26,12 +26,11 @@ mod figures;
 mod home;
 mod hosted;
 mod judge;
-mod kept;
+mod network;
 pub mod node;
 mod notes;
 mod policies;
 mod reach;
-mod roster;
 mod secrets;
 pub mod storage;
 mod versions;

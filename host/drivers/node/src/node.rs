@@ -1,25 +1,22 @@
 //! Start and stop of a node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use openraft_rt_tokio::TokioRuntime;
 use quorate_council::{Ear, Hall};
-use quorate_crank::admission::{AdmissionError, Desk, Fence, Porch, Presence};
-use quorate_crank::repair::{Counter, Pharmacy};
-use quorate_crank::{
-    BlobExchange, Contacts, Crank, Groups, Handle, Listener, Mailbox, Origin, OwnEra, Parts, Post,
-    Usher,
-};
+use quorate_crank::admission::{AdmissionError, Desk};
+use quorate_crank::boot::{AdmitError, Admitted, Kept};
+use quorate_crank::{Crank, Handle, Origin, Parts};
 use quorate_kernel::{Kernel, KernelConfig, LEASE_TERM, LocalAgent, MemberInfo};
 use quorate_proof::council::Signer;
-use quorate_raft::{AllowList, Raft, RaftOptions};
-use quorate_storage::Log;
-use quorate_transport::{PeerAddress, Transport, TransportOptions};
+use quorate_raft::{Profile, RaftOptions};
+use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
+use quorate_transport::Transport;
 use quorate_types::door::Borrowed;
-use quorate_types::{Digest, Door, Faults, NodeId, Time};
+use quorate_types::{Digest, Door, Era, Faults, GroupId, NodeId, Time};
 use quorate_wasm::{AgentHosts, CompileCache, CompilerProgram, PolicyHosts, builtin};
 
 use crate::agents::Components;
@@ -30,11 +27,10 @@ use crate::figures::Rooms;
 use crate::home::{Home, TURNS};
 use crate::hosted::HostedAgent;
 use crate::judge::Judge;
-use crate::kept::Kept;
+use crate::network::Peers;
 use crate::notes::NoteFile;
 use crate::policies::Policies;
 use crate::reach::Commons;
-use crate::roster::{contacts_of, dial};
 use crate::secrets::{entropy, read_key};
 
 /// The policy that answers before any is activated; compiled at start.
@@ -214,9 +210,8 @@ impl Begun {
         compiler: Option<CompilerProgram>,
     ) -> Result<Self, StartError> {
         let key = read_key(&config.node.key_file)?;
-        let dir = &config.node.data_dir;
-        let Kept { directory, era, life, disk, directories, log, snapshots, blobs } =
-            Kept::open(config, &key, faults).await?;
+        let peers = Peers { config, key: &key };
+        let (disk, kept) = open(&peers, faults).await?;
         let commons = Arc::new(Commons::default());
         let threads = GuestThreads::start(config.plugins.threads)?;
         let engines = engines(config, compiler.as_ref())?;
@@ -224,67 +219,19 @@ impl Begun {
         let signer = Signer::from_seed(*key);
         let kernel_config = kernel_config(config, &components, signer, faults.clone());
 
-        let mailbox = Mailbox::default();
-        let post = Post::new(mailbox.clone());
-        let ends = log.clone();
-        let transport = transport_options(config, *key);
-        let era = OwnEra::from(era);
-        let contacts = Contacts::new(config.id(), era.clone(), contacts_of(&transport.peers));
-        let listed = contacts.clone();
-        let presence = Presence {
-            node: config.id(),
-            cluster: config.cluster.id.clone(),
-            directory,
-            life,
-            boot: u64::from_le_bytes(entropy()),
-            era: era.clone(),
-            position: Box::new(move || ends.counts().position),
-            voters: Box::new(move || listed.voters()),
-        };
-        let desk = Desk::<TokioRuntime, _, _>::new(presence, directories);
-        let side = (config.cluster.id.clone(), era);
-        let pharmacy = Pharmacy::new(side, log.clone(), snapshots.clone());
         let ear = config.council.as_ref().map(|_section| Ear::default());
-        let inside = Hall { ear: ear.clone(), inside: post.clone() };
-        let inside = Counter { pharmacy: pharmacy.clone(), inside };
-        let porch = Porch { desk: desk.clone(), inside };
-        let usher = Usher { contacts: contacts.clone(), inside: porch };
-        let transport =
-            Transport::start_here(transport, usher).await.map_err(StartError::Transport)?;
-        desk.open(transport.clone());
-        let dialled = dial(transport.clone(), crate::anew::formers(dir), desk.note_formers());
-        contacts.open::<TokioRuntime, _>(transport.clone(), dialled, disk.clone()).await;
-        let listed: BTreeSet<NodeId> =
-            config.members.iter().map(|member| NodeId(member.id)).collect();
-        let admitted = desk.admit(&listed).await;
-        if let Err(source) = admitted {
-            transport.shutdown().await;
-            return Err(StartError::Admission { dir: dir.clone(), source });
-        }
-        let founders = if config.node.joins { BTreeSet::new() } else { listed };
-        let (layout, allow_list) = (config.layout(), AllowList::default());
-        let mut rafts = Vec::new();
-        for group in layout.groups() {
-            let mut options = RaftOptions::new(config.id(), group, founders.clone());
-            options.layout = layout;
-            options.allow_list = allow_list.clone();
-            options.profile = config.raft.profile.into();
-            options.faults = faults.clone();
-            let (log, snapshots) = (log.clone(), snapshots.clone());
-            let (contacts, inside) = (contacts.clone(), mailbox.clone());
-            let observer = Arc::new(Listener { contacts, inside });
-            let fence = Fence::new(desk.clone(), transport.clone());
-            let raft = Raft::start(options, log, snapshots, fence, observer);
-            rafts.push(raft.await.map_err(StartError::Raft)?);
-        }
-        let groups = Groups::new(layout, rafts);
-        let blobs = BlobExchange::new(config.id(), config.members.len(), blobs, transport.clone());
-        let counted = blobs.clone();
-        contacts.count_for(move |members| counted.set_members(members));
-        post.open(groups.clone(), blobs.clone());
-        let asked = groups.clone();
-        let voters = move |group| asked.get(group).map(|raft| raft.status().voters);
-        pharmacy.open(transport.clone(), move |group| voters(group).unwrap_or_default());
+        let options = raft_options(config, faults);
+        let boot = u64::from_le_bytes(entropy());
+        let admitted = kept.admit(&peers, boot, |inside| Hall { ear: ear.clone(), inside }).await;
+        let admitted = admitted.map_err(|error| match error {
+            AdmitError::Network(source) => StartError::Transport(source),
+            AdmitError::Refused(source) => {
+                StartError::Admission { dir: config.node.data_dir.clone(), source }
+            }
+        })?;
+        let groups =
+            admitted.start(options, |listener| listener).await.map_err(StartError::Raft)?;
+        let Admitted { log, desk, wire: transport, mailbox, blobs, .. } = admitted;
         let (policies, agents) = (components.policies.clone(), Arc::clone(&components.hosts));
         let parts = Parts {
             mailbox,
@@ -364,16 +311,41 @@ fn wall_clock() -> Time {
     Time(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
 }
 
-pub(crate) fn transport_options(config: &NodeConfig, key: [u8; 32]) -> TransportOptions {
-    let peers = config
-        .members
-        .iter()
-        .map(|member| {
-            let peer = PeerAddress { peer_id: member.peer.clone(), address: member.address };
-            (NodeId(member.id), peer)
-        })
-        .collect::<BTreeMap<_, _>>();
-    TransportOptions::new(key, config.id(), config.node.listen, peers)
+/// Opens this node's directory, or makes it.
+async fn open(
+    peers: &Peers<'_>,
+    faults: &Faults,
+) -> Result<(FileDisk, Kept<TokioRuntime, FileDisk>), StartError> {
+    let (config, dir) = (peers.config, &peers.config.node.data_dir);
+    if let Some((verb, left)) = crate::anew::unfinished(dir) {
+        return Err(StartError::Unfinished { verb, left });
+    }
+    let LogOptions { directory, segment_bytes } = LogOptions::new(DirectoryId(entropy()));
+    let identity = Identity {
+        cluster: config.cluster.id.clone(),
+        node: config.id(),
+        peer: quorate_transport::peer_id_of(peers.key),
+        directory,
+        // One that joins is told.
+        era: (!config.node.joins).then_some(Era::FIRST),
+    };
+    let unusable = |source| StartError::DataDir { dir: dir.clone(), source };
+    let disk = FileDisk::open(dir).map_err(|error| unusable(error.into()))?;
+    let kept = Kept::open((disk.clone(), identity), segment_bytes, faults, peers, |damage| {
+        tracing::error!(%damage, "the data directory is damaged; other members are asked");
+    });
+    Ok((disk, kept.await.map_err(|error| unusable(error.into()))?))
+}
+
+fn raft_options(config: &NodeConfig, faults: &Faults) -> RaftOptions {
+    let listed = config.members.iter().map(|member| NodeId(member.id));
+    let founders = if config.node.joins { BTreeSet::new() } else { listed.collect() };
+    RaftOptions {
+        layout: config.layout(),
+        profile: config.raft.profile.into(),
+        faults: faults.clone(),
+        ..RaftOptions::new(config.id(), GroupId::SYSTEM, founders)
+    }
 }
 
 fn engine(error: &dyn std::fmt::Display) -> StartError {
@@ -460,6 +432,7 @@ fn kernel_config(
         agents,
         supervisors: config.supervisors(),
         lease_term: LEASE_TERM,
+        spans_sites: Profile::from(config.raft.profile) == Profile::Wan,
         raises_when_founding: true,
         spreads_leaders: true,
         records_decisions: config.plugins.record,

@@ -1,7 +1,7 @@
 //! Plays a schedule: strikes when a fault is due and puts right what it did.
 //!
-//! Who was hit by rot or a misdirected write may refuse to start, and then stays
-//! down: to answer nothing is legal for a minority, to answer wrongly is not.
+//! Who was hit by rot or a misdirected write is repaired by its peers, or refuses to start and
+//! stays down: to answer nothing is legal for a minority, to answer wrongly is not.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -83,8 +83,7 @@ impl Chaos {
         if self.due.iter().any(ails) {
             return BTreeSet::new();
         }
-        let is_sound = |node: &SimNode| node.lives() && !node.has_stopped() && !node.is_ruined();
-        let (sound, voters) = (self.fleet.those(is_sound), self.site.world.voters());
+        let (sound, voters) = (self.fleet.those(SimNode::is_sound), self.site.world.voters());
         let near = |id: NodeId| -> BTreeSet<NodeId> {
             let is_near = |other: &&NodeId| **other == id || self.site.mesh.is_whole((id, **other));
             sound.iter().filter(is_near).copied().collect()

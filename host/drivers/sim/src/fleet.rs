@@ -77,9 +77,12 @@ impl Fleet {
             let node = crew.nodes.iter().find(|node| node.id == *other);
             *other == id || node.is_none_or(SimNode::has_lost)
         };
-        crew.sets.iter().all(|set| {
-            let lost = set.iter().filter(|other| is_lost(other)).count();
-            lost == 0 || lost <= spare(set.len())
-        })
+        // A cluster does not begin without all of its founders.
+        let is_needed = crew.nodes.iter().any(|node| node.waits_for_others() && !node.has_lost());
+        !is_needed
+            && crew.sets.iter().all(|set| {
+                let lost = set.iter().filter(|other| is_lost(other)).count();
+                lost == 0 || lost <= spare(set.len())
+            })
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_ledger::FEATURE_LEVEL_KNOWN;
-use quorate_raft::{Compaction, Profile};
+use quorate_raft::{Compaction, LogSize, Profile};
 use quorate_types::rng::Rng;
 use quorate_types::{Faults, Layout};
 
@@ -19,7 +19,8 @@ pub struct Plan {
     pub rate: Option<u64>,
     /// Simulated seconds of faults; the time to settle comes on top.
     pub seconds: u64,
-    /// Nodes, all of them voters; the seed draws 3, or now and then 5 or 7, where absent.
+    /// Voters, at first and at most; where absent the seed draws 3, now and then 5 or 7, and they
+    /// may become more.
     pub nodes: Option<u64>,
     /// Shards; the seed draws 1–3 where absent.
     pub shards: Option<u16>,
@@ -39,7 +40,10 @@ pub const PROFILES: [(&str, Profile); 3] =
     [("default", Profile::Default), ("lan", Profile::Lan), ("wan", Profile::Wan)];
 /// The longest way from node to node where they stand far apart, microseconds.
 const WAN_US_MAX: u64 = 60_000;
-/// A node is a byte in its directory's id, and more say nothing new.
+/// A log that is cut by its size within a run, after some hundred entries.
+const LOG_SMALL: LogSize =
+    LogSize { bytes_per_snapshot: 32 << 10, bytes_kept: 2 << 10, bytes_held: 128 << 10 };
+/// More nodes say nothing new.
 pub const NODES_MAX: u64 = 9;
 
 impl Default for Plan {
@@ -107,8 +111,9 @@ pub(crate) struct Knobs {
     pub(crate) gap_ms: u64,
     pub(crate) fault_ppm: u32,
     pub(crate) compaction: Compaction,
-    /// Clocks go so much too fast or too slow, parts in a million, and are set so wrong.
+    pub(crate) log_size: LogSize,
     pub(crate) profile: Profile,
+    /// Clocks go so much too fast or too slow, parts in a million, and are set so wrong.
     pub(crate) skew_ppm: u64,
     pub(crate) wall_off_ms: u64,
     /// The members change, up to so many voters; 0 where they stay, but for who loses its data.
@@ -156,6 +161,7 @@ impl Knobs {
         let slow = plan.store_only && apart.chance(800_000);
         let changes_kept =
             [None, None, Some(16), Some(64)][usize::try_from(apart.below(4)).unwrap_or(0)];
+        let log_size = if apart.chance(200_000) { LOG_SMALL } else { LogSize::default() };
         let drawn = 1 + rng.below(6);
         let mut pick = |choices: [u64; 3]| {
             let [a, b, c] = choices;
@@ -183,7 +189,8 @@ impl Knobs {
                 [usize::try_from(pick([0, 1, 2])).unwrap_or(0)],
             skew_ppm: pick([0, 300, 20_000]),
             wall_off_ms: pick([0, 20, 5_000]),
-            voters_max,
+            log_size,
+            voters_max: voters_max.min(plan.nodes.unwrap_or(NODES_MAX)),
             older,
             changes_kept,
         };
@@ -205,6 +212,7 @@ impl Knobs {
             gap_ms: 1,
             fault_ppm: 0,
             compaction: Compaction::default(),
+            log_size: LogSize::default(),
             profile,
             skew_ppm: 0,
             wall_off_ms: 0,

@@ -266,15 +266,20 @@ fn is_settled(world: &World, fleet: &Fleet) -> bool {
 /// Those that must come to one state: who is sound and was not removed, as whoever has applied
 /// most has it.
 fn members_of(fleet: &Fleet) -> Vec<(NodeId, Option<SimHandle>)> {
-    let ruined = fleet.those(SimNode::is_ruined);
+    let mut lost = fleet.those(SimNode::is_ruined);
     let mut doors = fleet.doors();
+    // To be repaired, or told that it is refused, it may need another who has lost as much.
+    let waiting = fleet.those(|node| node.has_lost() && node.waits_for_others());
+    if waiting.len() + lost.len() > 1 {
+        lost.extend(waiting);
+    }
     let views = doors.iter().filter_map(|(_, handle)| Some(handle.as_ref()?.views()));
     if let Some(newest) = views.max_by_key(|views| views.system().index())
         && newest.roster().begun()
     {
         doors.retain(|(node, _)| newest.roster().get(*node).is_some());
     }
-    doors.retain(|(node, _)| !ruined.contains(node));
+    doors.retain(|(node, _)| !lost.contains(node));
     doors
 }
 

@@ -5,6 +5,8 @@ use std::ops::AddAssign;
 
 /// What is counted here was given up, so that there should be none.
 pub const UNJUDGED: &str = "histories unjudged";
+/// What is counted here follows on faults that few seeds have.
+pub const RARE: [&str; 2] = ["nodes repaired", "nodes refused"];
 
 /// How often something was done and acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,13 +51,17 @@ pub struct Tally {
     pub behind: u64,
     /// Times that all groups were served again, and soon enough, after something had befallen them.
     pub served: u64,
+    /// Nodes whose damaged log or snapshot was fetched anew.
+    pub repaired: u64,
+    /// Nodes that were refused for what their disks had lost.
+    pub refused: u64,
     /// Histories of keys that took too long to judge.
     pub unjudged: u64,
 }
 
 impl Tally {
     /// The names and counts, in one order.
-    pub fn counts(&self) -> [(&'static str, u64); 21] {
+    pub fn counts(&self) -> [(&'static str, u64); 23] {
         let Self {
             acks,
             completed,
@@ -77,6 +83,8 @@ impl Tally {
             changes,
             behind,
             served,
+            repaired,
+            refused,
             unjudged,
         } = *self;
         [
@@ -100,6 +108,8 @@ impl Tally {
             ("changes shown", changes),
             ("watches that fell behind", behind),
             ("recoveries in time", served),
+            (RARE[0], repaired),
+            (RARE[1], refused),
             (UNJUDGED, unjudged),
         ]
     }
@@ -127,6 +137,8 @@ impl AddAssign for Tally {
         self.changes += other.changes;
         self.behind += other.behind;
         self.served += other.served;
+        self.repaired += other.repaired;
+        self.refused += other.refused;
         self.unjudged += other.unjudged;
     }
 }

@@ -20,7 +20,7 @@ use crate::knobs::{Knobs, Plan};
 use crate::law::{Complaint, Law};
 use crate::node::SimNode;
 use crate::run::conduct;
-use crate::runtime::SimRuntime;
+use crate::runtime::{SimRuntime, elapsed};
 use crate::stage::Stage;
 use crate::workload::{self, Front};
 use crate::world::{World, locked};
@@ -29,6 +29,9 @@ use crate::world::{World, locked};
 const WITHIN_MS: u64 = 12_000;
 /// Between two tries.
 const AGAIN: Duration = Duration::from_secs(1);
+/// A node that is told to stop has so long for it, and is looked at so often.
+const STOP_WITHIN: Duration = Duration::from_secs(2);
+const STOP_STEP: Duration = Duration::from_millis(10);
 
 /// Who updates the nodes.
 pub(crate) struct Updates {
@@ -66,10 +69,18 @@ impl Updates {
         older.into_iter().nth(usize::try_from(drawn).unwrap_or(0))
     }
 
-    /// Its process ends, and the newer program begins on what it left.
+    /// Its process ends, mostly in order, and the newer program begins on what it left.
     async fn update(&mut self, id: NodeId) {
         let world = self.front.world();
         world.fault(&format!("{id} gets the newest program"), 0);
+        if self.rng.chance(700_000)
+            && let Some(has_stopped) = self.fleet.on(id, SimNode::terminate)
+        {
+            let killed_at = elapsed() + STOP_WITHIN;
+            while !has_stopped() && elapsed() < killed_at {
+                SimRuntime::sleep(STOP_STEP).await;
+            }
+        }
         world.set_calm(BTreeSet::new());
         self.fleet.on(id, |node| {
             node.crash();
@@ -110,7 +121,7 @@ fn level(fleet: &Fleet) -> u32 {
 /// All is healed, and time enough has passed: unless a member is lost, which might know anything,
 /// the cluster has agreed on all that it knows.
 pub(crate) fn judge_end(world: &World, fleet: &Fleet) {
-    let lost = fleet.those(|node| node.is_ruined() || node.has_stopped());
+    let lost = fleet.those(|node| !node.is_sound());
     let agreed = level(fleet);
     if lost.is_empty() && agreed < FEATURE_LEVEL_KNOWN {
         let what = format!("all were updated, and the feature level is still {agreed}");

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use quorate_ledger::FEATURE_LEVEL_KNOWN;
 use quorate_sim::{
-    BUGS, Budget, Bug, LEADERLESS_MAX, Plan, Profile, Scene, Seen, Summary, Trap, UNJUDGED,
+    BUGS, Budget, Bug, LEADERLESS_MAX, Plan, Profile, RARE, Scene, Seen, Summary, Trap, UNJUDGED,
     idle_elections, play_trap, play_updates, run_many, run_seed, shrink,
 };
 
@@ -22,19 +23,9 @@ static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Threads of a batch: the cores that a test run is given.
 const THREADS: usize = 2;
-/// What the main test is to reach; having reached it, it ends.
-const SEEDS_ENOUGH: u64 = 1_000;
-const SIMULATED_ENOUGH: Duration = Duration::from_secs(50 * 3_600);
-const FAULTS_ENOUGH: u64 = 15_000;
-/// It ends after this span as well, so that a slow machine is heard before whoever waits for it
-/// gives up; and says how far it came.
-const WALL_MAX: Duration = Duration::from_secs(300);
-/// One part in so many of it goes to seeds with everything; the others only read and write keys.
-const WHOLE_PART: u32 = 2;
-/// Where `QUORATE_UNTIL` (Unix seconds) comes earlier it ends then, but not before this.
-const WALL_MIN: Duration = Duration::from_secs(90);
-/// Fewer seeds than these mean nothing.
-const SEEDS_MIN: u64 = 20;
+/// What the main test lives through at least, however long that takes.
+const SIMULATED_MIN: Duration = Duration::from_secs(50 * 3_600);
+const FAULTS_MIN: u64 = 15_000;
 
 const PROFILES: [Profile; 2] = [Profile::Default, Profile::Lan];
 
@@ -50,58 +41,48 @@ fn say(text: &str) {
     writeln!(std::io::stderr(), "{text}").ok();
 }
 
-/// What the main test may take here and now.
-fn wall() -> Duration {
-    let until = std::env::var("QUORATE_UNTIL").ok();
-    let until =
-        until.map(|until| until.parse().unwrap_or_else(|_| panic!("{until:?}: Unix seconds")));
-    let left = until
-        .map(|until| (UNIX_EPOCH + Duration::from_secs(until)).duration_since(SystemTime::now()));
-    left.map_or(WALL_MAX, |left| left.unwrap_or_default().clamp(WALL_MIN, WALL_MAX))
-}
-
-/// Seeds of this plan, for so long or until it is enough; none may fail.
-fn run(plan: &Plan, wall: Duration, is_enough: impl Fn(&Summary) -> bool + Sync) -> Summary {
+/// These seeds of this plan; none may fail.
+fn run(seeds: Range<u64>, plan: &Plan) -> Summary {
     let begun = Instant::now();
-    let budget = Budget { wall: Some(wall), threads: THREADS };
-    let summary = run_many(1..u64::MAX, plan, budget, |summary| {
-        !summary.failed.is_empty() || is_enough(summary)
-    });
+    let budget = Budget { wall: None, threads: THREADS };
+    let summary = run_many(seeds, plan, budget, |summary| !summary.failed.is_empty());
     say(&format!("{summary}, in {:.0} s of real time", begun.elapsed().as_secs_f64()));
     assert_clean(&summary);
-    assert!(summary.seeds >= SEEDS_MIN, "{wall:?} gave {summary}");
     assert!(summary.repeated >= summary.seeds / 20, "too few were run twice: {summary}");
     summary
 }
 
+/// The same seeds on every machine, of three kinds that take about as long.
 #[test]
 fn no_seed_breaks_a_promise() {
     let _turn = turn();
-    let wall = wall();
-    let whole = run(&Plan::default(), wall / WHOLE_PART, |_summary| false);
+    let whole = run(1..221, &Plan::default());
     for (name, count) in whole.tally.counts() {
-        assert!(
-            name == UNJUDGED || count > whole.seeds / 4,
-            "too few {name} to mean anything: {whole}"
-        );
+        let least = whole.seeds / if RARE.contains(&name) { 50 } else { 4 };
+        assert!(name == UNJUDGED || count > least, "too few {name} to mean anything: {whole}");
     }
-    let plan = Plan { store_only: true, rate: Some(10), ..Plan::default() };
-    let is_enough = |store: &Summary| {
-        whole.seeds + store.seeds >= SEEDS_ENOUGH
-            && whole.simulated + store.simulated >= SIMULATED_ENOUGH
-            && whole.faults + store.faults >= FAULTS_ENOUGH
-    };
-    let store = run(&plan, wall - wall / WHOLE_PART, is_enough);
-    assert!(store.tally.keys > 100 * store.seeds, "too few acts on keys: {store}");
-    let unjudged = whole.tally.unjudged + store.tally.unjudged;
-    assert!(unjudged <= (whole.seeds + store.seeds) / 100, "too much unjudged: {whole}; {store}");
-    if !is_enough(&store) {
-        say(&format!(
-            "{SEEDS_ENOUGH} seeds, {} cluster-hours and {FAULTS_ENOUGH} faults were to be run, and \
-             {wall:?} were over before",
-            SIMULATED_ENOUGH.as_secs() / 3_600
-        ));
+    let keys = Plan { store_only: true, ..Plan::default() };
+    let busy = run(1..581, &Plan { rate: Some(10), ..keys.clone() });
+    // As many faults an hour and a tenth of the requests: it is recovery that these go at.
+    let (nodes, shards, profile) = (Some(3), Some(1), Some(Profile::Wan));
+    let quiet =
+        run(581..1_321, &Plan { rate: Some(1), seconds: 150, nodes, shards, profile, ..keys });
+    for store in [&busy, &quiet] {
+        assert!(store.tally.keys > 100 * store.seeds, "too few acts on keys: {store}");
     }
+    let all = [whole, busy, quiet];
+    let sum = |count: fn(&Summary) -> u64| all.iter().map(count).sum::<u64>();
+    let simulated: Duration = all.iter().map(|one| one.simulated).sum();
+    let faults = sum(|one| one.faults);
+    say(&format!(
+        "in all {:.1} cluster-hours and {faults} faults",
+        simulated.as_secs_f64() / 3_600.0
+    ));
+    assert!(simulated >= SIMULATED_MIN && faults >= FAULTS_MIN);
+    assert!(
+        sum(|one| one.tally.unjudged) <= (all[0].seeds + all[1].seeds) / 100,
+        "too much unjudged"
+    );
 }
 
 fn assert_clean(summary: &Summary) {
@@ -255,9 +236,5 @@ fn programs_of_several_levels_have_one_state_and_agree_on_what_all_of_them_know(
 fn five_nodes_keep_their_promises() {
     let _turn = turn();
     let plan = Plan { nodes: Some(5), seconds: 30, ..Plan::default() };
-    let budget = Budget { wall: None, threads: THREADS };
-    let summary = run_many(1..9, &plan, budget, |_| false);
-    println!("of five nodes: {summary}");
-    assert_clean(&summary);
-    assert_eq!(summary.seeds, 8);
+    assert_eq!(run(1..9, &plan).seeds, 8);
 }

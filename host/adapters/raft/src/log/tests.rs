@@ -86,3 +86,34 @@ fn who_is_let_in_by_any_entry_is_known() {
         assert!(both.admits(NEW) && !both.admits(NodeId(5)));
     });
 }
+
+#[test]
+fn only_what_contradicts_a_snapshot_makes_way_for_it() {
+    // Of a log of the terms 1, 1, 3, 3 in term 3: the snapshot, and the last entry and vote after it.
+    let cases = [
+        ((2, 1), 4, 3),
+        ((3, 3), 4, 3),
+        ((9, 3), 4, 3),
+        ((9, 2), 2, 3),
+        ((4, 5), 3, 5),
+        ((3, 2), 2, 3),
+    ];
+    for ((index, term), last, in_term) in cases {
+        SimRuntime::with_seed(1).block_on(async {
+            let mut store = store(&vec![EntryPayload::Blank; 2]).await;
+            let payload = record::encode_payload(&EntryPayload::Blank);
+            let later = [3, 4].map(|at| Record {
+                index: Index(at),
+                term: Term(3),
+                payload: payload.clone(),
+            });
+            store.log.append(GROUP, later.into(), drop).expect("taken");
+            store.save_vote(&Vote::new(3, 2)).await.expect("written");
+            let meta = SnapshotMeta { index: Index(index), term: Term(term), membership: payload };
+            make_way_for_snapshot(&store.log, (NEW, GROUP), &meta).await.expect("written");
+            let vote = Vote::new(in_term, if in_term == 3 { 2 } else { NEW.0 });
+            let found = (store.end(), store.read_vote().await.expect("read"));
+            assert_eq!(found, (Index(last + 1), Some(vote)), "{meta:?}");
+        });
+    }
+}

@@ -207,6 +207,11 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.handle(other).peer_gone(one, Gone::Timeout);
     }
 
+    /// Nothing that it sends arrives any more; what is on its way to it does.
+    pub(super) fn mute(&self, id: NodeId) {
+        self.ids().into_iter().for_each(|other| self.mesh.cut(id, other));
+    }
+
     pub(super) fn heal(&self) {
         self.mesh.heal();
     }

@@ -427,3 +427,22 @@ fn a_restored_leader_can_be_planted() {
             .await;
     });
 }
+
+#[test]
+fn a_snapshot_is_taken_for_whoever_needs_more_than_the_newest_has() {
+    SimRuntime::with_seed(1).block_on(async {
+        let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
+        let node = cluster.follower().await;
+        // So far from what is applied the entry is that is needed, and whether one is taken.
+        for (from_applied, is_taken) in [(1, false), (0, true), (-1, false), (-1, true)] {
+            cluster.submit(1).await;
+            cluster.settle().await;
+            let applied = cluster.applied(node);
+            cluster
+                .handle(node)
+                .snapshot_upto(Index(applied.0.saturating_add_signed(from_applied)));
+            SimRuntime::sleep(Duration::from_secs(1)).await;
+            assert_eq!(cluster.status(node).snapshot == applied, is_taken, "{from_applied}");
+        }
+    });
+}

@@ -205,3 +205,25 @@ fn what_is_damaged_goes_for_good_and_what_is_sound_or_newer_stays() {
         assert_eq!(disk.paths().len(), 2);
     });
 }
+
+#[test]
+fn of_each_group_the_newest_is_named_where_it_is_damaged() {
+    sim(async {
+        let disk = MemoryDisk::new();
+        let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
+        for (group, index) in [(GroupId(1), 5), (GROUP, 9)] {
+            snapshots.write(group, meta(index), body(100)).await.expect("written");
+        }
+        disk.tamper(&snapshots.list().await.expect("listed")[1].file, |bytes| bytes[90] ^= 1);
+        let damaged = snapshots.damaged().await.expect("read");
+        let named: Vec<_> = damaged.iter().map(|lost| (lost.group, lost.index)).collect();
+        assert_eq!(named, [(GROUP, Index(9))]);
+    });
+}
+
+#[test]
+fn entries_of_a_later_term_before_it_contradict_it_and_another_one_in_its_place() {
+    let entry = |index, term| Record { index: Index(index), term: Term(term), payload: body(0) };
+    let by_term = |index| [3, 4, 5].map(|term| meta(9).contradicts(&entry(index, term)));
+    assert_eq!([8, 9, 10].map(by_term), [[false, false, true], [true, false, true], [false; 3]]);
+}

@@ -84,6 +84,8 @@ pub(crate) struct Ask {
     pub(crate) stage: Stage,
     /// An earlier try was not answered, so that nobody knows whether it was done.
     pub(crate) is_open: bool,
+    /// How long it waits when a leader next does not take it.
+    pub(super) backoff: Duration,
 }
 
 impl Ask {

@@ -58,6 +58,25 @@ fn a_quiet_cluster_and_a_lossy_one_accuse_nobody() {
 }
 
 #[test]
+fn sites_that_are_far_apart_accuse_nobody_who_is_there() {
+    let far = |tune| {
+        let mut cluster = Cluster::tuned(3, 4, tune);
+        cluster.distance = ms(150);
+        cluster.connect_all();
+        cluster.run(ms(5_000));
+        cluster.verdicts.clear();
+        cluster.cut(n(1), n(2));
+        cluster.run(ms(120_000));
+        cluster
+    };
+    assert_ne!(far(|_of_one_site| {}).verdicts, []);
+    let mut cluster = far(|config| *config = config.clone().across_sites());
+    assert_eq!(cluster.verdicts, []);
+    cluster.vanish(n(2));
+    cluster.run_until(ms(12_500), |cluster| cluster.all_say(n(2), Status::Down));
+}
+
+#[test]
 fn one_cut_link_accuses_nobody_since_others_are_asked() {
     let mut cluster = Cluster::settled(3, 22);
     cluster.cut(n(1), n(2));

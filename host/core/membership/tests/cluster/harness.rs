@@ -70,6 +70,8 @@ pub(crate) struct Cluster {
     /// Every effect with its time and node, hashed.
     pub(crate) trace: u64,
     pub(crate) loss_ppm: u32,
+    /// Every frame takes so much longer.
+    pub(crate) distance: Duration,
     nodes: BTreeMap<NodeId, Node>,
     members: BTreeSet<NodeId>,
     tune: fn(&mut Config),
@@ -95,6 +97,7 @@ impl Cluster {
             bytes: 0,
             trace: 0xcbf2_9ce4_8422_2325,
             loss_ppm: 0,
+            distance: Duration::ZERO,
             nodes: BTreeMap::new(),
             members: (1..=count).map(NodeId).collect(),
             tune,
@@ -381,7 +384,7 @@ impl Cluster {
     fn delay(&mut self) -> Duration {
         let mut unit = || (self.rng.below(1 << 52) as f64 + 1.0) / (1_u64 << 52) as f64;
         let normal = (-2.0 * unit().ln()).sqrt() * (std::f64::consts::TAU * unit()).cos();
-        Duration::from_secs_f64(250e-6 * (0.5 * normal).exp() + 30e-6)
+        Duration::from_secs_f64(250e-6 * (0.5 * normal).exp() + 30e-6) + self.distance
     }
 
     fn push(&mut self, at: Time, event: Event) {

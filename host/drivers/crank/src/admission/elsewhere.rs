@@ -168,6 +168,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
 
     /// A peer says which cluster it is of.
     pub(super) fn hear_cluster(&self, from: NodeId, theirs: &str) {
+        lock(&self.0.unanswered).insert(from);
         let own = &self.0.own.cluster;
         if lock(&self.0.places).meet_cluster(from, own, theirs) {
             tracing::error!(

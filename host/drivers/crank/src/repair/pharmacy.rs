@@ -9,11 +9,31 @@ use quorate_types::{Disk, GroupId, Inbox, Index, Lane, NodeId, Term, Wire, WireE
 
 use super::{Entry, PIECE_BYTES, Piece, Side, Standing, Word};
 use crate::era::OwnEra;
+use crate::groups::Groups;
 
 /// A snapshot, read.
 type Read = Option<(GroupId, SnapshotMeta, bytes::Bytes)>;
-/// Who votes in a group.
-type Voters = Box<dyn Fn(GroupId) -> Vec<NodeId> + Send + Sync>;
+
+/// What only groups that run can say and do.
+pub trait Replicas: Send + Sync + 'static {
+    /// Who votes in a group.
+    fn voters(&self, group: GroupId) -> Vec<NodeId>;
+
+    /// Begins a snapshot, where the newest does not reach `index` and so much is applied.
+    fn snapshot_upto(&self, group: GroupId, index: Index);
+}
+
+impl<RT: AsyncRuntime, D: Disk> Replicas for Groups<RT, D> {
+    fn voters(&self, group: GroupId) -> Vec<NodeId> {
+        self.get(group).map(|raft| raft.status().voters).unwrap_or_default()
+    }
+
+    fn snapshot_upto(&self, group: GroupId, index: Index) {
+        if let Some(raft) = self.get(group) {
+            raft.snapshot_upto(index);
+        }
+    }
+}
 
 struct Inner<RT: AsyncRuntime, D: Disk, W> {
     cluster: String,
@@ -21,7 +41,7 @@ struct Inner<RT: AsyncRuntime, D: Disk, W> {
     log: Log<RT, D>,
     wire: OnceLock<W>,
     snapshots: Snapshots<D>,
-    voters: OnceLock<Voters>,
+    replicas: OnceLock<Box<dyn Replicas>>,
     /// The snapshot that was last asked for: its pieces are asked for one after the other.
     read: RT::Mutex<Read>,
 }
@@ -44,14 +64,14 @@ impl<RT: AsyncRuntime, D: Disk, W> Clone for Pharmacy<RT, D, W> {
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
     /// Answers nobody yet. The log is of this cluster and era.
     pub fn new((cluster, era): (String, OwnEra), log: Log<RT, D>, snapshots: Snapshots<D>) -> Self {
-        let (wire, voters, read) = (OnceLock::new(), OnceLock::new(), RT::Mutex::new(None));
-        Self(Arc::new(Inner { cluster, era, log, wire, snapshots, voters, read }))
+        let (wire, replicas, read) = (OnceLock::new(), OnceLock::new(), RT::Mutex::new(None));
+        Self(Arc::new(Inner { cluster, era, log, wire, snapshots, replicas, read }))
     }
 
-    /// From now on it is known who votes; until then nobody is answered, and asks again.
-    pub fn open(&self, wire: W, voters: impl Fn(GroupId) -> Vec<NodeId> + Send + Sync + 'static) {
-        let voters: Voters = Box::new(voters);
-        let fresh = self.0.wire.set(wire).is_ok() && self.0.voters.set(voters).is_ok();
+    /// From now on the groups run; until then nobody is answered, and asks again.
+    pub fn open(&self, wire: W, replicas: impl Replicas) {
+        let fresh =
+            self.0.wire.set(wire).is_ok() && self.0.replicas.set(Box::new(replicas)).is_ok();
         assert!(fresh, "opened once");
     }
 
@@ -65,13 +85,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
     }
 
     async fn answer(&self, word: Word) -> Option<Word> {
+        let replicas = self.0.replicas.get()?.as_ref();
         match word {
             Word::Ask => {
-                let voters = self.0.voters.get()?;
                 let groups = self.0.log.groups().into_iter();
                 // What a member of a council has heard and said is its own, and of use to no other.
                 let groups = groups.filter(|group| *group != GroupId::COUNCIL);
-                let standings = groups.map(|group| self.standing(group, voters)).collect();
+                let standings = groups.map(|group| self.standing(group, replicas)).collect();
                 let side = Side { cluster: self.0.cluster.clone(), era: self.0.era.get() };
                 Some(Word::Stand(side, standings))
             }
@@ -81,12 +101,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
             Word::WantSnapshot { group, offset } => {
                 Some(Word::Snapshot { group, offset, found: self.piece(group, offset).await })
             }
+            Word::WantReach { group, index } => {
+                replicas.snapshot_upto(group, index);
+                None
+            }
             // Answers to questions of a life that is over.
             Word::Stand(..) | Word::Entries { .. } | Word::Snapshot { .. } => None,
         }
     }
 
-    fn standing(&self, group: GroupId, voters: &Voters) -> Standing {
+    fn standing(&self, group: GroupId, replicas: &dyn Replicas) -> Standing {
         let log = &self.0.log;
         let vote = log.vote(group).and_then(|vote| log_vote(&vote).ok());
         Standing {
@@ -94,7 +118,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
             term: vote.map_or(Term(0), |(term, ..)| term),
             last: log.last(group),
             purged: log.purged(group),
-            voters: voters(group),
+            voters: replicas.voters(group),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Voters with logs in memory, one of them damaged, and a wire that is a table.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex as Table};
 
 use openraft_rt_sim::SimRuntime;
@@ -30,6 +31,17 @@ impl Wire for Net {
         let end = ends.get(&to).ok_or(SendError::Unconnected)?;
         end.push((self.me, frame)).map_err(|_full| SendError::Full)
     }
+}
+
+/// Groups of these voters, which take no snapshots.
+struct Voters(&'static [u64]);
+
+impl Replicas for Voters {
+    fn voters(&self, _group: GroupId) -> Vec<NodeId> {
+        self.0.iter().copied().map(NodeId).collect()
+    }
+
+    fn snapshot_upto(&self, _group: GroupId, _index: Index) {}
 }
 
 struct Nobody;
@@ -82,7 +94,7 @@ async fn voter(ends: &Ends, node: u64, term: u64, entries: &[(u64, u64)]) -> (Me
 
 /// One on this side, where these vote as it knows.
 async fn voter_of(
-    (Side { cluster, era }, voters): (Side, &'static [u64]),
+    place: (Side, &'static [u64]),
     ends: &Ends,
     node: u64,
     term: u64,
@@ -92,12 +104,20 @@ async fn voter_of(
     let log = open(node, &disk).await.expect("new");
     append(&log, entries.iter().map(|(index, term)| record(*index, *term)).collect()).await;
     log.save_vote(GROUP, vote_for_itself(Term(term), node), drop).expect("taken");
+    attach(ends, node, counter(place, ends, node, (&disk, &log)).await);
+    (disk, log)
+}
+
+async fn counter(
+    (Side { cluster, era }, voters): (Side, &'static [u64]),
+    ends: &Ends,
+    node: NodeId,
+    (disk, log): (&MemoryDisk, &SimLog),
+) -> Counter<Nobody, SimRuntime, MemoryDisk, Net> {
     let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
     let pharmacy = Pharmacy::new((cluster, era.into()), log.clone(), snapshots);
-    let voters = move |_group| voters.iter().copied().map(NodeId).collect();
-    pharmacy.open(Net { me: node, ends: Arc::clone(ends) }, voters);
-    attach(ends, node, Counter { pharmacy, inside: Nobody });
-    (disk, log)
+    pharmacy.open(Net { me: node, ends: Arc::clone(ends) }, Voters(voters));
+    Counter { pharmacy, inside: Nobody }
 }
 
 /// This node's disk with rot in the middle of its log, and what a start says of it.
@@ -139,7 +159,7 @@ fn the_furthest_log_is_copied_and_the_highest_term_is_kept() {
         let _two = voter(&ends, 2, 9, &longer).await;
         let _three = voter(&ends, 3, 3, &newer).await;
         let (disk, salvage) = damaged().await;
-        patient(&ends, &disk).await.repair(&salvage, listed).await.expect("repaired");
+        patient(&ends, &disk).await.repair(salvage, listed).await.expect("repaired");
         let log = open(ME, &disk.crash()).await.expect("sound");
         let found: Vec<_> = log.read(GROUP, Index(0)..Index(u64::MAX));
         let expected: Vec<_> = newer.iter().map(|(index, term)| record(*index, *term)).collect();
@@ -156,15 +176,15 @@ fn every_other_voter_must_answer_also_one_that_only_they_know() {
         let (disk, salvage) = damaged().await;
         let before = disk.bytes("log/00000000000000000002.wal");
         let asking = patient(&ends, &disk).await;
-        let waits = asking.repair(&salvage, listed);
-        assert!(SimRuntime::timeout(Duration::from_secs(60), waits).await.is_err());
+        let mut waits = Box::pin(asking.repair(salvage, listed));
+        assert!(SimRuntime::timeout(Duration::from_secs(60), &mut waits).await.is_err());
         assert_eq!(
             disk.bytes("log/00000000000000000002.wal"),
             before,
             "nothing is changed until then"
         );
         let _three = voter(&ends, 3, 1, &[(1, 1), (2, 1)]).await;
-        asking.repair(&salvage, listed).await.expect("repaired");
+        waits.await.expect("repaired");
         let log = open(ME, &disk).await.expect("sound");
         assert_eq!(log.last(GROUP), Some((Index(2), Term(1))));
         assert_eq!(log.vote(GROUP), Some(vote_for_itself(Term(4), ME)), "its own is readable");
@@ -183,7 +203,7 @@ fn a_voter_that_went_on_in_another_era_is_no_source_and_is_not_left_out() {
             let _three = voter(&ends, 3, 1, &[(1, 1)]).await;
             let (disk, salvage) = damaged().await;
             let before = disk.bytes("log/00000000000000000002.wal");
-            let refused = patient(&ends, &disk).await.repair(&salvage, listed).await;
+            let refused = patient(&ends, &disk).await.repair(salvage, listed).await;
             let said = refused.expect_err("nobody has all of it").to_string();
             for words in [told, "is of era 0 of the cluster `harbour`", "member replace"] {
                 assert!(said.contains(words), "no `{words}` in: {said}");
@@ -205,7 +225,7 @@ fn who_is_no_member_any_more_is_not_waited_for() {
             looks.set(looks.get() + 1);
             [ME, NodeId(if looks.get() < 10 { 2 } else { 3 })].into()
         };
-        patient(&ends, &disk).await.repair(&salvage, listed).await.expect("repaired");
+        patient(&ends, &disk).await.repair(salvage, listed).await.expect("repaired");
         let log = open(ME, &disk).await.expect("sound");
         assert_eq!(log.last(GROUP), Some((Index(2), Term(1))));
     });
@@ -231,7 +251,7 @@ fn a_log_that_was_cut_comes_with_its_snapshot() {
         own.write(GROUP, rotten, Bytes::from_static(b"rotten")).await.expect("written");
         let path = disk.paths().into_iter().find(|path| path.ends_with(".snap")).expect("one");
         disk.tamper(&path, |bytes| bytes[60] ^= 1);
-        patient(&ends, &disk).await.repair(&salvage, listed).await.expect("repaired");
+        patient(&ends, &disk).await.repair(salvage, listed).await.expect("repaired");
         let disk = disk.crash();
         let own = Snapshots::open(disk.clone()).await.expect("opens");
         assert_eq!(own.latest(GROUP).await.expect("sound"), Some((meta, body)));
@@ -239,6 +259,107 @@ fn a_log_that_was_cut_comes_with_its_snapshot() {
         assert_eq!(log.purged(GROUP), Some((Index(40), Term(1))));
         let found: Vec<_> = log.read(GROUP, Index(0)..Index(u64::MAX));
         assert_eq!(found, (41..=50).map(|index| record(index, 1)).collect::<Vec<_>>());
+    });
+}
+
+/// Does something to a voter before the n-th frame that comes to it, from 1.
+struct Meddler<F>(F, Counter<Nobody, SimRuntime, MemoryDisk, Net>, AtomicU64);
+
+impl<F: Fn(u64) + Send + Sync + 'static> Inbox for Meddler<F> {
+    async fn deliver(&self, event: WireEvent) {
+        SimRuntime::sleep(Duration::from_millis(1)).await;
+        (self.0)(self.2.fetch_add(1, Ordering::Relaxed));
+        self.1.deliver(event).await;
+    }
+}
+
+/// Where a log ends that is repaired from node 2, with three entries, and node 3, with two.
+async fn repaired_while(meddle: fn(&SimLog, u64)) -> Option<(Index, Term)> {
+    let ends = Ends::default();
+    let (disk, log) = voter(&ends, 2, 1, &[(1, 1), (2, 1), (3, 1)]).await;
+    let _three = voter(&ends, 3, 1, &[(1, 1), (2, 1)]).await;
+    let counter = counter((side(Era::FIRST), &[1, 2, 3]), &ends, NodeId(2), (&disk, &log)).await;
+    attach(&ends, NodeId(2), Meddler(move |nth| meddle(&log, nth), counter, AtomicU64::new(1)));
+    let (disk, salvage) = damaged().await;
+    let patient = patient(&ends, &disk).await;
+    let repaired = SimRuntime::timeout(Duration::from_secs(5), patient.repair(salvage, listed));
+    repaired.await.expect("in time").expect("repaired");
+    open(ME, &disk).await.expect("sound").last(GROUP)
+}
+
+#[test]
+fn a_log_that_is_written_to_all_the_while_is_copied() {
+    let write =
+        |log: &SimLog, nth| log.append(GROUP, vec![record(3 + nth, 1)], drop).expect("taken");
+    assert!(SimRuntime::with_seed(3).block_on(repaired_while(write)) >= Some((Index(4), Term(1))));
+}
+
+#[test]
+fn a_log_that_is_the_furthest_no_more_is_not_copied() {
+    let overrule = |log: &SimLog, nth| {
+        if nth == 2 {
+            log.truncate_after(GROUP, Index(1), drop).expect("taken");
+        }
+    };
+    assert_eq!(
+        SimRuntime::with_seed(3).block_on(repaired_while(overrule)),
+        Some((Index(2), Term(1)))
+    );
+}
+
+#[test]
+fn a_damaged_snapshot_is_replaced_by_one_of_this_era_that_reaches_as_far() {
+    SimRuntime::with_seed(3).block_on(async {
+        let take = async |disk: &MemoryDisk, index, body: &'static str| {
+            let meta =
+                SnapshotMeta { index: Index(index), term: Term(1), membership: Bytes::new() };
+            let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
+            snapshots.write(GROUP, meta, body.into()).await.expect("written");
+            snapshots
+        };
+        let (ends, disk) = (Ends::default(), MemoryDisk::new());
+        let (two, _log) = voter(&ends, 2, 1, &[(1, 1)]).await;
+        let (three, _log) =
+            voter_of((side(Era::FIRST.next(7)), &[3]), &ends, 3, 1, &[(1, 1)]).await;
+        take(&two, 4, "too old").await;
+        take(&three, 9, "of another era").await;
+        let own = take(&disk, 5, "rotten").await;
+        disk.tamper(&own.list().await.expect("listed")[0].file, |bytes| bytes[54] ^= 1);
+        let lost = async || own.damaged().await.expect("read").pop().expect("it is damaged");
+        let (log, patient) = (open(ME, &disk).await.expect("new"), patient(&ends, &disk).await);
+        let alone = patient.replace(lost().await, &log, || [ME].into()).await;
+        assert!(alone.expect_err("nobody to ask").to_string().contains("is damaged at byte 52"));
+        let left = patient.replace(lost().await, &log, || [ME, NodeId(3)].into()).await;
+        assert!(matches!(left, Err(RepairError::Elsewhere { .. })), "{left:?}");
+
+        let all = || [1, 2, 3].map(NodeId).into();
+        let waits = patient.replace(lost().await, &log, all);
+        SimRuntime::timeout(Duration::from_secs(60), waits).await.expect_err("none will do");
+        take(&two, 5, "sound").await;
+        patient.replace(lost().await, &log, all).await.expect("replaced");
+        let (_meta, body) = own.latest(GROUP).await.expect("sound").expect("there");
+        assert_eq!(body, "sound");
+    });
+}
+
+#[test]
+fn entries_are_not_kept_beside_a_snapshot_that_has_overruled_them() {
+    SimRuntime::with_seed(3).block_on(async {
+        let ends = Ends::default();
+        let (theirs, two) = voter(&ends, 2, 1, &[(1, 1), (2, 1), (3, 1), (4, 1)]).await;
+        let _three = voter(&ends, 3, 1, &[(1, 1)]).await;
+        let meta = SnapshotMeta { index: Index(3), term: Term(2), membership: Bytes::new() };
+        let theirs = Snapshots::open(theirs).await.expect("opens");
+        theirs.write(GROUP, meta, Bytes::new()).await.expect("written");
+        two.purge_upto(GROUP, Index(1), Term(1), drop).expect("taken");
+        let (disk, salvage) = damaged().await;
+        let patient = patient(&ends, &disk).await;
+        let mut waits = Box::pin(patient.repair(salvage, listed));
+        SimRuntime::timeout(Duration::from_secs(5), &mut waits).await.expect_err("they do not fit");
+        two.truncate_after(GROUP, Index(2), drop).expect("taken");
+        append(&two, vec![record(3, 2)]).await;
+        waits.await.expect("repaired");
+        assert_eq!(open(ME, &disk).await.expect("sound").last(GROUP), Some((Index(3), Term(2))));
     });
 }
 

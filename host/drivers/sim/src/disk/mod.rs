@@ -115,10 +115,9 @@ impl SimDisk {
         locked(&self.platter).ills.marred
     }
 
-    /// Whether its node may stop: it has failed in this life, or has lost what it had.
-    pub(crate) fn is_excuse(&self) -> bool {
-        let ills = &locked(&self.platter).ills;
-        ills.failed || ills.damaged
+    /// Whether it has lost what it had, in this life or one before.
+    pub(crate) fn is_damaged(&self) -> bool {
+        locked(&self.platter).ills.damaged
     }
 
     /// Whether it has failed in this life.

@@ -194,7 +194,7 @@ impl Platter {
         self.durable.clear();
         self.namings.clear();
         self.contents.clear();
-        self.ills.marred = true;
+        (self.ills.damaged, self.ills.marred) = (true, true);
     }
 
     /// Flips a bit of some file; whether any had one to flip.

@@ -33,8 +33,10 @@ impl Clock {
 
     /// What it shows at this virtual time.
     fn local(&self, virtual_ns: u64) -> u64 {
-        let passed = u128::from(virtual_ns.saturating_sub(EPOCH)) * u128::from(self.rate());
-        EPOCH + self.ahead_ns + narrow(passed / u128::from(MILLION))
+        let passed = virtual_ns.saturating_sub(EPOCH);
+        // In two parts, which fit 64 bits: clocks are read at every step.
+        let (whole, rest) = (passed / MILLION, passed % MILLION);
+        EPOCH + self.ahead_ns + whole * self.rate() + rest * self.rate() / MILLION
     }
 
     /// The first virtual time at which it shows at least this.

@@ -18,17 +18,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime as _, Mpsc as _, MpscReceiver as _};
-use quorate_crank::{Post, Usher};
-use quorate_types::{Gone, Inbox as _, Lane, NodeId, SendError, Wire, WireEvent};
+use quorate_types::door::Borrowed;
+use quorate_types::{Gone, Inbox, Lane, NodeId, SendError, Wire, WireEvent};
 
 use self::air::{Air, End, Letter, Track, Way};
-use crate::disk::SimDisk;
 use crate::knobs::Knobs;
 use crate::runtime::{self, MpscReceiver, SimMpsc, SimRuntime, WORLD};
 use crate::world::{World, locked};
 
 /// Where a node's frames go.
-pub(crate) type SimPost = Usher<Post<SimRuntime, SimDisk, SimWire>, SimWire>;
+type SimPost = Arc<dyn AnyInbox>;
+
+/// An inbox without its type: a node has another while it is repaired.
+trait AnyInbox: Send + Sync {
+    fn take(&self, event: WireEvent) -> Borrowed<'_, ()>;
+}
+
+impl<I: Inbox> AnyInbox for I {
+    fn take(&self, event: WireEvent) -> Borrowed<'_, ()> {
+        Box::pin(self.deliver(event))
+    }
+}
 
 /// A lane takes this many frames, like the transport's.
 const QUEUE_MAX: usize = 256;
@@ -63,11 +73,11 @@ impl Mesh {
     }
 
     /// From now on `node` is there: it connects to whom it can reach.
-    pub(crate) fn attach(&self, node: NodeId, post: SimPost) {
+    pub(crate) fn attach(&self, node: NodeId, inbox: impl Inbox) {
         let told = {
             let mut air = locked(&self.air);
             if let Some(port) = air.ports.get_mut(&node) {
-                port.post = Some(post);
+                port.post = Some(Arc::new(inbox));
             }
             // Whoever has not noticed yet that its earlier life is over connects when it has.
             air.connect()
@@ -256,14 +266,9 @@ impl Mesh {
                 WireEvent::Frame { .. } => "frame",
             };
             self.world.note(node, kind, (0, 0));
-            post.deliver(event).await;
+            post.take(event).await;
             self.world.look(node);
         }
-    }
-
-    /// Whether this wire is of the node's present life.
-    fn is_of(&self, wire: &SimWire) -> bool {
-        locked(&self.air).ports.get(&wire.node).is_some_and(|port| port.life == wire.life)
     }
 
     fn post(&self, from: &SimWire, to: NodeId, lane: Lane, frame: &Bytes) -> Result<(), SendError> {
@@ -275,8 +280,6 @@ impl Mesh {
             drop(runtime::spawn_at(to, self.clone().carry(track, letters)));
             link
         });
-        let link = link.clone();
-        drop(air);
         for _ in 0..copies {
             let letter = Letter { at, over, frame: frame.clone() };
             link.try_send(letter).map_err(|_full| SendError::Full)?;
@@ -295,8 +298,7 @@ impl Mesh {
             let size = u64::try_from(letter.frame.len()).unwrap_or(u64::MAX);
             let way = from.0 * 16 + u64::from(lane.number());
             self.world.note(to, "frame", (way, size));
-            post.deliver(WireEvent::Frame { from, lane, frame: letter.frame }).await;
-            self.world.look(to);
+            post.take(WireEvent::Frame { from, lane, frame: letter.frame }).await;
         }
     }
 
@@ -321,19 +323,18 @@ pub(crate) struct SimWire {
 
 impl Wire for SimWire {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        let sent = self.mesh.post(self, to, lane, &frame);
-        if self.mesh.is_of(self) {
+        self.mesh.post(self, to, lane, &frame)?;
+        // An entry is seen before it leaves its node's memory: here, or on its way to the disk.
+        if lane == Lane::Append {
             self.mesh.world.look(self.node);
         }
-        sent
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use quorate_crank::{Contacts, Mailbox, OwnEra};
+    use quorate_crank::repair::Ear;
     use quorate_raft::Profile;
 
     use super::*;
@@ -347,8 +348,7 @@ mod tests {
     /// A life of a node with nobody in it.
     fn begin(mesh: &Mesh, node: NodeId) -> SimWire {
         let wire = mesh.wire(node);
-        let contacts = Contacts::new(node, OwnEra::default(), BTreeMap::new());
-        mesh.attach(node, Usher { contacts, inside: Post::new(Mailbox::default()) });
+        mesh.attach(node, Ear::default());
         wire
     }
 

@@ -1,0 +1,259 @@
+//! From a data directory to groups that run, in the one order that real and simulated nodes share:
+//!
+//! 1. [`Kept::open`]: whatever can be refused about a directory is refused, and what is damaged in
+//!    it is fetched anew. Until then the node promises nothing to anybody.
+//! 2. [`Kept::admit`]: its peers hear what it votes from, and may refuse that.
+//! 3. [`Admitted::start`]: its groups begin, behind the fence of admission.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use openraft_rt::AsyncRuntime;
+use quorate_raft::{Observer, Raft, RaftOptions};
+use quorate_storage::{
+    BlobError, Blobs, DataDir, DataDirError, Directories, DirectoriesError, Identity, LifeError,
+    Log, LogOptions, OpenError, SnapshotError, Snapshots, begin_life,
+};
+use quorate_types::{Disk, Faults, Inbox, NodeId, Wire};
+
+use crate::admission::{AdmissionError, Desk, Fence, Porch, Presence};
+use crate::blobs::BlobExchange;
+use crate::contacts::{Contact, Contacts, Dial, Listener, Usher};
+use crate::era::OwnEra;
+use crate::groups::Groups;
+use crate::post::{Mailbox, Post};
+use crate::repair::{Counter, Ear, Patient, Pharmacy, RepairError, Side};
+
+/// Is told which peers belonged to the cluster before it was begun anew, and do no more.
+pub type NoteFormers = Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync>;
+
+/// Where a node gets its wire from: one for a repair, if it needs any, and then one for its life.
+pub trait Network: Sync {
+    /// What it gives.
+    type Wire: Wire;
+    /// Why it may not.
+    type Error: std::error::Error + Send + 'static;
+
+    /// The members that the node's file names, itself included.
+    fn file(&self) -> BTreeMap<NodeId, Contact>;
+
+    /// A wire to those, which brings what arrives to `inbox`; and how it is told of others.
+    fn connect(
+        &self,
+        inbox: impl Inbox,
+        formers: NoteFormers,
+    ) -> impl Future<Output = Result<(Self::Wire, Dial), Self::Error>> + Send;
+
+    /// Ends it, so that another can take its place.
+    fn disconnect(&self, wire: Self::Wire) -> impl Future<Output = ()> + Send;
+}
+
+/// Why a data directory cannot be used; `E` is the network's error.
+#[derive(Debug, thiserror::Error)]
+pub enum KeptError<E> {
+    /// It is not this node's.
+    #[error(transparent)]
+    Identity(#[from] DataDirError),
+    /// What it remembers of others cannot be read.
+    #[error(transparent)]
+    Directories(#[from] DirectoriesError),
+    /// Its next life cannot begin.
+    #[error(transparent)]
+    Life(#[from] LifeError),
+    /// Its snapshots cannot be read.
+    #[error(transparent)]
+    Snapshots(#[from] SnapshotError),
+    /// Its log does not open.
+    #[error(transparent)]
+    Log(#[from] OpenError),
+    /// Its blobs do not open.
+    #[error(transparent)]
+    Blobs(#[from] BlobError),
+    /// It is damaged, and stays so.
+    #[error(transparent)]
+    Repair(#[from] RepairError),
+    /// It is damaged, and nobody can be asked.
+    #[error(transparent)]
+    Network(E),
+}
+
+/// Why a node was not admitted; `E` is the network's error.
+#[derive(Debug, thiserror::Error)]
+pub enum AdmitError<E> {
+    /// Nobody can be asked.
+    #[error(transparent)]
+    Network(E),
+    /// It may not vote from its directory.
+    #[error(transparent)]
+    Refused(AdmissionError),
+}
+
+/// A data directory, open and sound.
+pub struct Kept<RT: AsyncRuntime, D: Disk> {
+    /// Its log.
+    pub log: Log<RT, D>,
+    disk: D,
+    identity: Identity,
+    life: u64,
+    directories: Directories<D>,
+    snapshots: Snapshots<D>,
+    blobs: Blobs<D>,
+}
+
+impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
+    /// Opens the directory of `identity`, or makes it; segments of its log have `segment_bytes`.
+    /// Damage is told to `damaged` and then repaired, which waits for as long as others are silent.
+    pub async fn open<N: Network>(
+        (disk, identity): (D, Identity),
+        segment_bytes: u32,
+        faults: &Faults,
+        network: &N,
+        damaged: impl Fn(&dyn std::error::Error),
+    ) -> Result<Self, KeptError<N::Error>> {
+        let data_dir = DataDir::open_or_create(&disk, identity).await?;
+        let identity = data_dir.identity().clone();
+        let directories = Directories::open(disk.clone()).await?.planted(faults);
+        let life = begin_life(&disk).await?;
+        let options = LogOptions { directory: identity.directory, segment_bytes };
+        let snapshots = Snapshots::open(disk.clone()).await?;
+        let ask = || Asking::<RT, D, N>::begin(network, &identity, (&disk, &options, &snapshots));
+        let (log, recovered) = match Log::open(disk.clone(), options.clone(), faults).await {
+            Ok(opened) => opened,
+            Err(damage) => {
+                let salvage = crate::repair::salvage(&disk, &options, damage).await?;
+                damaged(&salvage.damage);
+                let asking = ask().await?;
+                let repaired = asking.patient.repair(salvage, || asking.contacts.listed()).await;
+                network.disconnect(asking.wire).await;
+                repaired?;
+                Log::open(disk.clone(), options.clone(), faults).await?
+            }
+        };
+        for lost in snapshots.damaged().await? {
+            damaged(&lost.damage);
+            let asking = ask().await?;
+            let replaced = asking.patient.replace(lost, &log, || asking.contacts.listed()).await;
+            network.disconnect(asking.wire).await;
+            replaced?;
+        }
+        tracing::info!(
+            directory = %identity.directory,
+            era = identity.era.map(|era| era.to_string()),
+            life,
+            created = data_dir.created(),
+            closed_in_order = recovered.sealed,
+            torn_bytes = recovered.torn_bytes,
+            "data directory opened"
+        );
+        let blobs = Blobs::open(disk.clone()).await?;
+        Ok(Self { log, disk, identity, life, directories, snapshots, blobs })
+    }
+
+    /// Connects, and returns once this node may vote. `boot` is drawn at each start; `hall` stands
+    /// before the post, for rooms that the crank does not know.
+    pub async fn admit<N: Network, I: Inbox>(
+        self,
+        network: &N,
+        boot: u64,
+        hall: impl FnOnce(Post<RT, D, N::Wire>) -> I,
+    ) -> Result<Admitted<RT, D, N::Wire>, AdmitError<N::Error>> {
+        let Self { log, disk, identity, life, directories, snapshots, blobs } = self;
+        let Identity { cluster, node, directory, era, .. } = identity;
+        let era = OwnEra::from(era);
+        let contacts = Contacts::new(node, era.clone(), network.file());
+        let file = contacts.listed();
+        let pharmacy =
+            Pharmacy::new((cluster.clone(), era.clone()), log.clone(), snapshots.clone());
+        let (ends, listed) = (log.clone(), contacts.clone());
+        let position = Box::new(move || ends.counts().position);
+        let voters = Box::new(move || listed.voters());
+        let presence = Presence { node, cluster, directory, life, boot, era, position, voters };
+        let desk = Desk::new(presence, directories);
+        let mailbox = Mailbox::default();
+        let post = Post::new(mailbox.clone());
+        let inside = Counter { pharmacy: pharmacy.clone(), inside: hall(post.clone()) };
+        let inside = Porch { desk: desk.clone(), inside };
+        let usher = Usher { contacts: contacts.clone(), inside };
+        let connected = network.connect(usher, desk.note_formers()).await;
+        let (wire, dial) = connected.map_err(AdmitError::Network)?;
+        desk.open(wire.clone());
+        contacts.open::<RT, _>(wire.clone(), dial, disk).await;
+        if let Err(refusal) = desk.admit(&file).await {
+            network.disconnect(wire).await;
+            return Err(AdmitError::Refused(refusal));
+        }
+        let blobs = BlobExchange::new(node, file.len(), blobs, wire.clone());
+        Ok(Admitted { log, desk, wire, mailbox, blobs, snapshots, contacts, pharmacy, post })
+    }
+}
+
+/// A node that asks others for what it has lost. Its file may be older than the cluster's members,
+/// so the newest list is asked for as by a node that runs.
+struct Asking<RT, D, N: Network> {
+    patient: Patient<RT, D, N::Wire>,
+    contacts: Contacts<N::Wire>,
+    wire: N::Wire,
+}
+
+impl<RT: AsyncRuntime, D: Disk, N: Network> Asking<RT, D, N> {
+    async fn begin(
+        network: &N,
+        own: &Identity,
+        (disk, options, snapshots): (&D, &LogOptions, &Snapshots<D>),
+    ) -> Result<Self, KeptError<N::Error>> {
+        let contacts = Contacts::new(own.node, own.era.into(), network.file());
+        let ear = Ear::default();
+        let usher = Usher { contacts: contacts.clone(), inside: ear.clone() };
+        let connected = network.connect(usher, Box::new(drop)).await;
+        let (wire, dial) = connected.map_err(KeptError::Network)?;
+        contacts.open::<RT, _>(wire.clone(), dial, disk.clone()).await;
+        let side = Side { cluster: own.cluster.clone(), era: own.era };
+        let kept = (disk.clone(), options.clone(), snapshots.clone());
+        let patient = Patient::new((own.node, side), kept, (wire.clone(), ear));
+        Ok(Self { patient, contacts, wire })
+    }
+}
+
+/// A node that may vote.
+pub struct Admitted<RT: AsyncRuntime, D: Disk, W: Wire> {
+    /// Its log.
+    pub log: Log<RT, D>,
+    /// Says whether a peer has refused it since.
+    pub desk: Desk<RT, D, W>,
+    /// Other nodes.
+    pub wire: W,
+    /// Where its kernel's inputs arrive.
+    pub mailbox: Mailbox,
+    /// Content.
+    pub blobs: BlobExchange<RT, D, W>,
+    snapshots: Snapshots<D>,
+    contacts: Contacts<W>,
+    pharmacy: Pharmacy<RT, D, W>,
+    post: Post<RT, D, W>,
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Admitted<RT, D, W> {
+    /// Starts every group of the layout in `options`, once. None has heard of anybody when this
+    /// returns. `observe` may stand between them and the node.
+    pub async fn start<O: Observer + 'static>(
+        &self,
+        options: RaftOptions,
+        observe: impl FnOnce(Listener<W>) -> O,
+    ) -> Result<Groups<RT, D>, quorate_raft::StartError> {
+        let listener = Listener { contacts: self.contacts.clone(), inside: self.mailbox.clone() };
+        let observer: Arc<dyn Observer> = Arc::new(observe(listener));
+        let mut rafts = Vec::new();
+        for group in options.layout.groups() {
+            let options = RaftOptions { group, ..options.clone() };
+            let (log, snapshots) = (self.log.clone(), self.snapshots.clone());
+            let fence = Fence::new(self.desk.clone(), self.wire.clone());
+            rafts.push(Raft::start(options, log, snapshots, fence, Arc::clone(&observer)).await?);
+        }
+        let groups = Groups::new(options.layout, rafts);
+        let counted = self.blobs.clone();
+        self.contacts.count_for(move |members| counted.set_members(members));
+        self.post.open(groups.clone(), self.blobs.clone());
+        self.pharmacy.open(self.wire.clone(), groups.clone());
+        Ok(groups)
+    }
+}
