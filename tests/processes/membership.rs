@@ -480,3 +480,22 @@ fn a_key_is_made_once() {
     assert!(first.starts_with("12D3KooW"), "{first}");
     assert_eq!(print(&file), first);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_that_was_admitted_under_another_id_than_its_file_says_is_refused() {
+    let mut stage = Stage::of(3).await;
+    let new = stage.newcomer(5, 1);
+    let mistyped = new.place.replace("5@", "4@");
+    stage.done(&format!("cluster member add {mistyped} --peer {}", new.peer));
+    stage.start(&new);
+    assert!(!stage.joined[0].end().success());
+    let said = std::fs::read_to_string(new.file.with_file_name("log.jsonl")).expect("a log");
+    assert!(said.contains("admitted as node n4") && said.contains("member remove 4"), "{said}");
+    // What it advises works.
+    stage.urls.pop();
+    stage.done("cluster member remove 4");
+    stage.done(&format!("cluster member add {} --peer {}", new.place, new.peer));
+    std::fs::remove_dir_all(new.file.with_file_name("data")).expect("ours");
+    stage.start(&new);
+    stage.until_voters(&[1, 2, 3, 5], &[1, 2, 3]).await;
+}

@@ -158,7 +158,7 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
         hall: impl FnOnce(Post<RT, D, N::Wire>) -> I,
     ) -> Result<Admitted<RT, D, N::Wire>, AdmitError<N::Error>> {
         let Self { log, disk, identity, life, directories, snapshots, blobs } = self;
-        let Identity { cluster, node, directory, era, .. } = identity;
+        let Identity { cluster, node, peer, directory, era } = identity;
         let era = OwnEra::from(era);
         let contacts = Contacts::new(node, era.clone(), network.file());
         let file = contacts.listed();
@@ -178,7 +178,13 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
         let (wire, dial) = connected.map_err(AdmitError::Network)?;
         desk.open(wire.clone());
         contacts.open::<RT, _>(wire.clone(), dial, disk).await;
-        if let Err(refusal) = desk.admit(&file).await {
+        // Peers know a node by its key alone. Whoever has accepted it has given its list before.
+        let admitted = desk.admit(&file).await.and_then(|()| {
+            contacts
+                .other_id_of(&peer)
+                .map_or(Ok(()), |listed| Err(AdmissionError::OtherId { node, listed }))
+        });
+        if let Err(refusal) = admitted {
             network.disconnect(wire).await;
             return Err(AdmitError::Refused(refusal));
         }

@@ -188,6 +188,13 @@ impl<W: Wire> Contacts<W> {
         self.0.state().listed.keys().copied().collect()
     }
 
+    /// Another id than its own under which the key of this node, `peer`, is listed.
+    pub(crate) fn other_id_of(&self, peer: &str) -> Option<NodeId> {
+        let is_other =
+            |(id, listed): &(&NodeId, &Contact)| **id != self.0.node && listed.peer == peer;
+        self.0.state().listed.iter().find(is_other).map(|(id, _listed)| *id)
+    }
+
     /// Who votes in the system group, as its log says here; nobody before that is known.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.0.state().voters.clone()

@@ -59,9 +59,9 @@ pub enum AdmissionError {
     #[error(
         "the data directory of node {node} is of era {own} of the cluster, which was begun anew as \
          era {now} since, from a backup or from a survivor, as node {witness} says: what this node \
-         holds is no part of it any more. Copy `data_dir` aside if something in it may be missed, \
-         then empty it, add the node under a number that was never used, `quorate cluster member \
-         add NEW@ADDRESS --peer PEER`, and start it with `joins = true` under [node]"
+         holds is no part of it any more, and an emptied directory counts as of era 0. So {}; or, \
+         where {node} is no member now, `quorate cluster member add NEW@ADDRESS --peer PEER`",
+        join_anew(.node)
     )]
     EarlierEra {
         /// This node.
@@ -105,6 +105,20 @@ pub enum AdmissionError {
         own: String,
         /// The witness's.
         theirs: String,
+    },
+    /// Its members know its key under another id than its file says.
+    #[error(
+        "this is node {node} by its file, and its key was admitted as node {listed}: it would vote in \
+         the name of that one. At a member run `quorate cluster member remove {}`, then `quorate \
+         cluster member add NEW@ADDRESS --peer PEER` with an id that was never used; write that id \
+         into this file, and empty `data_dir`",
+        listed.0
+    )]
+    OtherId {
+        /// This node, by its file.
+        node: NodeId,
+        /// As its members list it.
+        listed: NodeId,
     },
     /// That it was admitted could not be kept.
     #[error("that this node may vote could not be kept: {0}")]

@@ -62,7 +62,7 @@ fn a_member_of_the_era_before_is_refused_by_name_and_harms_nobody() {
         let (now, inside) = sole(NOW, 1, &ends).await;
         let (old, _) = sole(Era::FIRST, 2, &ends).await;
         let said = admit(&old).await.expect_err("its cluster was begun anew");
-        let advice = ["data_dir", "member add", "joins = true"];
+        let advice = ["member replace 2", "member add", "joins = true"];
         assert_says(&said, &["era 0", "era 1:0", "node n1 says"]);
         assert_says(&said, &advice);
         pause(SAY_EVERY * 3).await;
