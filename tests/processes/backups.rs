@@ -288,3 +288,18 @@ async fn one_that_is_restored_beside_a_running_cluster_is_refused_and_writes_go_
         client.task(*task, Consistency::Linearizable).await.expect("nothing is put over it");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_that_was_given_before_a_backup_is_not_given_after_its_restore() {
+    let mut stage = Stage::of(1, 1).await;
+    let peer = quorate_types::member::peer_of_key(&quorate_types::Digest::of(b"a key"));
+    let add = format!("cluster member add 2@127.0.0.1:9 --peer {peer}");
+    stage.done(&add);
+    let file = stage.backup("two.backup");
+    stage.cluster.stop(WITHIN);
+    fs::remove_dir_all(stage.data(1)).expect("ours");
+    stage.done(&stage.restore(1, &file, ""));
+    stage.cluster.start().expect("it starts");
+    stage.cluster.wait_all_ready(WITHIN).await.expect("it serves");
+    stage.refused(&add, 4, &[]);
+}

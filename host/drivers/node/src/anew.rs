@@ -75,6 +75,12 @@ pub(crate) struct State {
     pub(crate) ledger: Ledger,
 }
 
+/// The highest node id that the era of these states has given.
+fn ids_given(states: &[State]) -> NodeId {
+    let system = states.iter().find(|state| state.place.group == GroupId::SYSTEM);
+    system.map_or(NodeId(0), |state| NodeId(state.ledger.roster().next_id().0 - 1))
+}
+
 /// How the era begins on one node.
 pub(crate) struct Plan<'a> {
     pub(crate) config: &'a NodeConfig,

@@ -20,7 +20,7 @@ use quorate_types::{Era, Faults, GroupId, Index, NodeId};
 use serde::Serialize;
 
 use super::{Begun, FORMERS, Failure, LayOutError, Place, Plan, RECOVERED, State};
-use super::{beside, check_place, clear, lay_out, members_of, new_mark};
+use super::{beside, check_place, clear, ids_given, lay_out, members_of, new_mark};
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
 
@@ -146,12 +146,12 @@ fn plan<'a>(config: &'a NodeConfig, era: Era, states: &[State]) -> Plan<'a> {
         Some(roster) => roster.members().cloned().collect(),
         None => members_of(config),
     };
-    let given = roster.map_or(NodeId(0), |roster| NodeId(roster.next_id().0 - 1));
+    let ids_given = ids_given(states);
     let (own, formers): (Vec<_>, Vec<_>) = listed.into_iter().partition(|one| one.id == node);
     // It may have moved since.
     let own = members_of(config).into_iter().find(|one| one.id == node).or(own.into_iter().next());
     let reason = format!("the cluster lost its quorum and goes on from node {node}");
-    Plan { config, era, members: own.into_iter().collect(), ids_given: given, reason, formers }
+    Plan { config, era, members: own.into_iter().collect(), ids_given, reason, formers }
 }
 
 async fn find(config: &NodeConfig) -> Result<Found, RecoverError> {

@@ -17,7 +17,7 @@ use quorate_types::{Digest, Era, NodeId};
 
 use super::new_mark;
 use super::{Begun, LayOutError, Place, Plan, RESTORED, State};
-use super::{beside, check_place, clear, lay_out, members_of};
+use super::{beside, check_place, clear, ids_given, lay_out, members_of};
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
 use crate::storage::{BackedUp, look_at_backup, read_group};
@@ -156,7 +156,7 @@ pub fn restore<'a>(
         let formers = formers_of(&states, &members);
         let groups = states.iter().map(|state| state.place).collect();
         let reason = format!("the cluster was restored from a backup of era {}", head.era);
-        let plan = Plan { config, era, members, ids_given: NodeId(0), reason, formers };
+        let plan = Plan { config, era, members, ids_given: ids_given(&states), reason, formers };
         let disk = lay_out(&anew, &plan, states).await?;
         let store = Blobs::open(disk.clone()).await.map_err(|error| written(error.into()))?;
         // What follows the groups is blobs, of which one at a time is held.
