@@ -22,7 +22,10 @@ pub enum OpenError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// Something that was durable cannot be read.
-    #[error("`{file}` is damaged at byte {offset}: {reason}. It is left as it is: {JOIN_ANEW}")]
+    #[error(
+        "`{file}` is damaged at byte {offset}: {reason}. A node that starts fetches its log from the \
+         other voters; where that cannot be, {JOIN_ANEW}"
+    )]
     Damaged {
         /// The file.
         file: String,

@@ -201,7 +201,7 @@ impl Salvage {
         pen.put(Head::of_group(Kind::Seal, GroupId(0)), &[]).await?;
         pen.finish().await?;
         put_in_place(disk, &scratch).await?;
-        tracing::warn!(damage = %self.damage, first, "the log was written anew from other voters'");
+        tracing::warn!(first, "the log was written anew from other voters'");
         Ok(())
     }
 }
