@@ -47,6 +47,7 @@ const _: () = assert!(WINDOW_BYTES + COMMAND_BYTES_MAX + (1 << 20) < LANE_BYTES_
 /// this span. The lane moves at hundreds of megabytes a second.
 const FULL_RETRY: Duration = Duration::from_millis(2);
 
+type Timer<RT> = Pin<Box<<RT as AsyncRuntime>::Sleep>>;
 type Answer<RT> = Result<StreamAppendResult<Tc<RT>>, RPCError<Tc<RT>>>;
 
 struct Sent<RT: AsyncRuntime> {
@@ -67,15 +68,15 @@ pub(crate) struct Pipeline<RT: AsyncRuntime, S> {
     input: Option<S>,
     sent: VecDeque<Sent<RT>>,
     sent_bytes: usize,
-    /// One that found the lane full, and when it tries again.
-    held: Option<(Message, Pin<Box<RT::Sleep>>)>,
+    /// One that found the lane full, its bytes, and when it tries again.
+    held: Option<(Message, usize, Timer<RT>)>,
     /// Set when a request could not be sent; it fails after the answers before it.
     unsent: Option<Lost>,
     /// Set when a follower took only the first part of a request. What was sent behind it is void,
     /// and openraft would take the rest for sent: it has to begin anew from there.
     cut: bool,
     /// One timer for the oldest request, made only when it must be waited for.
-    timer: Option<Pin<Box<RT::Sleep>>>,
+    timer: Option<Timer<RT>>,
     /// Whether a request was taken from the input.
     begun: bool,
     ended: bool,
@@ -112,12 +113,12 @@ where
 
     /// Sends what there is to send, as far as the window goes.
     fn fill(&mut self, context: &mut Context<'_>) {
-        if let Some((_append, again)) = &mut self.held {
+        if let Some((.., again)) = &mut self.held {
             if again.as_mut().poll(context).is_pending() {
                 return;
             }
-            if let Some((append, _again)) = self.held.take() {
-                self.send(append, context);
+            if let Some((append, bytes, _again)) = self.held.take() {
+                self.send(append, bytes, context);
             }
         }
         while self.has_room() {
@@ -140,13 +141,15 @@ where
 
     fn take(&mut self, append: Append, context: &mut Context<'_>) {
         let follows = std::mem::replace(&mut self.begun, true);
+        let mut bytes = append.bytes();
         if follows && append.entries.is_empty() && self.lane == Lane::Append {
             let Some(before) = self.sent.pop_back_if(|_before| self.outbox.confirms()) else {
                 return self.outbox.tell(self.peer, self.lane, &Message::Append(append));
             };
             self.sent_bytes -= before.bytes;
+            bytes = before.bytes;
         }
-        self.send(Message::Append(append), context);
+        self.send(Message::Append(append), bytes, context);
     }
 
     fn has_room(&self) -> bool {
@@ -154,9 +157,10 @@ where
         free && self.sent.len() < WINDOW && self.sent_bytes < WINDOW_BYTES
     }
 
-    fn send(&mut self, message: Message, context: &mut Context<'_>) {
+    /// Its answer frees `bytes` of the window.
+    fn send(&mut self, message: Message, bytes: usize, context: &mut Context<'_>) {
         let Message::Append(append) = &message else { return };
-        let (prev, bytes) = (append.prev, append.bytes());
+        let prev = append.prev;
         let last = append.entries.last().map(|entry| entry.log_id).or(prev);
         match self.outbox.ask(self.peer, self.lane, &message) {
             Ok(asked) => {
@@ -170,7 +174,7 @@ where
                 if again.as_mut().poll(context).is_ready() {
                     context.waker().wake_by_ref();
                 }
-                self.held = Some((message, again));
+                self.held = Some((message, bytes, again));
             }
             Err(error @ (SendError::Unconnected | SendError::TooLarge)) => {
                 self.unsent = Some(error.into());
@@ -306,6 +310,41 @@ mod tests {
         }
     }
 
+    fn id(index: u64) -> LogId {
+        LogId::new(CommittedLeaderId::new(1), index)
+    }
+
+    fn entry(index: u64) -> Entry {
+        Entry { log_id: id(index), payload: EntryPayload::Blank }
+    }
+
+    fn request(
+        prev_log_id: Option<LogId>,
+        entries: Vec<Entry>,
+    ) -> AppendEntriesRequest<Tc<TokioRuntime>> {
+        let vote = Vote::new_committed(1, 1);
+        AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None }
+    }
+
+    #[test]
+    fn a_notice_in_the_place_of_an_append_takes_as_much_of_the_window() {
+        TokioRuntime::run(async {
+            let outbox = Outbox::<TokioRuntime>::new(GroupId(0), Sink(Arc::default()), 1);
+            outbox.set_confirms(true);
+            let (requests, input) = futures::channel::mpsc::unbounded();
+            let within = Duration::from_secs(60);
+            let mut pipeline = Pipeline::new(outbox, NodeId(2), Lane::Append, within, input);
+            let mut windows = Vec::new();
+            for next in [request(None, vec![entry(0), entry(1)]), request(Some(id(1)), Vec::new())]
+            {
+                requests.unbounded_send(next).expect("open");
+                assert!(futures::poll!(pipeline.next()).is_pending());
+                windows.push((pipeline.sent.len(), pipeline.sent_bytes));
+            }
+            assert!(windows[0].1 > 0 && windows[0] == windows[1], "{windows:?}");
+        });
+    }
+
     #[test]
     fn what_a_follower_took_in_part_begins_anew_from_there() {
         TokioRuntime::run(part_taken());
@@ -314,14 +353,6 @@ mod tests {
     async fn part_taken() {
         let frames = Arc::default();
         let outbox = Outbox::<TokioRuntime>::new(GroupId(0), Sink(Arc::clone(&frames)), 1);
-        let id = |index| LogId::new(CommittedLeaderId::new(1), index);
-        let entry = |index| Entry { log_id: id(index), payload: EntryPayload::Blank };
-        let request = |prev, entries| AppendEntriesRequest {
-            vote: Vote::new_committed(1, 1),
-            prev_log_id: prev,
-            entries,
-            leader_commit: None,
-        };
         let requests =
             [request(None, vec![entry(0), entry(1)]), request(Some(id(1)), vec![entry(2)])];
         // Nothing new comes, as in a group at rest.
