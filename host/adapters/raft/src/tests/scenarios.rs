@@ -164,7 +164,7 @@ async fn a_follower_far_behind_is_sent_a_snapshot<RT: AsyncRuntime>() {
     cluster.input_bytes = 0;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
-    cluster.until("the log cut", |c| c.status(leader).purged > Index(120)).await;
+    write_until_cut(&mut cluster, leader, Index(120)).await;
     cluster.boot(away).await;
     cluster.settle().await;
     assert!(!cluster.told(away).restored.is_empty(), "it came by snapshot");
@@ -174,6 +174,20 @@ async fn a_follower_far_behind_is_sent_a_snapshot<RT: AsyncRuntime>() {
     assert!(cluster.told(away).restored[0] > Index(120));
     cluster.submit(1).await;
     cluster.settle().await;
+}
+
+/// A snapshot that falls due while another is being sent is put off until as many entries more have come.
+async fn write_until_cut<RT: AsyncRuntime>(
+    cluster: &mut Cluster<RT>,
+    leader: NodeId,
+    beyond: Index,
+) {
+    for _round in 0..100 {
+        if cluster.status(leader).purged <= beyond {
+            cluster.submit(5).await;
+        }
+    }
+    cluster.until("the log cut", |c| c.status(leader).purged > beyond).await;
 }
 
 async fn a_follower_catches_up_by_snapshot_while_the_log_grows<RT: AsyncRuntime>() {
@@ -192,7 +206,7 @@ async fn a_follower_catches_up_by_snapshot_while_the_log_grows<RT: AsyncRuntime>
     cluster.input_bytes = 0;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
-    cluster.until("the log cut", |c| c.status(leader).purged > Index(100)).await;
+    write_until_cut(&mut cluster, leader, Index(100)).await;
     cluster.boot(away).await;
     // Sending takes a second, in which there is enough for several snapshots.
     let mut rounds = 0;
