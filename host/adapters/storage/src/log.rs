@@ -67,9 +67,12 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    /// Segments of 16 MiB: a roll every few seconds at full speed, and recovery reads one in 10 ms.
+    /// A roll every few seconds at full speed, and recovery reads one in 10 ms.
+    pub const SEGMENT_BYTES: u32 = 16 << 20;
+
+    /// With segments of [`SEGMENT_BYTES`](Self::SEGMENT_BYTES).
     pub fn new(directory: DirectoryId) -> Self {
-        Self { directory, segment_bytes: 16 << 20 }
+        Self { directory, segment_bytes: Self::SEGMENT_BYTES }
     }
 }
 
@@ -294,10 +297,12 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         self.wake();
         let mut progress = self.0.progress.clone();
         while progress.changed().await.is_ok() {}
-        match &self.0.shared.lock().failed {
-            Some(error) => Err(Arc::clone(error)),
-            None => Ok(()),
-        }
+        self.failure().map_or(Ok(()), Err)
+    }
+
+    /// Why it takes nothing any more, if a write has failed: also one that nobody waited for.
+    pub fn failure(&self) -> Option<Arc<LogError>> {
+        self.0.shared.lock().failed.clone()
     }
 
     fn check_size(&self, body: &Bytes) -> Result<(), SubmitError> {

@@ -16,6 +16,7 @@ use quorate_raft::{Profile, RaftOptions};
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
 use quorate_types::door::Borrowed;
+use quorate_types::text::told;
 use quorate_types::{Digest, Door, Era, Faults, GroupId, NodeId, Time};
 use quorate_wasm::{AgentHosts, CompileCache, CompilerProgram, PolicyHosts, builtin};
 
@@ -172,7 +173,8 @@ impl Node {
     /// process should end.
     pub fn failure(&self) -> Option<String> {
         let refused = || self.desk.failure().map(ToString::to_string);
-        self.disk.failure().or_else(|| self.handle.failure()).or_else(refused)
+        let unwritten = || self.log.failure().map(|error| told(&*error));
+        self.disk.failure().or_else(|| self.handle.failure()).or_else(unwritten).or_else(refused)
     }
 
     /// Stops in order: whoever waits is told, leadership is handed over, the log is closed, and
@@ -320,20 +322,20 @@ async fn open(
     if let Some((verb, left)) = crate::anew::unfinished(dir) {
         return Err(StartError::Unfinished { verb, left });
     }
-    let LogOptions { directory, segment_bytes } = LogOptions::new(DirectoryId(entropy()));
     let identity = Identity {
         cluster: config.cluster.id.clone(),
         node: config.id(),
         peer: quorate_transport::peer_id_of(peers.key),
-        directory,
+        directory: DirectoryId(entropy()),
         // One that joins is told.
         era: (!config.node.joins).then_some(Era::FIRST),
     };
     let unusable = |source| StartError::DataDir { dir: dir.clone(), source };
     let disk = FileDisk::open(dir).map_err(|error| unusable(error.into()))?;
-    let kept = Kept::open((disk.clone(), identity), segment_bytes, faults, peers, |damage| {
-        tracing::error!(%damage, "the data directory is damaged; other members are asked");
-    });
+    let kept =
+        Kept::open((disk.clone(), identity), LogOptions::SEGMENT_BYTES, faults, peers, |damage| {
+            tracing::error!(%damage, "the data directory is damaged; other members are asked");
+        });
     Ok((disk, kept.await.map_err(|error| unusable(error.into()))?))
 }
 
