@@ -20,7 +20,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use openraft_rt_tokio::TokioRuntime;
-use quorate_ledger::{LEAP, Ledger, Rebirth, RosterMember};
+use quorate_ledger::{LEAP, Ledger, Rebirth, Roster, RosterMember};
 use quorate_raft::{committed_mark, founding_membership, vote_for_itself};
 use quorate_storage::{
     DataDir, Directories, DirectoryId, Identity, Life, Log, LogOptions, SnapshotMeta, Snapshots,
@@ -75,10 +75,15 @@ pub(crate) struct State {
     pub(crate) ledger: Ledger,
 }
 
+/// The members, as the system group among these states has them.
+fn roster_of(states: &[State]) -> Option<&Roster> {
+    let system = states.iter().find(|state| state.place.group == GroupId::SYSTEM)?;
+    Some(system.ledger.roster())
+}
+
 /// The highest node id that the era of these states has given.
 fn ids_given(states: &[State]) -> NodeId {
-    let system = states.iter().find(|state| state.place.group == GroupId::SYSTEM);
-    system.map_or(NodeId(0), |state| NodeId(state.ledger.roster().next_id().0 - 1))
+    roster_of(states).map_or(NodeId(0), |roster| NodeId(roster.next_id().0 - 1))
 }
 
 /// How the era begins on one node.

@@ -20,7 +20,7 @@ use quorate_types::{Era, Faults, GroupId, Index, NodeId};
 use serde::Serialize;
 
 use super::{Begun, FORMERS, Failure, LayOutError, Place, Plan, RECOVERED, State};
-use super::{beside, check_place, clear, ids_given, lay_out, members_of, new_mark};
+use super::{beside, check_place, clear, ids_given, lay_out, members_of, new_mark, roster_of};
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
 
@@ -140,9 +140,7 @@ pub fn recover(config: &NodeConfig) -> Borrowed<'_, Result<Begun, RecoverError>>
 /// A node that stands for itself; all others belonged to the cluster before.
 fn plan<'a>(config: &'a NodeConfig, era: Era, states: &[State]) -> Plan<'a> {
     let node = config.id();
-    let system = states.iter().find(|state| state.place.group == GroupId::SYSTEM);
-    let roster = system.map(|state| state.ledger.roster());
-    let listed: Vec<RosterMember> = match roster.filter(|roster| roster.begun()) {
+    let listed: Vec<RosterMember> = match roster_of(states).filter(|roster| roster.begun()) {
         Some(roster) => roster.members().cloned().collect(),
         None => members_of(config),
     };
