@@ -45,6 +45,7 @@ use quorate_storage::{Directories, DirectoryId, Life, Verdict};
 use quorate_types::quorum::majority;
 use quorate_types::{Disk, Gone, Lane, NodeId, Wire};
 
+use crate::contacts::Listing;
 use crate::era::OwnEra;
 use crate::queue::Queue;
 use elsewhere::Places;
@@ -73,6 +74,14 @@ const TELL_EVERY: Duration = Duration::from_secs(5);
 const fn witnesses(voters: usize) -> usize {
     // Alone it is its own quorum, and nobody remembers it.
     if voters <= 1 { 0 } else { voters + 1 - majority(voters) }
+}
+
+/// Whether enough members of a list have accepted this node. Who is not on it may have been removed,
+/// and knows nothing of what happened since.
+fn are_witnesses(accepted: &BTreeSet<NodeId>, listing: &Listing) -> bool {
+    let Listing::Among(members) = listing else { return false };
+    // A list that names nobody else came from somebody, and so is of the past.
+    accepted.intersection(members).count() >= witnesses(members.len()).max(1)
 }
 
 /// This node, as it presents itself.
@@ -184,8 +193,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 
     /// Returns once this node may vote from its directory: `voters` are those of its file. A new
-    /// directory waits for as long as too few others answer.
-    pub async fn admit(&self, voters: &BTreeSet<NodeId>) -> Result<(), AdmissionError> {
+    /// directory waits for as long as too few others answer, of those or of the members that
+    /// `listing` names: some may have been removed since the file was written.
+    pub async fn admit(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        listing: impl Fn() -> Listing,
+    ) -> Result<(), AdmissionError> {
         let (node, own) = (self.0.own.node, self.0.own.life());
         let before = self.0.directories.lock().await.of(node);
         let is_known = before.is_some_and(|before| before.directory == own.directory);
@@ -203,10 +217,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
                 return Err(refused.clone());
             }
             let now = RT::Instant::now();
+            let listed = listing();
             let is_in_doubt = lock(&self.0.places).is_in_doubt();
             let missing: Vec<NodeId> = {
                 let accepted = lock(&self.0.accepted);
-                let enough = accepted.len() >= needed;
+                let enough = accepted.len() >= needed || are_witnesses(&accepted, &listed);
                 if !is_in_doubt && (enough || (is_known && now >= begun + ANSWER_WITHIN)) {
                     break;
                 }
@@ -218,7 +233,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
                 tell_at = now + TELL_EVERY;
                 tracing::info!(
                     %node, directory = %own.directory, ?missing, needed,
-                    "waits for other members before it votes from a new data directory"
+                    "waits for other members before it votes from a new data directory: start \
+                     them, or `quorate cluster member remove` those that will not come"
                 );
             }
             match RT::select2(self.0.changed.pop(), RT::sleep(ASK_EVERY)).await {
@@ -226,6 +242,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
             }
         }
         if !is_known {
+            // Peers know a node by its key alone. Whoever has accepted it has given its list before.
+            if let Listing::As(listed) = listing() {
+                return Err(AdmissionError::OtherId { node, listed });
+            }
             let settled = self.0.directories.lock().await.settle(node, own).await;
             settled.map_err(|error| AdmissionError::Disk(Arc::new(error)))?;
         }

@@ -12,7 +12,7 @@ use openraft_rt::AsyncRuntime;
 use quorate_raft::{Observer, Raft, RaftOptions};
 use quorate_storage::{
     BlobError, Blobs, DataDir, DataDirError, Directories, DirectoriesError, Identity, LifeError,
-    Log, LogOptions, OpenError, SnapshotError, Snapshots, begin_life,
+    Log, LogOptions, OpenError, Salvage, SnapshotError, Snapshots, begin_life,
 };
 use quorate_types::{Disk, Faults, Inbox, NodeId, Wire};
 
@@ -120,7 +120,8 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
         let (log, recovered) = match Log::open(disk.clone(), options.clone(), faults).await {
             Ok(opened) => opened,
             Err(damage) => {
-                let salvage = crate::repair::salvage(&disk, &options, damage).await?;
+                let salvage =
+                    Salvage::of(&disk, &options, damage).await.map_err(RepairError::from)??;
                 damaged(&salvage.damage);
                 let asking = ask().await?;
                 let repaired = asking.patient.repair(salvage, || asking.contacts.listed()).await;
@@ -178,13 +179,7 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
         let (wire, dial) = connected.map_err(AdmitError::Network)?;
         desk.open(wire.clone());
         contacts.open::<RT, _>(wire.clone(), dial, disk).await;
-        // Peers know a node by its key alone. Whoever has accepted it has given its list before.
-        let admitted = desk.admit(&file).await.and_then(|()| {
-            contacts
-                .other_id_of(&peer)
-                .map_or(Ok(()), |listed| Err(AdmissionError::OtherId { node, listed }))
-        });
-        if let Err(refusal) = admitted {
+        if let Err(refusal) = desk.admit(&file, || contacts.listing(&peer)).await {
             network.disconnect(wire).await;
             return Err(AdmitError::Refused(refusal));
         }

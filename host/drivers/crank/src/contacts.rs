@@ -6,7 +6,8 @@
 //! whoever leads may be on none of them, and would never get through. So members ask
 //! each other for a newer list than their own, when they meet and now and then, and a
 //! list that a member gives counts until the log has passed it. The newest is kept on
-//! disk, for the next start.
+//! disk, for the next start, and passed on also by a node whose own log does not run:
+//! it may be the only one that two others both know.
 //!
 //! All whom it names may be gone by then. So a node that reaches no leader for a while
 //! also asks whom its file names. Those may be anybody, members or not: nothing but
@@ -83,6 +84,17 @@ struct List {
     members: Vec<RosterMember>,
 }
 
+/// What the newest list that a node knows says of its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Listing {
+    /// Nothing, or there is none but its file.
+    Unknown,
+    /// It is that of one of these members.
+    Among(BTreeSet<NodeId>),
+    /// It was admitted under this id, which is not the node's.
+    As(NodeId),
+}
+
 /// The list as this node knows it. Clones share it.
 pub struct Contacts<W>(Arc<Inner<W>>);
 
@@ -104,8 +116,8 @@ struct State {
     /// The list in the log, as far as it is applied here, and its index.
     seen: Arc<Roster>,
     at: Index,
-    /// Of the list that is dialled by, where a member gave it or it was kept.
-    heard: (Option<Era>, Index),
+    /// The last list that a member gave, or that was kept.
+    heard: List,
     /// The list that is dialled by and not kept yet, where there is one.
     unkept: Option<List>,
     /// Whom it names.
@@ -133,8 +145,16 @@ impl State {
     /// Of the newest list that this node knows. One that joined may have heard of another era's
     /// before it learned its own.
     fn newest(&self, own: &OwnEra) -> Index {
-        let (era, heard) = self.heard;
-        if own.is_apart(era) { self.at } else { self.at.max(heard) }
+        if own.is_apart(self.heard.era) { self.at } else { self.at.max(self.heard.at) }
+    }
+
+    /// That list, where it is known to be of this node's era.
+    fn newest_list(&self, own: &OwnEra) -> Option<List> {
+        let (era, at) = (own.get(), self.at);
+        if era.is_some() && self.heard.era == era && self.heard.at > at {
+            return Some(self.heard.clone());
+        }
+        self.seen.begun().then(|| List { era, at, members: self.seen.members().cloned().collect() })
     }
 }
 
@@ -188,11 +208,16 @@ impl<W: Wire> Contacts<W> {
         self.0.state().listed.keys().copied().collect()
     }
 
-    /// Another id than its own under which the key of this node, `peer`, is listed.
-    pub(crate) fn other_id_of(&self, peer: &str) -> Option<NodeId> {
-        let is_other =
-            |(id, listed): &(&NodeId, &Contact)| **id != self.0.node && listed.peer == peer;
-        self.0.state().listed.iter().find(is_other).map(|(id, _listed)| *id)
+    /// How the key of this node, `peer`, is listed.
+    pub(crate) fn listing(&self, peer: &str) -> Listing {
+        let List { members, .. } = self.0.state().newest_list(&self.0.era).unwrap_or_default();
+        match members.iter().find(|member| member.peer == peer) {
+            Some(own) if own.id == self.0.node => {
+                Listing::Among(members.iter().map(|one| one.id).collect())
+            }
+            Some(other) => Listing::As(other.id),
+            None => Listing::Unknown,
+        }
     }
 
     /// Who votes in the system group, as its log says here; nobody before that is known.
@@ -212,8 +237,7 @@ impl<W: Wire> Contacts<W> {
             (state.seen, state.at) = (Arc::clone(roster), view.index());
             let passed = state.at >= state.newest(&self.0.era);
             if passed {
-                let (era, members) = (self.0.era.get(), roster.members().cloned().collect());
-                state.unkept = Some(List { era, at: state.at, members });
+                state.unkept = state.newest_list(&self.0.era);
             }
             passed
         };
@@ -278,7 +302,7 @@ impl<W: Wire> Inner<W> {
         if self.era.is_apart(list.era) {
             return;
         }
-        self.state().heard = (list.era, list.at);
+        self.state().heard = list.clone();
         // Who joins may be told of another era first: whom its file names stays known until then.
         let joins = self.era.get().is_none();
         self.connect(list.members.iter(), if joins { self.file.clone() } else { BTreeMap::new() });
@@ -343,14 +367,11 @@ impl<W: Wire> Inner<W> {
     }
 
     fn answer(&self, from: NodeId, era: Option<Era>, than: Index) {
-        let (roster, at) = {
-            let state = self.state();
-            (Arc::clone(&state.seen), state.at)
-        };
-        if roster.begun() && than < at && !self.era.is_apart(era) {
-            let members = roster.members().cloned().collect();
-            self.say(from, LIST, &List { era: self.era.get(), at, members });
+        if self.era.is_apart(era) || self.state().newest(&self.era) <= than {
+            return;
         }
+        let Some(list) = self.state().newest_list(&self.era) else { return };
+        self.say(from, LIST, &list);
     }
 
     /// A member gave a list: it counts until the log has passed it.
@@ -358,12 +379,11 @@ impl<W: Wire> Inner<W> {
         if self.era.is_apart(list.era) || list.at <= self.state().newest(&self.era) {
             return;
         }
-        let before = self.state().listed.clone();
+        let before = self.state().newest_list(&self.era);
         self.dial_by(&list);
         // Whoever is an entry behind is given the same members again, which are worth no sync.
-        let mut state = self.state();
-        if state.listed != before {
-            state.unkept = Some(list);
+        if before.is_none_or(|before| before.members != list.members) {
+            self.state().unkept = Some(list);
         }
     }
 

@@ -43,7 +43,7 @@ mod watching;
 pub use admission::AdmissionError;
 pub use backup::Origin;
 pub use blobs::BlobExchange;
-pub use contacts::{Contact, Contacts, Dial, Listener, Usher};
+pub use contacts::{Contact, Contacts, Dial, Listener, Listing, Usher};
 pub use crank::{Crank, Parts, WallClock};
 pub use era::OwnEra;
 pub use events::EventLog;

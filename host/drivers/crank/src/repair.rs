@@ -194,18 +194,6 @@ impl Inbox for Ear {
     }
 }
 
-/// What is left of a log that did not open, for a node that others can help.
-///
-/// # Errors
-/// Why it did not open, where they cannot: nothing is damaged.
-pub(crate) async fn salvage<D: Disk>(
-    disk: &D,
-    options: &LogOptions,
-    damage: OpenError,
-) -> Result<Salvage, RepairError> {
-    Ok(Salvage::of(disk, options, damage).await??)
-}
-
 /// A node whose log is damaged, asking.
 pub struct Patient<RT, D, W> {
     node: NodeId,
@@ -244,11 +232,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         salvage: Salvage,
         listed: impl Fn() -> BTreeSet<NodeId>,
     ) -> Result<(), RepairError> {
-        if self.others(listed()).is_empty() {
-            return Err(salvage.damage.into());
-        }
         loop {
             let answers = self.ask_all(&listed).await?;
+            // It may have learned only now that it is alone.
+            if answers.is_empty() || self.others(listed()).is_empty() {
+                return Err(salvage.damage.into());
+            }
             if let Some(anew) = self.copy_all(&salvage, &answers).await? {
                 return Ok(salvage
                     .rewrite(PhantomData::<RT>, &self.disk, &self.options, anew)
@@ -310,13 +299,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
     }
 
     /// Asks until every other voter has answered: those who are listed, and those of whom the
-    /// answers speak.
+    /// answers speak. Who has answered is asked again meanwhile: it may have been behind, and
+    /// have spoken of voters that are long gone.
     async fn ask_all(
         &self,
         listed: impl Fn() -> BTreeSet<NodeId>,
     ) -> Result<BTreeMap<NodeId, Vec<Standing>>, RepairError> {
         let mut answers: BTreeMap<NodeId, Vec<Standing>> = BTreeMap::new();
-        let mut tell_at = RT::Instant::now();
+        let mut ask_at = RT::Instant::now();
+        let mut tell_at = ask_at;
         loop {
             let voters = answers.values().flatten().flat_map(|one| one.voters.iter().copied());
             let mut missing: BTreeSet<NodeId> = listed().into_iter().chain(voters).collect();
@@ -324,10 +315,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
             if missing.is_empty() {
                 return Ok(answers);
             }
-            for voter in &missing {
-                self.say(*voter, &Word::Ask);
-            }
             let now = RT::Instant::now();
+            if now >= ask_at {
+                ask_at = now + ASK_EVERY;
+                missing.iter().chain(answers.keys()).for_each(|voter| self.say(*voter, &Word::Ask));
+            }
             if now >= tell_at {
                 tell_at = now + TELL_EVERY;
                 tracing::warn!(
@@ -335,7 +327,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
                     "waits for every other voter, to fetch a damaged log anew"
                 );
             }
-            if let Some((from, Word::Stand(_here, standings))) = self.hear(now + ASK_EVERY).await? {
+            if let Some((from, Word::Stand(_here, standings))) = self.hear(ask_at).await? {
                 answers.insert(from, standings);
             }
         }

@@ -94,7 +94,7 @@ impl Chaos {
                 |set: &BTreeSet<NodeId>| set.intersection(&own).count() >= majority(set.len());
             voters.iter().all(has_quorum) && own.iter().all(|other| near(*other).is_subset(&own))
         };
-        sound.iter().filter(is_served).copied().collect()
+        sound.difference(&self.fleet.those(SimNode::is_closed)).filter(is_served).copied().collect()
     }
 
     /// Everything is put right again.

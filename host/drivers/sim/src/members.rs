@@ -115,6 +115,9 @@ impl Operator {
 
     /// Members that never came, or that a change which came to nothing has left over.
     async fn tidy(&mut self, standing: &Standing) {
+        for voter in &standing.voters {
+            self.fleet.on(*voter, SimNode::open_door);
+        }
         let here: BTreeSet<NodeId> = self.fleet.ids().into_iter().collect();
         let stray = standing.members.iter().find(|id| !here.contains(id)).copied();
         if let Some(stray) = stray.filter(|stray| !standing.voters.contains(stray)) {
@@ -244,7 +247,7 @@ impl Operator {
     async fn remove(&mut self, id: NodeId) {
         self.fleet.on(id, |node| node.close_door());
         if !self.ask("remove a member", MemberRequest::Remove(id), TRIES).await {
-            self.fleet.on(id, |node| node.open_door());
+            // It may yet be done, so its door stays closed until it is given a vote.
             return;
         }
         self.front.world().count(|tally| tally.removed += 1);

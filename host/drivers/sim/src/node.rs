@@ -8,11 +8,12 @@ mod life;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use quorate_crank::Handle;
 use quorate_crank::queue::Queue;
 use quorate_proof::council::Signer;
+use quorate_storage::Log;
 use quorate_types::member::peer_of_key;
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, Faults, GroupId, NodeId};
@@ -29,6 +30,9 @@ pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimWire>;
 
 /// The doors of all nodes that live, each with the number of its life. Clones share them.
 pub(crate) type Doors = Arc<Mutex<BTreeMap<NodeId, (u64, SimHandle)>>>;
+
+/// The log of a life, once that has opened it.
+type OpenedLog = Arc<OnceLock<Log<SimRuntime, SimDisk>>>;
 
 /// What every agent can do.
 pub(crate) const CAPABILITY: &str = "work";
@@ -75,6 +79,7 @@ pub(crate) struct SimNode {
     lives: u64,
     /// That of the present life.
     signal: Queue<()>,
+    log: OpenedLog,
     /// Whether nobody is sent to its door.
     closed: Arc<AtomicBool>,
     fate: Arc<Mutex<Fate>>,
@@ -128,6 +133,7 @@ impl SimNode {
             life: None,
             lives: 0,
             signal: Queue::new(1),
+            log: Arc::default(),
             closed: Arc::default(),
             fate,
         }
@@ -181,7 +187,7 @@ impl SimNode {
 
     /// Whether it has stopped, and must be started again.
     pub(crate) fn has_stopped(&self) -> bool {
-        *locked(&self.fate) == Fate::Stopped
+        *locked(&self.fate) == Fate::Stopped || self.log.get().and_then(Log::failure).is_some()
     }
 
     /// Whether it refuses to start on what its disk has made of its data.
@@ -217,10 +223,16 @@ impl SimNode {
         drop(locked(&self.site.doors).remove(&self.id));
     }
 
-    /// As before.
+    /// Whether that is so.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Relaxed)
+    }
+
+    /// As before, where it was closed.
     pub(crate) fn open_door(&mut self) {
-        self.closed.store(false, Ordering::Relaxed);
-        if let Some((life, handle)) = locked(&self.site.back_doors).get(&self.id) {
+        if self.closed.swap(false, Ordering::Relaxed)
+            && let Some((life, handle)) = locked(&self.site.back_doors).get(&self.id)
+        {
             locked(&self.site.doors).insert(self.id, (*life, handle.clone()));
         }
     }
@@ -244,6 +256,7 @@ impl SimNode {
             number: self.lives,
             may_be_refused: self.disk.is_damaged().into(),
             signal: self.signal.clone(),
+            log: Arc::clone(&self.log),
             fate: Arc::clone(&self.fate),
         };
         if self.has_stopped() {
@@ -276,6 +289,7 @@ impl SimNode {
         over.store(true, Ordering::Relaxed);
         self.disk = next_life(&self.disk);
         self.site.end_process(self.id);
+        self.log = Arc::default();
     }
 }
 

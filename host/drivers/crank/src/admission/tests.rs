@@ -119,7 +119,7 @@ fn three() -> BTreeSet<NodeId> {
 }
 
 async fn admit(desk: &SimDesk) -> Result<(), String> {
-    desk.admit(&three()).await.map_err(|error| error.to_string())
+    desk.admit(&three(), || Listing::Unknown).await.map_err(|error| error.to_string())
 }
 
 fn own(at: u8) -> DirectoryId {
@@ -172,6 +172,38 @@ fn a_cluster_begins_and_later_starts_wait_for_nobody() {
         assert_eq!(admit(&again).await, Ok(()));
         assert!(began.elapsed() <= ANSWER_WITHIN + ASK_EVERY, "{:?}", began.elapsed());
         assert!(!again.is_accepted_by(NodeId(1)), "but its log speaks to nobody yet");
+    });
+}
+
+#[test]
+fn who_was_removed_since_a_file_was_written_is_not_waited_for() {
+    play(async {
+        let begun = begun().await;
+        lock(&begun.ends).remove(&NodeId(3));
+        let (new, _) = voter(&begun.ends, presence(5, own(5), 1, 0), &MemoryDisk::new()).await;
+        let (file, long) = ((1..=5).map(NodeId).collect(), Duration::from_secs(60));
+        let among = |members: &'static [u64]| {
+            let listing = || Listing::Among(members.iter().copied().map(NodeId).collect());
+            SimRuntime::timeout(long, new.admit(&file, listing))
+        };
+        among(&[1, 2, 3, 4, 5]).await.expect_err("two of four others are too few");
+        among(&[1, 3, 4, 5]).await.expect_err("one of the two was removed");
+        among(&[5]).await.expect_err("it is not alone");
+        among(&[1, 2, 3, 5]).await.expect("two of three will do").expect("admitted");
+    });
+}
+
+#[test]
+fn a_key_of_another_id_is_refused_at_every_start_but_never_after_admission() {
+    play(async {
+        let begun = begun().await;
+        let (new, _) = voter(&begun.ends, presence(5, own(5), 1, 0), &MemoryDisk::new()).await;
+        let (file, mistaken) = ([1, 2, 3, 5].map(NodeId).into(), || Listing::As(NodeId(4)));
+        for _start in 0..2 {
+            let refused = new.admit(&file, mistaken).await;
+            assert!(matches!(refused, Err(AdmissionError::OtherId { .. })), "{refused:?}");
+        }
+        begun.desks[0].admit(&three(), mistaken).await.expect("that list is of the past");
     });
 }
 

@@ -151,9 +151,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
         Some(records.into_iter().take_while(fits).map(entry).collect())
     }
 
+    async fn is_newest(&self, group: GroupId, meta: &SnapshotMeta) -> bool {
+        let files = self.0.snapshots.list().await;
+        files.is_ok_and(|files| {
+            files.iter().all(|file| file.group != group || file.index <= meta.index)
+        })
+    }
+
     async fn piece(&self, group: GroupId, offset: u64) -> Option<Piece> {
         let mut read = self.0.read.lock().await;
-        if offset == 0 || read.as_ref().is_none_or(|(of, ..)| *of != group) {
+        let is_read = match &*read {
+            // The first piece is asked for again and again while a large snapshot is read.
+            Some((of, meta, _)) if *of == group => offset > 0 || self.is_newest(group, meta).await,
+            Some(_) | None => false,
+        };
+        if !is_read {
             let latest = self.0.snapshots.latest(group).await;
             let latest = latest.map_err(|error| tracing::error!(%error, "no snapshot to give"));
             *read = latest.ok().flatten().map(|(meta, body)| (group, meta, body));

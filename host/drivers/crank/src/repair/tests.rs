@@ -232,6 +232,56 @@ fn who_is_no_member_any_more_is_not_waited_for() {
 }
 
 #[test]
+fn who_learns_that_it_is_alone_keeps_its_damaged_log() {
+    SimRuntime::with_seed(3).block_on(async {
+        let (disk, salvage) = damaged().await;
+        let list = Cell::new(listed());
+        let shrinking = || list.replace([ME].into());
+        let patient = patient(&Ends::default(), &disk).await;
+        patient.repair(salvage, shrinking).await.expect_err("nobody to ask");
+        open(ME, &disk).await.expect_err("no empty log has taken its place");
+    });
+}
+
+#[test]
+fn a_voter_that_spoke_of_one_long_gone_is_asked_until_it_knows_better() {
+    SimRuntime::with_seed(3).block_on(async {
+        let ends = Ends::default();
+        let _behind = voter(&ends, 2, 1, &[(1, 1)]).await;
+        let (disk, salvage) = damaged().await;
+        let patient = patient(&ends, &disk).await;
+        let (mut waits, long) = (Box::pin(patient.repair(salvage, listed)), Duration::from_secs(5));
+        SimRuntime::timeout(long, &mut waits).await.expect_err("node 3 is silent");
+        let _caught_up = voter_of((side(Era::FIRST), &[1, 2]), &ends, 2, 1, &[(1, 1)]).await;
+        SimRuntime::timeout(long, waits).await.expect("nobody is missing").expect("repaired");
+    });
+}
+
+#[test]
+fn a_snapshot_is_read_once_however_often_its_first_piece_is_asked_for() {
+    SimRuntime::with_seed(3).block_on(async {
+        let ends = Ends::default();
+        let (disk, _log) = voter(&ends, 2, 1, &[(1, 1)]).await;
+        let theirs = Snapshots::open(disk.clone()).await.expect("opens");
+        let patient = patient(&ends, &MemoryDisk::new()).await;
+        let first_piece = async || {
+            patient.say(NodeId(2), &Word::WantSnapshot { group: GROUP, offset: 0 });
+            let Some((_, Word::Snapshot { found, .. })) = patient.ear.0.pop().await else {
+                return None;
+            };
+            found.map(|piece| piece.index)
+        };
+        for index in [1, 2].map(Index) {
+            let meta = SnapshotMeta { index, term: Term(1), membership: Bytes::new() };
+            theirs.write(GROUP, meta, vec![5; PIECE_BYTES + 1].into()).await.expect("written");
+            assert_eq!(first_piece().await, Some(index));
+            disk.tamper(&theirs.list().await.expect("listed")[0].file, Vec::clear);
+            assert_eq!(first_piece().await, Some(index), "the file is not looked into again");
+        }
+    });
+}
+
+#[test]
 fn a_log_that_was_cut_comes_with_its_snapshot() {
     SimRuntime::with_seed(3).block_on(async {
         let ends = Ends::default();

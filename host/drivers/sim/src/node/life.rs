@@ -23,7 +23,7 @@ use quorate_types::{
     CapabilitySet, Door as _, Era, EventKind, Faults, GroupId, Inbox, Index, NodeId, Term,
 };
 
-use super::{CAPABILITY, Fate, SimHandle, Site, address_of, peer_of, signer_of};
+use super::{CAPABILITY, Fate, OpenedLog, SimHandle, Site, address_of, peer_of, signer_of};
 use crate::disk::SimDisk;
 use crate::guests::SimGuests;
 use crate::law::Law;
@@ -36,7 +36,7 @@ const SEGMENT_BYTES: u32 = 256 << 10;
 const SLOTS: u32 = 8;
 /// How often a node that joins is asked whether it is ready.
 const READY_STEP: Duration = Duration::from_millis(50);
-/// How often one that runs is asked whether a peer has refused it.
+/// How often one that runs is asked whether a peer has refused it, or its log has failed.
 const REFUSED_STEP: Duration = Duration::from_secs(1);
 
 /// What a life begins with.
@@ -54,6 +54,7 @@ pub(super) struct Life {
     pub(super) may_be_refused: AtomicBool,
     /// Is given something where the node is to stop in order, and closed when it has.
     pub(super) signal: Queue<()>,
+    pub(super) log: OpenedLog,
     pub(super) fate: Arc<Mutex<Fate>>,
 }
 
@@ -78,6 +79,7 @@ impl Life {
 
     async fn run(&mut self) -> Result<Infallible, String> {
         let kept = self.open().await?;
+        self.log.get_or_init(|| kept.log.clone());
         let boot = self.rng.next_u64();
         let admitted = kept.admit(self, boot, |post| post).await.map_err(|error| told(&error))?;
         self.may_be_refused.store(false, Ordering::Relaxed);
@@ -85,17 +87,22 @@ impl Life {
         let handle = self.start(&admitted).await?;
         self.site.world.count(|tally| tally.repaired += u64::from(before == Fate::Damaged));
         locked(&self.site.back_doors).insert(self.id, (self.number, handle.clone()));
-        let refusal = || admitted.desk.failure().map_or(Ok(()), |refusal| Err(told(refusal)));
+        let goes_on = || {
+            let refused = admitted.desk.failure().map(|refusal| told(refusal));
+            refused
+                .or_else(|| admitted.log.failure().map(|error| told(&*error)))
+                .map_or(Ok(()), Err)
+        };
         // Whoever sends people to doors asks first whether the node is ready.
         while self.joins() && handle.ready().is_err() {
             SimRuntime::sleep(READY_STEP).await;
-            refusal()?;
+            goes_on()?;
         }
         if !self.closed.load(Ordering::Relaxed) {
             locked(&self.site.doors).insert(self.id, (self.number, handle.clone()));
         }
         while SimRuntime::timeout(REFUSED_STEP, self.signal.pop()).await.is_err() {
-            refusal()?;
+            goes_on()?;
         }
         self.site.world.set_calm(BTreeSet::new());
         *locked(&self.fate) = Fate::Stopped;

@@ -209,3 +209,20 @@ fn who_finds_no_leader_asks_whom_its_file_names_for_members_and_for_nothing_else
         assert_eq!(inside(&heard), 3);
     });
 }
+
+#[test]
+fn a_list_is_passed_on_by_a_member_whose_log_does_not_run() {
+    play(async {
+        let ends = Ends::default();
+        let start = |id: u8| member(&ends, presence(id.into(), own(id), 1, 100), MemoryDisk::new());
+        let (behind, between, ahead) = (start(1).await, start(2).await, start(3).await);
+        behind.follows(&listing(100, &[1, 2, 9]));
+        ahead.follows(&listing(200, &[1, 2, 3]));
+        meet(&between, &ahead).await;
+        meet(&behind, &between).await;
+        pause(SETTLED).await;
+        assert_eq!(behind.contacts.listed(), three());
+        let listed = ["node 1", "node 3", "node 9"].map(|key| behind.contacts.listing(key));
+        assert_eq!(listed, [Listing::Among(three()), Listing::As(NodeId(3)), Listing::Unknown]);
+    });
+}

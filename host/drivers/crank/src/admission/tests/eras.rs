@@ -226,7 +226,7 @@ fn one_that_joins_learns_the_era_and_keeps_it() {
         let joins = of_era(None, &[], presence(4, own(4), 1, 0));
         let (new, _) = voter(&ends, joins, &disk).await;
         let members = [1, 4].map(NodeId).into();
-        new.admit(&members).await.expect("it was not refused");
+        new.admit(&members, || Listing::Unknown).await.expect("it was not refused");
         assert_eq!(new.era(), NOW);
         let kept = quorate_storage::DataDir::read(&disk.crash()).await.expect("sound");
         assert_eq!(kept.expect("there").era, Some(NOW));
@@ -259,7 +259,10 @@ fn one_with_another_cluster_in_its_file_is_refused_by_name() {
         let presence = Presence { cluster: "lagoon".to_owned(), ..presence(4, own(4), 1, 0) };
         let (joins, _) = voter(&ends, of_era(None, &[], presence), &MemoryDisk::new()).await;
         connect(&[&desks[0], &joins]);
-        let said = joins.admit(&[1, 4].map(NodeId).into()).await.expect_err("refused");
+        let said = joins
+            .admit(&[1, 4].map(NodeId).into(), || Listing::Unknown)
+            .await
+            .expect_err("refused");
         assert!(matches!(said, AdmissionError::OtherCluster { .. }), "{said}");
     });
 }
