@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use quorate_crank::Handle;
 use quorate_crank::queue::Queue;
 use quorate_proof::council::Signer;
-use quorate_storage::Log;
 use quorate_types::member::peer_of_key;
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, Faults, GroupId, NodeId};
@@ -23,7 +22,7 @@ use crate::disk::SimDisk;
 use crate::knobs::Knobs;
 use crate::runtime::{self, SimRuntime};
 use crate::wire::{Mesh, SimWire};
-use crate::world::{World, locked};
+use crate::world::{SimLog, World, locked};
 
 /// A node's door.
 pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimWire>;
@@ -32,7 +31,7 @@ pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimWire>;
 pub(crate) type Doors = Arc<Mutex<BTreeMap<NodeId, (u64, SimHandle)>>>;
 
 /// The log of a life, once that has opened it.
-type OpenedLog = Arc<OnceLock<Log<SimRuntime, SimDisk>>>;
+type OpenedLog = Arc<OnceLock<SimLog>>;
 
 /// What every agent can do.
 pub(crate) const CAPABILITY: &str = "work";
@@ -187,7 +186,7 @@ impl SimNode {
 
     /// Whether it has stopped, and must be started again.
     pub(crate) fn has_stopped(&self) -> bool {
-        *locked(&self.fate) == Fate::Stopped || self.log.get().and_then(Log::failure).is_some()
+        *locked(&self.fate) == Fate::Stopped || self.log.get().and_then(SimLog::failure).is_some()
     }
 
     /// Whether it refuses to start on what its disk has made of its data.
