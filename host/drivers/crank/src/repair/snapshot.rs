@@ -28,12 +28,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         listed: impl Fn() -> BTreeSet<NodeId>,
     ) -> Result<(), RepairError> {
         let DamagedSnapshot { group, index, damage } = lost;
-        if self.others(listed()).is_empty() {
-            return Err(damage.into());
-        }
         let mut tell_at = RT::Instant::now() + TELL_EVERY;
         loop {
             let (others, now) = (self.others(listed()), RT::Instant::now());
+            if others.is_empty() {
+                return Err(damage.into());
+            }
             if let Some((meta, body)) = self.fetch_from_any(&others, group, index).await? {
                 let fitted = make_way_for_snapshot(log, (self.node, group), &meta).await;
                 fitted.map_err(RepairError::Fit)?;
