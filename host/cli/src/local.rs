@@ -18,6 +18,7 @@ use anyhow::{Context as _, ensure};
 use quorate_client::{Client, ClientOptions};
 use quorate_types::NodeId;
 use quorate_types::member::NewMember;
+use quorate_types::quorum::check_voters;
 
 use crate::launch::Launch;
 use crate::{ports, seats};
@@ -318,7 +319,7 @@ impl Member {
 
 /// How many of so many nodes can begin a cluster together, all of them voters.
 fn founders(nodes: u8) -> u8 {
-    let can_begin = |count: &u8| quorate_node::check_voters(usize::from(*count)).is_ok();
+    let can_begin = |count: &u8| check_voters(usize::from(*count)).is_ok();
     (1..=nodes).rfind(can_begin).unwrap_or(1)
 }
 

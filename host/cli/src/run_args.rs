@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use quorate_types::quorum::check_voters;
 
 /// What can be done with one node.
 #[derive(Debug, Subcommand)]
@@ -49,7 +50,7 @@ pub(crate) struct NodeRunArgs {
 /// A number of nodes that can begin a cluster, all of them voters, of which one can be killed.
 fn survivors(text: &str) -> Result<u8, String> {
     let nodes: u8 = text.parse().map_err(|error| format!("{error}"))?;
-    quorate_node::check_voters(nodes.into()).map_err(|error| error.to_string())?;
+    check_voters(nodes.into()).map_err(|error| error.to_string())?;
     if nodes == 1 {
         return Err("one node alone does not survive its death; name 3, 5 or 7".to_owned());
     }

@@ -51,7 +51,7 @@ pub use allow_list::AllowList;
 pub use hand_off::TransferError;
 pub use instance::OpenError;
 pub use log::make_way_for_snapshot;
-pub use members::{MembersError, VOTERS_MAX, check_voters};
+pub use members::MembersError;
 pub use message::{FRAME_VERSION, group_of, version_of};
 pub use observer::Observer;
 pub use propose::{ProposeError, Proposed, ReadError};

@@ -17,16 +17,13 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
-use quorate_types::quorum::spare;
+use quorate_types::quorum::{VotersError, check_voters, spare};
 use quorate_types::{Disk, NodeId};
 
 use crate::hand_off::TransferError;
 use crate::instance::Instance;
 use crate::raft::Raft;
 use crate::types::Tc;
-
-/// Voters of a group. Seven survive three losses; more only slow every commit.
-pub const VOTERS_MAX: usize = 7;
 
 /// A learner this close to the leader's log becomes a voter: at 50,000 entries a second it is 20 ms
 /// behind.
@@ -47,21 +44,9 @@ pub enum MembersError {
         /// Who does.
         leader: Option<NodeId>,
     },
-    /// A set of an even size loses as few nodes as the next smaller one and has more to lose.
-    #[error(
-        "{0} voters survive no more losses than {smaller}; name an odd number: `quorate cluster voters set A,B,C`",
-        smaller = .0 - 1
-    )]
-    Even(usize),
-    /// A group without voters could never decide anything again.
-    #[error("a group without voters decides nothing any more; name at least one")]
-    Empty,
-    /// More than a group may have.
-    #[error("{got} voters; a group has at most {VOTERS_MAX}")]
-    TooMany {
-        /// How many were named.
-        got: usize,
-    },
+    /// No group may have so many voters.
+    #[error(transparent)]
+    Size(#[from] VotersError),
     /// The list of members does not name it.
     #[error("{0} is not a member of the cluster; add it first")]
     Unadmitted(NodeId),
@@ -311,16 +296,6 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     }
 }
 
-/// Whether a group may have so many voters, from its beginning on.
-pub fn check_voters(got: usize) -> Result<(), MembersError> {
-    match got {
-        0 => Err(MembersError::Empty),
-        even if even.is_multiple_of(2) => Err(MembersError::Even(even)),
-        got if got > VOTERS_MAX => Err(MembersError::TooMany { got }),
-        _odd => Ok(()),
-    }
-}
-
 /// Entries of a log up to `last` that whoever has it up to `matching` lacks.
 fn lag(last: Option<u64>, matching: Option<u64>) -> u64 {
     let count = |last: Option<u64>| last.map_or(0, |last| last + 1);
@@ -334,7 +309,7 @@ fn refused<RT: AsyncRuntime>(error: ClientWriteError<Tc<RT>>) -> MembersError {
         }
         ClientWriteError::ChangeMembershipError(error) => match error {
             ChangeMembershipError::InProgress(_) => MembersError::UnderWay,
-            ChangeMembershipError::EmptyMembership(_) => MembersError::Empty,
+            ChangeMembershipError::EmptyMembership(_) => VotersError::Empty.into(),
             ChangeMembershipError::LearnerNotFound(missing) => {
                 MembersError::Unknown(NodeId(missing.node_id))
             }
@@ -353,28 +328,6 @@ fn refused<RT: AsyncRuntime>(error: ClientWriteError<Tc<RT>>) -> MembersError {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_odd_sets_of_one_to_seven_are_taken() {
-        let sizes: Vec<_> = (0..=9).map(check_voters).collect();
-        let even = |count| Err(MembersError::Even(count));
-        let many = |got| Err(MembersError::TooMany { got });
-        assert_eq!(
-            sizes,
-            [
-                Err(MembersError::Empty),
-                Ok(()),
-                even(2),
-                Ok(()),
-                even(4),
-                Ok(()),
-                even(6),
-                Ok(()),
-                even(8),
-                many(9),
-            ]
-        );
-    }
 
     #[test]
     fn who_has_nothing_lacks_all_entries() {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use quorate_ledger::{Outcome, Reservation, Roster, RosterMember, SystemCommand};
 use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
+use quorate_types::quorum::check_voters;
 use quorate_types::{GroupId, Index, NodeId, Refusal, Reply, Request, Time};
 
 use crate::asks::{Origin, Own, Target};
@@ -113,12 +114,18 @@ impl Kernel {
                 None => self.propose_for(now, (id, leads), SystemCommand::RemoveMember(node)),
                 Some(group) => {
                     let why = format!(
-                        "node {node} votes in group {group}; set the voters without it first"
+                        "node {node} votes in group {group}, or was asked to; set the voters without it \
+                         first: `quorate cluster voters set A,B,C`"
                     );
                     self.finish(now, id, Err(Setback::Refused(Refusal::Conflict(why))));
                 }
             },
             MemberRequest::Voters(NewVoters { group, voters }) => {
+                // Before they are reserved: that would outlast the refusal.
+                if let Err(size) = check_voters(voters.len()) {
+                    let refusal = Refusal::Invalid(size.to_string());
+                    return self.finish(now, id, Err(Setback::Refused(refusal)));
+                }
                 let roster = self.view.roster();
                 if let Some(strange) = voters.iter().find(|voter| roster.get(**voter).is_none()) {
                     let why = format!("{strange} is not a member of the cluster; add it first");

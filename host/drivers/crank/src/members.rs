@@ -36,9 +36,7 @@ fn members_setback(error: MembersError) -> GroupSetback {
         MembersError::Unadmitted(_) | MembersError::Voter(_) => {
             GroupSetback::Refused(Refusal::Conflict(said))
         }
-        MembersError::Even(_) | MembersError::Empty | MembersError::TooMany { .. } => {
-            GroupSetback::Refused(Refusal::Invalid(said))
-        }
+        MembersError::Size(_) => GroupSetback::Refused(Refusal::Invalid(said)),
         MembersError::NoQuorum => GroupSetback::Refused(Refusal::Unavailable(said)),
     }
 }

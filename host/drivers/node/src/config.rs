@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_kernel::{CRASHES_MAX, CRASHES_WITHIN, RestartRule, Supervisor};
-use quorate_raft::{MembersError, Profile, check_voters};
+use quorate_raft::Profile;
 use quorate_types::layout::SHARDS_MAX;
+use quorate_types::quorum::{VotersError, check_voters};
 use quorate_types::{CapabilitySet, Layout, NodeId};
 use quorate_wasm::{AgentLimits, Grant, Grants};
 use serde::Deserialize;
@@ -64,7 +65,7 @@ pub enum ConfigError {
         file: PathBuf,
         /// What is wrong with so many.
         #[source]
-        source: MembersError,
+        source: VotersError,
     },
     /// Its parts contradict each other.
     #[error("the node file `{}` contradicts itself: {reason}", file.display())]

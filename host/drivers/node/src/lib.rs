@@ -39,7 +39,6 @@ pub use config::{ConfigError, NodeConfig};
 pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use node::{Node, StartError, builtin_balancers};
 pub use quorate_crank::AdmissionError;
-pub use quorate_raft::check_voters;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{
     Class, CompilerProgram, Grant, Outline, PolicyHost, PolicyLimits, builtin::World, check,

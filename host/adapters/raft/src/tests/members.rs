@@ -8,6 +8,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
 use quorate_ledger::{Command, Outcome, RosterMember, SystemCommand};
+use quorate_types::quorum::VotersError;
 use quorate_types::{Gone, GroupId, Lane, NodeId, Time};
 
 use super::cluster::{Cluster, GROUP, Settings, task_of};
@@ -208,11 +209,11 @@ async fn what_a_group_may_not_become_is_refused_by_name<RT: AsyncRuntime>() {
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let raft = cluster.handle(leader);
     let voters = |ids: &[u64]| raft.change_voters(set(ids));
-    assert_eq!(voters(&[]).await, Err(MembersError::Empty));
-    assert_eq!(voters(&[1, 2]).await, Err(MembersError::Even(2)));
-    assert_eq!(voters(&[1, 2, 3, 4]).await, Err(MembersError::Even(4)));
+    assert_eq!(voters(&[]).await, Err(VotersError::Empty.into()));
+    assert_eq!(voters(&[1, 2]).await, Err(VotersError::Even(2).into()));
+    assert_eq!(voters(&[1, 2, 3, 4]).await, Err(VotersError::Even(4).into()));
     let many: Vec<u64> = (1..=9).collect();
-    assert_eq!(voters(&many).await, Err(MembersError::TooMany { got: 9 }));
+    assert_eq!(voters(&many).await, Err(VotersError::TooMany(9).into()));
     assert_eq!(voters(&[1, 2, 4]).await, Err(MembersError::Unknown(NodeId(4))));
     assert_eq!(raft.remove_learner(leader).await, Err(MembersError::Voter(leader)));
     assert_eq!(raft.remove_learner(NodeId(9)).await, Ok(()), "it is not there, as was asked");

@@ -198,6 +198,14 @@ fn who_is_removed_first_is_not_made_a_voter() {
 }
 
 #[test]
+fn an_even_set_of_voters_is_refused_and_reserves_nobody() {
+    let mut one = of_three();
+    let even = one.refusal(voters(&[1, 2]));
+    assert!(matches!(&even, Refusal::Invalid(why) if why.contains("odd number")), "{even}");
+    assert_eq!(one.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
+}
+
+#[test]
 fn at_the_first_level_nothing_is_reserved() {
     let mut one = One::with_agents(&[]);
     one.group(&[1], &[]);
