@@ -11,8 +11,6 @@
 //! A function of the state and of its arguments: every member that begins the era
 //! from one backup has one state.
 
-use std::sync::Arc;
-
 use quorate_types::{GroupId, Incarnation, Index, NodeId, Token};
 
 use crate::command::AuditNote;
@@ -55,7 +53,7 @@ impl Ledger {
 impl System {
     fn reborn(&mut self, at: Moment, rebirth: &Rebirth) {
         let Rebirth { members, ids_given, reason } = rebirth;
-        self.roster = Arc::new(Roster::of(members.clone(), *ids_given));
+        self.store_roster(Roster::of(members.clone(), *ids_given));
         self.counters.agents += LEAP;
         // It may be of another cluster, or lost: whoever can do this could not be kept from anything.
         if let Some(followed) = self.followed() {

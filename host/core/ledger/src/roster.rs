@@ -22,7 +22,7 @@ use quorate_types::{EventKind, GroupId, NodeId, Refusal};
 use crate::bounds::check_member_text;
 use crate::command::Reservation;
 use crate::outcome::Outcome;
-use crate::set_hash::{Canon, Canonical, Mark, SetHash, canonical};
+use crate::set_hash::{Canon, Canonical, Mark, canonical};
 use crate::shard::Moment;
 use crate::system::{Node, System};
 
@@ -186,7 +186,7 @@ impl System {
         }
         let mut roster = Roster::default();
         roster.begin(members)?;
-        self.roster = Arc::new(roster);
+        self.store_roster(roster);
         Ok(Outcome::Done)
     }
 
@@ -195,7 +195,7 @@ impl System {
         let mut roster = Roster::clone(&self.roster);
         roster.admit(member)?;
         if roster != *self.roster {
-            self.roster = Arc::new(roster);
+            self.store_roster(roster);
         }
         Ok(Outcome::Done)
     }
@@ -226,7 +226,7 @@ impl System {
         }
         let mut roster = Roster::clone(&self.roster);
         roster.members.remove(&id);
-        self.roster = Arc::new(roster);
+        self.store_roster(roster);
         let up = self.nodes.get(&id).filter(|node| node.down.is_none()).cloned();
         if let Some(node) = up {
             let down = Some("it was removed from the cluster".to_owned());
@@ -248,7 +248,7 @@ impl System {
         if self.roster.reserved(group) != Some(&voters) {
             let mut roster = Roster::clone(&self.roster);
             roster.reserved.insert(group, voters);
-            self.roster = Arc::new(roster);
+            self.store_roster(roster);
         }
         Ok(Outcome::Done)
     }
@@ -264,21 +264,27 @@ impl System {
         )))
     }
 
+    /// Replaces the list.
+    pub(crate) fn store_roster(&mut self, roster: Roster) {
+        self.roster.marks().for_each(|mark| self.sum.remove(mark));
+        roster.marks().for_each(|mark| self.sum.add(mark));
+        self.roster = Arc::new(roster);
+    }
+
     fn expect_roster(&self) -> Result<(), Refusal> {
         if self.roster.begun() {
             return Ok(());
         }
         Err(Refusal::Conflict("the list of members is not in the log yet; try again".to_owned()))
     }
+}
 
+impl Roster {
     /// What the list adds to the digest: nothing before there is one.
-    pub(crate) fn add_roster(&self, sum: &mut SetHash) {
-        if self.roster.begun() {
-            sum.add(Mark::of("roster", &*self.roster));
-            for (group, voters) in &self.roster.reserved {
-                let voters: Vec<NodeId> = voters.iter().copied().collect();
-                sum.add(Mark::of("reserved", &(*group, voters)));
-            }
-        }
+    pub(crate) fn marks(&self) -> impl Iterator<Item = Mark> {
+        let reserved = self.reserved.iter().map(|(group, voters)| {
+            Mark::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))
+        });
+        self.begun().then(|| reserved.chain([Mark::of("roster", self)])).into_iter().flatten()
     }
 }

@@ -2,8 +2,6 @@
 //! items: a head with counts, and record after record. Places are not written; a
 //! restored ledger computes them anew, and its digest, which must be the one stated.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -136,7 +134,7 @@ impl Ledger {
         ledger.index = head.index;
         ledger.advance(head.time);
         ledger.system.restore_counters(head.system);
-        ledger.system.roster = Arc::new(head.roster);
+        ledger.system.store_roster(head.roster);
         ledger.shard.restore_counters(head.shard);
         for _node in 0..head.nodes {
             ledger.system.store_node(read::<Node>(rest)?);

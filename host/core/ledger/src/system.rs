@@ -127,7 +127,7 @@ pub(crate) struct System {
     pub(crate) live: OrdSet<AgentId>,
     /// Agents that do not, longest retired first; derived.
     retired: OrdSet<(Time, AgentId)>,
-    sum: SetHash,
+    pub(crate) sum: SetHash,
     bounds: Bounds,
 }
 
@@ -477,7 +477,6 @@ impl System {
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
         sum.add(Mark::of("system", &self.counters));
-        self.add_roster(&mut sum);
         sum
     }
 
@@ -485,7 +484,7 @@ impl System {
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
         sum.add(Mark::of("system", &self.counters));
-        self.add_roster(&mut sum);
+        self.roster.marks().for_each(|mark| sum.add(mark));
         self.nodes.values().for_each(|node| sum.add(Mark::of("node", &**node)));
         self.agents.values().for_each(|agent| sum.add(Mark::of("agent", &**agent)));
         self.policies.values().for_each(|policy| sum.add(Mark::of("policy", &**policy)));
