@@ -69,7 +69,8 @@ impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Porch<I, RT, D, W> 
                 if frame.len() <= WORD_BYTES_MAX =>
             {
                 if let Some(said) = Said::read(frame) {
-                    if self.desk.hear(*from, said).await {
+                    // Boxed, or the future of every frame would be as large as that of writing a file.
+                    if Box::pin(self.desk.hear(*from, said)).await {
                         self.inside.deliver(WireEvent::PeerUp(*from)).await;
                     }
                     return;

@@ -203,7 +203,8 @@ impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Counter<I, RT, D, W
         if let WireEvent::Frame { from, lane: Lane::Blob, frame } = &event
             && let Some(word) = Word::read(frame)
         {
-            return self.pharmacy.serve(*from, word).await;
+            // Boxed, or the future of every frame would be as large as that of reading a disk.
+            return Box::pin(self.pharmacy.serve(*from, word)).await;
         }
         self.inside.deliver(event).await;
     }
