@@ -43,6 +43,13 @@ fn code(output: &Output) -> Option<i32> {
     output.status.code()
 }
 
+/// Whether one waits for the only lock or election that there is.
+fn one_waits(cluster: &LocalCluster, noun: &str) -> Option<()> {
+    let listed = said(&quorate(cluster, &[noun, "ls", "-o", "jsonl"]));
+    let seat: Value = serde_json::from_str(listed.lines().next()?).ok()?;
+    (seat["waiting"].as_array()?.len() == 1).then_some(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shell_puts_reads_guards_and_lists() {
     let dir = tempfile::tempdir().expect("a folder");
@@ -87,16 +94,52 @@ async fn a_command_runs_under_a_lock_with_a_token_that_grows() {
     assert_eq!(holder.first_line(), "held\n");
     let log = dir.path().join("waiter");
     let mut waiter = Program::start(&script("echo held"), log, &[]);
-    until("the waiter waits", || {
-        let listed = said(&quorate(&cluster, &["lock", "ls", "-o", "jsonl"]));
-        let seat: Value = serde_json::from_str(listed.lines().next()?).ok()?;
-        (seat["waiting"].as_array()?.len() == 1).then_some(())
-    });
+    until("the waiter waits", || one_waits(&cluster, "lock"));
     let killed = Instant::now();
     holder.signal("KILL");
     assert_eq!(waiter.first_line(), "held\n");
     assert!(killed.elapsed() < Duration::from_secs(20), "by its reset and not by its term");
     assert!(waiter.end().success());
+}
+
+/// Starts `quorate` against a cluster, and gives the JSON that it prints, line by line.
+fn follow(
+    cluster: &LocalCluster,
+    dir: &std::path::Path,
+    verb: &str,
+) -> (Program, impl FnMut() -> Value + use<>) {
+    let (url, token) = (cluster.urls().join(","), cluster.token());
+    let words = format!("--url {url} --token {token} -o jsonl {verb}");
+    let mut program = Program::start(&words.split(' ').collect::<Vec<_>>(), dir.join("log"), &[]);
+    let lines = program.json_lines();
+    (program, lines)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shell_sees_one_leader_follow_another_and_keys_change() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let cluster = started(dir.path()).await;
+    let follow = |verb: &str| follow(&cluster, dir.path(), verb);
+    let (mut first, mut first_says) = follow("elect app/leader --value a");
+    let token = first_says()["token"].as_u64().expect("a number");
+    let (_observer, mut observed) = follow("elect observe app/leader");
+    assert_eq!(observed()["holder"]["token"], token);
+    let (_second, mut second_says) = follow("elect app/leader --value b");
+    until("the second waits", || one_waits(&cluster, "elect"));
+    first.signal("TERM");
+    assert!(first.end().success(), "it resigns");
+    let next = second_says()["token"].as_u64().expect("a number");
+    assert!(next > token);
+    let holder = observed()["holder"].take();
+    assert_eq!((&holder["token"], &holder["value"]["text"]), (&next.into(), &"b".into()));
+
+    let put = |value| said(&quorate(&cluster, &["-o", "json", "kv", "put", "app/a", value]));
+    let one: Value = serde_json::from_str(&put("one")).expect("JSON");
+    put("two");
+    let after = one["put"]["revision"].as_str().unwrap_or_else(|| panic!("no revision in {one}"));
+    let (_watcher, mut changed) = follow(&format!("kv watch app/ --prefix --after {after}"));
+    let change = changed();
+    assert!(change.to_string().contains(r#""text":"two""#), "{change}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

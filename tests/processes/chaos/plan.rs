@@ -84,7 +84,7 @@ impl Plan {
         let few = |name, default| u8::try_from(number(name, default)).expect("few");
         let minutes = number("--minutes", 0);
         let brief = minutes == 0;
-        let (seconds, nodes, clients) = if brief { (45, 5, 48) } else { (60 * minutes, 7, 96) };
+        let (seconds, nodes, clients) = if brief { (60, 5, 48) } else { (60 * minutes, 7, 96) };
         let kinds: Vec<Kind> = value("--only").map_or_else(
             || Kind::ALL.into_iter().filter(|kind| !brief || !LONG_RUN.contains(kind)).collect(),
             |names| names.split(',').map(|name| Kind::named(name).expect("a kind")).collect(),

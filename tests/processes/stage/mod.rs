@@ -114,6 +114,20 @@ impl Program {
         serde_json::from_str(&line).unwrap_or_else(|_| panic!("`{line}` from {}", log()))
     }
 
+    /// Gives what it prints, which is JSON, line by line. Each must come in time.
+    pub(crate) fn json_lines(&mut self) -> impl FnMut() -> Value + use<> {
+        let out = self.child.stdout.take().expect("piped, and read once");
+        let ((sender, lines), log) = (std::sync::mpsc::channel(), self.log.clone());
+        std::thread::spawn(move || {
+            BufReader::new(out).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        move || {
+            let log = || std::fs::read_to_string(&log).unwrap_or_default();
+            let line = lines.recv_timeout(WITHIN).unwrap_or_else(|why| panic!("{why}: {}", log()));
+            serde_json::from_str(&line).unwrap_or_else(|_| panic!("`{line}` from {}", log()))
+        }
+    }
+
     /// Sends a signal, by its name without `SIG`.
     pub(crate) fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();

@@ -1,6 +1,8 @@
 //! Keys, leases, locks and elections over HTTP.
 
+use quorate_ledger::Ledger;
 use quorate_ledger::ShardCommand;
+use quorate_types::Faults;
 use quorate_types::Refusal;
 use quorate_types::kv::LeaseId;
 use quorate_types::problem::ProblemKind;
@@ -161,6 +163,21 @@ async fn a_watch_goes_on_after_the_revision_it_saw() {
         let refused = house.knock(Method::GET, wrong).send().await.expect("an answer");
         problem(refused, ProblemKind::Invalid).await;
     }
+}
+
+#[tokio::test]
+async fn a_watch_from_before_what_is_kept_is_refused() {
+    let house = House::open().await;
+    house.toy.inside().ledger = Ledger::new(&Faults::none()).keeping_changes(1);
+    put(&house, "/v1/kv/app/a", "1").await;
+    let as_of = house.get("/v1/kv/app/a").await["as_of"].as_str().expect("text").to_owned();
+    for value in ["2", "3"] {
+        put(&house, "/v1/kv/app/a", value).await;
+    }
+    let watch = format!("/v1/kv:watch?prefix=app/&after={as_of}");
+    let refused = house.knock(Method::GET, &watch).send().await.expect("an answer");
+    assert_eq!(refused.status(), 410);
+    problem(refused, ProblemKind::Compacted).await;
 }
 
 #[tokio::test]
