@@ -70,7 +70,7 @@ where
     let (task, handle) = Task::new(future);
     with_core(|core| {
         let node = node.unwrap_or(core.current);
-        core.tasks.add(&core.ready, node, origin, Box::pin(task));
+        core.tasks.add(&mut core.ready, node, origin, Box::pin(task));
     });
     handle
 }

@@ -14,7 +14,7 @@
 //! * **It ends.** A busy loop and a deadlock are panics that say so.
 //!
 //! `now`, `sleep` and `spawn` are for tasks: outside [`SimRuntime::block_on`] they panic.
-//! Channels wake in the order in which waiters came, and may be used from anywhere.
+//! Channels wake in the order in which waiters came; they too are for tasks.
 //! Nothing here reads a real clock, and work that blocks is refused.
 
 mod chance;

@@ -3,13 +3,13 @@
 //! A task is in here at most once: its waker says so by a flag, so that a wake
 //! looks at nothing but that flag.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::Wake;
 
 use quorate_types::rng::Rng;
 
-use crate::world::locked;
+use super::executor::try_with_core;
 
 /// Where a task lies, and the how-manieth task it is: a number is never given again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,40 +35,37 @@ impl Place {
     }
 }
 
-type Heap = Arc<Mutex<Vec<Place>>>;
-
 /// The tasks that can go on, in no order that means anything.
 #[derive(Debug, Default)]
-pub(super) struct Ready(Heap);
+pub(super) struct Ready(Vec<Place>);
 
 impl Ready {
-    pub(super) fn put(&self, place: Place) {
-        locked(&self.0).push(place);
+    pub(super) fn put(&mut self, place: Place) {
+        self.0.push(place);
     }
 
-    pub(super) fn draw(&self, rng: &mut Rng) -> Option<Place> {
-        let mut heap = locked(&self.0);
-        let at = match heap.len() {
+    pub(super) fn draw(&mut self, rng: &mut Rng) -> Option<Place> {
+        let at = match self.0.len() {
             0 => return None,
             1 => 0,
             many => usize::try_from(rng.below(u64::try_from(many).unwrap_or(1))).unwrap_or(0),
         };
-        Some(heap.swap_remove(at))
+        Some(self.0.swap_remove(at))
     }
 
     /// What wakes the task at this place, which is in here from the start.
-    pub(super) fn waker(&self, place: Place) -> Arc<TaskWaker> {
+    pub(super) fn waker(&mut self, place: Place) -> Arc<TaskWaker> {
         self.put(place);
-        Arc::new(TaskWaker { place, queued: AtomicBool::new(true), heap: Arc::clone(&self.0) })
+        Arc::new(TaskWaker { place, queued: AtomicBool::new(true) })
     }
 }
 
-/// Puts one task back among the ready.
+/// Puts one task back among the ready of the run on this thread.
 #[derive(Debug)]
 pub(super) struct TaskWaker {
     place: Place,
+    /// Atomic because a waker must be `Sync`; a run has one thread.
     queued: AtomicBool,
-    heap: Heap,
 }
 
 impl TaskWaker {
@@ -89,8 +86,9 @@ impl Wake for TaskWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.queued.swap(true, Ordering::Relaxed) {
-            locked(&self.heap).push(self.place);
+        if !self.queued.load(Ordering::Relaxed) {
+            let is_queued = try_with_core(|core| core.ready.put(self.place)).is_some();
+            self.queued.store(is_queued, Ordering::Relaxed);
         }
     }
 }

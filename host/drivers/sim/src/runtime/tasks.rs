@@ -42,7 +42,7 @@ impl Tasks {
     /// A task that is ready at once.
     pub(super) fn add(
         &mut self,
-        ready: &Ready,
+        ready: &mut Ready,
         node: NodeId,
         origin: &'static Location<'static>,
         future: Pin<Box<dyn Future<Output = ()> + Send>>,

@@ -1,7 +1,8 @@
 //! The newest value, for all who look.
 
 use std::future::poll_fn;
-use std::ops::Deref;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::task::Poll;
 
@@ -15,46 +16,44 @@ use crate::world::locked;
 #[derive(Debug)]
 pub(crate) struct SimWatch;
 
-struct Versioned<T> {
-    value: T,
-    version: u64,
-}
-
 struct Gate {
-    /// That of the value, so that whoever looks need not take both locks.
-    version: u64,
     senders: usize,
-    receivers: usize,
     waiters: Waiters,
 }
 
+/// openraft changes seven of these in each turn of its loop, and most have nobody who waits: what
+/// says so is read without the lock. A run has one thread, so that needs no ordering.
 struct Channel<T> {
-    newest: RwLock<Versioned<T>>,
+    newest: RwLock<T>,
+    version: AtomicU64,
+    receivers: AtomicUsize,
+    /// Whether anybody came to the gate since it was last opened.
+    is_awaited: AtomicBool,
     gate: Mutex<Gate>,
 }
 
 impl<T> Channel<T> {
-    fn read(&self) -> RwLockReadGuard<'_, Versioned<T>> {
+    fn read(&self) -> RwLockReadGuard<'_, T> {
         self.newest.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes the value where `change` says that it did, and wakes.
     fn change(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
-        let version = {
-            let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
-            if !change(&mut newest.value) {
-                return false;
-            }
-            newest.version += 1;
-            newest.version
-        };
-        let waiting = {
-            let mut gate = locked(&self.gate);
-            gate.version = version;
-            gate.waiters.take()
-        };
-        wake_all(waiting);
+        if !change(&mut self.newest.write().unwrap_or_else(PoisonError::into_inner)) {
+            return false;
+        }
+        self.version.store(self.version.load(Relaxed) + 1, Relaxed);
+        if self.is_awaited.load(Relaxed) {
+            self.is_awaited.store(false, Relaxed);
+            let waiting = locked(&self.gate).waiters.take();
+            wake_all(waiting);
+        }
         true
+    }
+
+    fn receiver(self: &Arc<Self>, seen: u64) -> Receiver<T> {
+        self.receivers.store(self.receivers.load(Relaxed) + 1, Relaxed);
+        Receiver { channel: Arc::clone(self), seen }
     }
 }
 
@@ -65,26 +64,18 @@ pub(crate) struct Receiver<T> {
     seen: u64,
 }
 
-/// The value, held still while somebody looks at it.
-pub(crate) struct Ref<'a, T>(RwLockReadGuard<'a, Versioned<T>>);
-
-impl<T> Deref for Ref<'_, T> {
-    type Target = T;
-    fn deref(&self) -> &T {
-        &self.0.value
-    }
-}
-
 impl Watch for SimWatch {
     type Sender<T: OptionalSend + OptionalSync> = Sender<T>;
     type Receiver<T: OptionalSend + OptionalSync> = Receiver<T>;
-    type Ref<'a, T: OptionalSend + 'a> = Ref<'a, T>;
+    type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
-        let gate = Gate { version: 0, senders: 1, receivers: 1, waiters: Waiters::default() };
         let channel = Arc::new(Channel {
-            newest: RwLock::new(Versioned { value: init, version: 0 }),
-            gate: Mutex::new(gate),
+            newest: RwLock::new(init),
+            version: AtomicU64::new(0),
+            receivers: AtomicUsize::new(1),
+            is_awaited: AtomicBool::new(false),
+            gate: Mutex::new(Gate { senders: 1, waiters: Waiters::default() }),
         });
         (Sender(Arc::clone(&channel)), Receiver { channel, seen: 0 })
     }
@@ -113,7 +104,7 @@ impl<T> Drop for Sender<T> {
 
 impl<T: OptionalSend + OptionalSync> WatchSender<SimWatch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
-        if locked(&self.0.gate).receivers == 0 {
+        if self.0.receivers.load(Relaxed) == 0 {
             return Err(SendError(value));
         }
         let mut before = None;
@@ -132,27 +123,25 @@ impl<T: OptionalSend + OptionalSync> WatchSender<SimWatch, T> for Sender<T> {
         self.0.change(modify)
     }
 
-    fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(self.0.read())
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.0.read()
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        let seen = self.0.read().version;
-        locked(&self.0.gate).receivers += 1;
-        Receiver { channel: Arc::clone(&self.0), seen }
+        self.0.receiver(self.0.version.load(Relaxed))
     }
 }
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        locked(&self.channel.gate).receivers += 1;
-        Self { channel: Arc::clone(&self.channel), seen: self.seen }
+        self.channel.receiver(self.seen)
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        locked(&self.channel.gate).receivers -= 1;
+        let receivers = &self.channel.receivers;
+        receivers.store(receivers.load(Relaxed) - 1, Relaxed);
     }
 }
 
@@ -161,7 +150,7 @@ struct Turn<'a, T>(&'a Channel<T>, Option<u64>);
 
 impl<T> Drop for Turn<'_, T> {
     fn drop(&mut self) {
-        if self.1.is_some() {
+        if self.1.is_some() && self.0.is_awaited.load(Relaxed) {
             let waker = locked(&self.0.gate).waiters.leave(self.1);
             drop(waker);
         }
@@ -173,28 +162,28 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<SimWatch, T> for Receiver<T> 
         let seen = &mut self.seen;
         let mut turn = Turn(&self.channel, None);
         poll_fn(|context| {
-            let mut gate = locked(&turn.0.gate);
-            if gate.version != *seen {
-                *seen = gate.version;
+            let version = turn.0.version.load(Relaxed);
+            if std::mem::replace(seen, version) != version {
                 return Poll::Ready(Ok(()));
             }
+            let mut gate = locked(&turn.0.gate);
             if gate.senders == 0 {
                 return Poll::Ready(Err(RecvError(())));
             }
             gate.waiters.wait(&mut turn.1, context.waker());
+            turn.0.is_awaited.store(true, Relaxed);
             Poll::Pending
         })
         .await
     }
 
-    fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(self.channel.read())
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.channel.read()
     }
 
-    fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        let newest = self.channel.read();
-        self.seen = newest.version;
-        Ref(newest)
+    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
+        self.seen = self.channel.version.load(Relaxed);
+        self.channel.read()
     }
 }
 
