@@ -34,6 +34,8 @@ pub enum Law {
     PolicyEpoch,
     /// What callers saw of keys is what one order of their acts would have shown.
     Linearizable,
+    /// No history is too dear to judge: it is bad ones that take longest.
+    Judged,
     /// A lock has one holder a token, tokens only grow, and no lease ends before its time.
     Lock,
     /// A watch shows every change once, in order, or says that it cannot.
@@ -79,6 +81,7 @@ impl fmt::Display for Law {
             Self::Fencing => "fencing",
             Self::PolicyEpoch => "policy epoch",
             Self::Linearizable => "linearizability",
+            Self::Judged => "unjudged history",
             Self::Lock => "lock",
             Self::Watch => "watch",
             Self::Adoption => "adoption",

@@ -51,6 +51,6 @@ pub use planted::{BUGS, Bug, Found, RECORD, UnknownFault, plant, planted};
 pub use quorate_raft::Profile;
 pub use run::{Outcome, replay, run_seed};
 pub use shrink::{Shrunk, shrink};
-pub use tally::{RARE, Tally, UNJUDGED};
+pub use tally::{RARE, Tally};
 pub use traps::{LEADERLESS_MAX, Scene, Seen, Trap, idle_elections, play_trap};
 pub use updates::{Updated, play_updates};

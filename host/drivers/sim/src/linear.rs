@@ -7,13 +7,12 @@
 //! in a linked list, so that taking one and going back are constant; the set of those
 //! taken is known by a 128-bit hash that each adds to, so that the cache holds no
 //! sets. Two sets of equal hash, at 2^-64 for the largest cache that fits in memory,
-//! would let a bad history pass, never refuse a good one.
+//! could refuse a good history, never let a bad one pass.
 //!
-//! Objects that do not touch each other are checked apart: [`check_each`]. An
-//! operation whose end nobody saw may have happened at any time from its begin on, or
-//! never.
+//! An operation whose end nobody saw may have happened at any time from its begin on,
+//! or never.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::hash::Hash;
 
 use quorate_types::rng::Rng;
@@ -141,9 +140,11 @@ pub fn check_within<M: Model>(
         }
         let Event { operation, end } = events.all[at];
         if let Some(end) = end {
-            let after = M::step(&state, &operations[operation].act);
-            let after =
-                after.filter(|after| seen.insert((taken ^ marks[operation], after.clone())));
+            let is_answered = operations[operation].end.is_some();
+            let after = M::step(&state, &operations[operation].act)
+                // What need not have happened, and changes nothing here, would only double the search.
+                .filter(|after| is_answered || *after != state)
+                .filter(|after| seen.insert((taken ^ marks[operation], after.clone())));
             let Some(after) = after else {
                 at = events.next[at];
                 continue;
@@ -151,7 +152,7 @@ pub fn check_within<M: Model>(
             events.take(at);
             events.take(end);
             taken ^= marks[operation];
-            open -= usize::from(operations[operation].end.is_some());
+            open -= usize::from(is_answered);
             path.push((at, std::mem::replace(&mut state, after)));
             at = events.next[HEAD];
             continue;
@@ -171,23 +172,6 @@ pub fn check_within<M: Model>(
         at = events.next[begin];
     }
     Some(Ok(()))
-}
-
-/// Checks objects that do not touch each other, each by itself.
-///
-/// # Errors
-/// The first object that cannot have shown what it did; numbers are those among its own operations.
-pub fn check_each<M: Model, K: Ord>(
-    operations: impl IntoIterator<Item = (K, Operation<M::Act>)>,
-) -> Result<(), (K, Stuck)> {
-    let mut objects: BTreeMap<K, Vec<Operation<M::Act>>> = BTreeMap::new();
-    for (key, operation) in operations {
-        objects.entry(key).or_default().push(operation);
-    }
-    for (key, operations) in objects {
-        check::<M>(&operations).map_err(|stuck| (key, stuck))?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::ops::AddAssign;
 
-/// What is counted here was given up, so that there should be none.
-pub const UNJUDGED: &str = "histories unjudged";
 /// What is counted here follows on faults that few seeds have.
 pub const RARE: [&str; 2] = ["nodes repaired", "nodes refused"];
 
@@ -55,13 +53,11 @@ pub struct Tally {
     pub repaired: u64,
     /// Nodes that were refused for what their disks had lost.
     pub refused: u64,
-    /// Histories of keys that took too long to judge.
-    pub unjudged: u64,
 }
 
 impl Tally {
     /// The names and counts, in one order.
-    pub fn counts(&self) -> [(&'static str, u64); 23] {
+    pub fn counts(&self) -> [(&'static str, u64); 22] {
         let Self {
             acks,
             completed,
@@ -85,7 +81,6 @@ impl Tally {
             served,
             repaired,
             refused,
-            unjudged,
         } = *self;
         [
             ("acknowledgements", acks),
@@ -110,7 +105,6 @@ impl Tally {
             ("recoveries in time", served),
             (RARE[0], repaired),
             (RARE[1], refused),
-            (UNJUDGED, unjudged),
         ]
     }
 }
@@ -139,7 +133,6 @@ impl AddAssign for Tally {
         self.served += other.served;
         self.repaired += other.repaired;
         self.refused += other.refused;
-        self.unjudged += other.unjudged;
     }
 }
 

@@ -186,11 +186,13 @@ impl World {
         events: &[EventKind],
         view: &Ledger,
     ) {
-        let digest = view.digest();
+        // Entries that were applied together are told with one state, which is judged with the last.
+        let state = (view.index() <= index).then(|| (view.index(), view.digest()));
         self.hear(node, (group, index), events, view);
         self.in_court(group, |court, record| {
-            record.note_in((node, group), "applied", (index.0, tell_apart(&digest)));
-            court.applied(node, index, (view.index(), digest))
+            let mark = state.map_or(0, |(_at, digest)| tell_apart(&digest));
+            record.note_in((node, group), "applied", (index.0, mark));
+            court.applied(node, index, state)
         });
     }
 
@@ -241,6 +243,7 @@ impl World {
         let State { record, judges, courts, .. } = &mut *state;
         let news = courts.get_mut(&group).and_then(|court| court.news(node, index));
         let Some(mut commands) = news else { return };
+        commands.iter().for_each(|(_at, command)| judges.keys.see(command));
         let newest = commands.pop_if(|(at, _)| *at == index).map(|(_, command)| command);
         for (at, command) in commands {
             record.judge_of(group, judges.epochs.see(group, at, Some(&command), &[]));

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use quorate_ledger::FEATURE_LEVEL_KNOWN;
 use quorate_sim::{
-    BUGS, Budget, Bug, LEADERLESS_MAX, Plan, Profile, RARE, Scene, Seen, Summary, Trap, UNJUDGED,
+    BUGS, Budget, Bug, LEADERLESS_MAX, Plan, Profile, RARE, Scene, Seen, Summary, Trap,
     idle_elections, play_trap, play_updates, run_many, run_seed, shrink,
 };
 
@@ -59,7 +59,7 @@ fn no_seed_breaks_a_promise() {
     let whole = run(1..221, &Plan::default());
     for (name, count) in whole.tally.counts() {
         let least = whole.seeds / if RARE.contains(&name) { 50 } else { 4 };
-        assert!(name == UNJUDGED || count > least, "too few {name} to mean anything: {whole}");
+        assert!(count > least, "too few {name} to mean anything: {whole}");
     }
     let keys = Plan { store_only: true, ..Plan::default() };
     let busy = run(1..581, &Plan { rate: Some(10), ..keys.clone() });
@@ -79,10 +79,6 @@ fn no_seed_breaks_a_promise() {
         simulated.as_secs_f64() / 3_600.0
     ));
     assert!(simulated >= SIMULATED_MIN && faults >= FAULTS_MIN);
-    assert!(
-        sum(|one| one.tally.unjudged) <= (all[0].seeds + all[1].seeds) / 100,
-        "too much unjudged"
-    );
 }
 
 fn assert_clean(summary: &Summary) {

@@ -81,7 +81,7 @@ impl Court {
     }
 
     /// The entries up to `index` that are heard of for the first time, as this node has them;
-    /// none where all were heard of. Of commands those alone that are about epochs.
+    /// none where all were heard of. Of commands those alone that a judge reads.
     pub(crate) fn news(&mut self, node: NodeId, index: Index) -> Option<Vec<(Index, Command)>> {
         let from = self.heard;
         if index <= from {
@@ -90,16 +90,16 @@ impl Court {
         self.heard = index;
         let log = self.logs.get(&node)?;
         let fresh = log.read(Index(from.0 + 1)..Index(index.0 + 1)).into_iter();
-        Some(fresh.filter_map(|record| Some((record.index, about_epochs(record)?))).collect())
+        Some(fresh.filter_map(|record| Some((record.index, judged(record)?))).collect())
     }
 
     pub(crate) fn applied(
         &mut self,
         node: NodeId,
         index: Index,
-        (at, digest): (Index, Digest),
+        state: Option<(Index, Digest)>,
     ) -> [Verdict; 2] {
-        let state = self.states.see(node, at, digest);
+        let state = state.map_or(Ok(()), |(at, digest)| self.states.see(node, at, digest));
         let seen = self.look(node);
         let log = self.logs.get(&node).map_or(Ok(()), |log| {
             seen?;
@@ -149,14 +149,15 @@ impl Court {
     }
 }
 
-/// The command in a record, if it may give leases or adopt; most others are larger, and concern
-/// nobody here.
-fn about_epochs(record: Record) -> Option<Command> {
+/// The command in a record, if it may give leases, adopt or act on keys; most others are larger, and
+/// concern nobody here.
+fn judged(record: Record) -> Option<Command> {
     const ASSIGN: u16 = 102;
+    const KV: u16 = 110;
     const ADOPT: [u16; 2] = [107, 108];
     let Ok(LogEntry::Command(entry)) = log_entry(record.payload) else { return None };
     let kind = entry.first_chunk().map(|kind| u16::from_be_bytes(*kind))?;
-    if kind != ASSIGN && !ADOPT.contains(&kind) {
+    if kind != ASSIGN && kind != KV && !ADOPT.contains(&kind) {
         return None;
     }
     Command::decode(&entry).ok().map(|(command, _at)| command)

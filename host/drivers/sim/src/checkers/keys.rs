@@ -3,17 +3,22 @@
 //!
 //! The model is the few rules that a key has, written again. Besides, a revision is
 //! one value for ever.
+//!
+//! An outage leaves dozens of requests unanswered, and to try every choice of them is too
+//! dear. So an order is first looked for without those that no log was seen to apply.
+//! That is a guess and no more: where it leads to no order, all of them are tried.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_types::kv::Revision;
+use quorate_ledger::{Command, ShardCommand};
+use quorate_types::kv::{ClientId, Nonce, Revision};
 
 use crate::law::{Law, Verdict};
 use crate::linear::{Model, Operation, Stuck, check_within};
 
 /// Keys of a segment.
 pub(crate) const KEYS: usize = 3;
-/// A search that takes longer than this is given up, and counted. A good history takes a few steps
+/// A search that takes longer than this is given up, and its seed fails. A good history takes a few steps
 /// an operation.
 const STEPS_MAX: u64 = 2_000_000;
 
@@ -147,20 +152,33 @@ fn holds(cell: Cell, is: Is) -> bool {
     }
 }
 
+/// An operation with the number of its request, if it has one.
+type Numbered = (Operation<Seen>, Option<Nonce>);
+
 /// All segments.
 #[derive(Default)]
 pub(crate) struct Keys {
-    histories: BTreeMap<String, Vec<Operation<Seen>>>,
+    histories: BTreeMap<String, Vec<Numbered>>,
+    /// The requests that were applied.
+    applied: BTreeSet<(ClientId, u64)>,
     values: BTreeMap<(String, usize, Revision), u64>,
 }
 
 impl Keys {
     /// Something was done, or may have been, to one segment.
-    pub(crate) fn done(&mut self, segment: &str, operation: Operation<Seen>) {
+    pub(crate) fn done(&mut self, segment: &str, operation: Operation<Seen>, nonce: Option<Nonce>) {
         let reads = |act: &Act| matches!(act, Act::Range | Act::One(Ask::Get(_)));
         // What was only to be read, and was not, says nothing.
         if operation.end.is_some() || !operation.act.acts.iter().all(reads) {
-            self.histories.entry(segment.to_owned()).or_default().push(operation);
+            self.histories.entry(segment.to_owned()).or_default().push((operation, nonce));
+        }
+    }
+
+    /// A command was applied.
+    pub(crate) fn see(&mut self, command: &Command) {
+        if let Command::Shard(ShardCommand::Kv(requests)) = command {
+            let nonces = requests.iter().filter_map(|request| request.nonce);
+            self.applied.extend(nonces.map(|nonce| (nonce.client, nonce.seq)));
         }
     }
 
@@ -179,22 +197,47 @@ impl Keys {
         self.histories.keys().cloned().collect()
     }
 
-    /// The last word on all of them, and how many could not be judged.
-    pub(crate) fn end(&self) -> (Verdict, u64) {
-        let mut unjudged = 0;
-        for (segment, operations) in &self.histories {
-            match check_within::<Segment>(operations, STEPS_MAX) {
-                Some(Ok(())) => {}
-                Some(Err(stuck)) => return (refuted(segment, operations, &stuck), unjudged),
-                None => unjudged += 1,
+    /// The last word on all of them: one that is refuted comes before one that cannot be judged.
+    pub(crate) fn end(&mut self) -> Verdict {
+        let is_likely = |(operation, nonce): &Numbered| {
+            let is_applied = |nonce: Nonce| self.applied.contains(&(nonce.client, nonce.seq));
+            operation.end.is_some() || nonce.is_none_or(is_applied)
+        };
+        let mut verdict = Ok(());
+        for (segment, history) in std::mem::take(&mut self.histories) {
+            let (likely, others): (Vec<_>, Vec<_>) = history.into_iter().partition(is_likely);
+            let guessed = likely.len();
+            let all: Vec<_> = likely.into_iter().chain(others).map(|(one, _nonce)| one).collect();
+            match order(&segment, &all, guessed) {
+                Ok(()) => {}
+                Err(breach) if breach.law == Law::Judged => verdict = Err(breach),
+                refuted => return refuted,
             }
         }
-        (Ok(()), unjudged)
+        verdict
+    }
+}
+
+/// Looks for an order of the first so many operations, and then of all: the others are unanswered.
+fn order(segment: &str, all: &[Operation<Seen>], guessed: usize) -> Verdict {
+    let check = |operations| check_within::<Segment>(operations, STEPS_MAX);
+    let guess = check(&all[..guessed]);
+    let is_last_word = guess == Some(Ok(())) || guessed == all.len();
+    match if is_last_word { guess.clone() } else { check(all) } {
+        Some(Ok(())) => Ok(()),
+        Some(Err(stuck)) => Law::Linearizable.broken(refutation(segment, all, &stuck)),
+        None => {
+            let mut what = format!("no order of `{segment}` is found in {STEPS_MAX} steps");
+            if let Some(Err(stuck)) = guess {
+                what += &format!("; of what was applied: {}", refutation(segment, all, &stuck));
+            }
+            Law::Judged.broken(what)
+        }
     }
 }
 
 /// What was before, and what cannot have come then.
-fn refuted(segment: &str, operations: &[Operation<Seen>], stuck: &Stuck) -> Verdict {
+fn refutation(segment: &str, operations: &[Operation<Seen>], stuck: &Stuck) -> String {
     const SHOWN: usize = 4;
     let said = |number: &usize| {
         operations.get(*number).map(|Operation { begin, end, act }| {
@@ -206,7 +249,7 @@ fn refuted(segment: &str, operations: &[Operation<Seen>], stuck: &Stuck) -> Verd
     let from = stuck.order.len().saturating_sub(SHOWN);
     let before: Vec<String> = stuck.order.iter().skip(from).filter_map(said).collect();
     let on = said(&stuck.on).unwrap_or_default();
-    Law::Linearizable.broken(format!("of `{segment}`: {on} fits nowhere, after {before:?}"))
+    format!("of `{segment}`: {on} fits nowhere, after {before:?}")
 }
 
 #[cfg(test)]
@@ -220,8 +263,8 @@ mod tests {
 
     fn law(operations: &[Operation<Seen>]) -> Option<Law> {
         let mut judge = Keys::default();
-        operations.iter().for_each(|operation| judge.done("s", operation.clone()));
-        judge.end().0.err().map(|breach| breach.law)
+        operations.iter().for_each(|operation| judge.done("s", operation.clone(), None));
+        judge.end().err().map(|breach| breach.law)
     }
 
     #[test]
@@ -254,6 +297,25 @@ mod tests {
         let results = vec![Told::Deleted(1)];
         let other = done(3, 4, txn, Answer::Txn { held: false, results });
         assert_eq!(law(&[put, other]), None);
+    }
+
+    /// Forty puts that no log was seen to apply, and a read of what the first key holds then.
+    fn after_an_outage(cell: Cell) -> Option<Law> {
+        let mut judge = Keys::default();
+        for (seq, key) in (1..=40).zip((0..KEYS).cycle()) {
+            let act = Seen { acts: vec![Act::One(Ask::Put(key, seq, None))], answers: None };
+            let nonce = Nonce { client: ClientId(1), seq, below: seq };
+            judge.done("s", Operation { begin: seq, end: None, act }, Some(nonce));
+        }
+        judge.done("s", done(50, 51, Act::One(Ask::Get(0)), Answer::One(Told::Got(cell))), None);
+        judge.end().err().map(|breach| breach.law)
+    }
+
+    #[test]
+    fn what_was_seen_applied_is_a_guess_and_a_search_that_is_given_up_no_proof() {
+        assert_eq!(after_an_outage(None), None, "none of them happened");
+        assert_eq!(after_an_outage(Some((40, 14))), None, "all did, whatever logs were seen to do");
+        assert_eq!(after_an_outage(Some((99, 1))), Some(Law::Judged));
     }
 
     #[test]

@@ -84,11 +84,10 @@ fn what_nobody_knows_the_end_of_may_happen_late_or_never() {
 }
 
 #[test]
-fn objects_are_checked_apart() {
-    let good = [("a", done(1, 2, Act::Write(1))), ("b", done(3, 4, Act::Read(0)))];
-    assert_eq!(check_each::<Register, _>(good), Ok(()));
-    let bad = [("a", done(1, 2, Act::Write(1))), ("a", done(3, 4, Act::Read(0)))];
-    assert_eq!(check_each::<Register, _>(bad).unwrap_err().0, "a");
+fn what_is_unanswered_and_changes_nothing_at_first_may_do_so_later() {
+    let late = Operation { begin: 1, end: None, act: Act::Write(0) };
+    let operations = [late, done(2, 3, Act::Write(7)), done(4, 5, Act::Read(0))];
+    assert_eq!(check::<Register>(&operations), Ok(()));
 }
 
 /// What the oracle is shown: who called or was answered.
@@ -129,7 +128,9 @@ fn drawn(rng: &mut Rng) -> (Vec<Operation<Act>>, Actions) {
     }
     for (caller, left) in open.into_iter().enumerate() {
         if let Some((begin, act)) = left {
-            operations.push(done(begin, 1_000, act));
+            // A write fits behind everything, so to the oracle it may as well never have happened.
+            let end = (!matches!(act, Act::Write(_))).then_some(1_000);
+            operations.push(Operation { begin, end, act });
             actions.push((caller, Action::Response(act)));
         }
     }
@@ -174,4 +175,13 @@ fn a_history_that_takes_too_long_is_told_from_a_bad_one() {
     operations.push(done(20, 21, Act::Read(99)));
     let found = check_within::<Register>(&operations, 10_000);
     assert_eq!(found.map(|found| found.map_err(|stuck| stuck.on)), Some(Err(3)));
+}
+
+#[test]
+fn unanswered_operations_that_change_nothing_do_not_hide_a_bad_history() {
+    let idle = Operation { begin: 1, end: None, act: Act::Write(0) };
+    let mut operations = vec![idle; 40];
+    operations.push(done(20, 21, Act::Read(99)));
+    let found = check_within::<Register>(&operations, 100);
+    assert_eq!(found, Some(Err(Stuck { order: Vec::new(), on: 40 })));
 }

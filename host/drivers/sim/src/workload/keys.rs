@@ -90,13 +90,11 @@ pub(crate) async fn read_all(front: &Front, rng: &mut Rng) {
         let act = Seen { acts: vec![Act::Range], answers: Some(vec![Answer::Range(cells)]) };
         let operation = Operation { begin, end: Some(moment()), act };
         front.world().ask(|judges| {
-            judges.keys.done(&segment, operation);
+            judges.keys.done(&segment, operation, None);
             Ok(())
         });
     }
-    let (verdict, unjudged) = front.world().know(|judges| judges.keys.end());
-    front.world().judge(verdict);
-    front.world().count(|tally| tally.unjudged += unjudged);
+    front.world().ask(|judges| judges.keys.end());
 }
 
 /// By the clock that all callers share, nanoseconds.
@@ -183,7 +181,7 @@ impl Client {
         let Some(answer) = answer else { return };
         self.front.world().count(|tally| tally.keys += 1);
         let act = Seen { acts: vec![act], answers: Some(vec![answer]) };
-        self.note(&segment, Operation { begin, end: Some(moment()), act });
+        self.note(&segment, Operation { begin, end: Some(moment()), act }, None);
     }
 
     async fn get(&mut self, segment: &str, key: usize) -> Option<Answer> {
@@ -198,9 +196,9 @@ impl Client {
         Some(Answer::One(Told::Got(cell)))
     }
 
-    fn note(&self, segment: &str, operation: Operation<Seen>) {
+    fn note(&self, segment: &str, operation: Operation<Seen>, nonce: Option<Nonce>) {
         self.front.world().ask(|judges| {
-            judges.keys.done(segment, operation);
+            judges.keys.done(segment, operation, nonce);
             Ok(())
         });
     }
@@ -266,12 +264,13 @@ impl Client {
             End::Answered(each) => each,
         };
         let end = moment();
-        self.judge(&acts, answers, (begin, end));
+        self.judge(nonce, &acts, answers, (begin, end));
     }
 
     /// What was done to each segment is one operation, if all of it was answered.
     fn judge(
         &mut self,
+        nonce: Nonce,
         acts: &[(String, Act)],
         answers: Vec<Option<(Answer, Vec<Held>)>>,
         (begin, end): (u64, u64),
@@ -304,7 +303,7 @@ impl Client {
                 tally.keys_unknown += u64::from(!known);
             });
             let act = Seen { acts: own, answers: told };
-            self.note(segment, Operation { begin, end: known.then_some(end), act });
+            self.note(segment, Operation { begin, end: known.then_some(end), act }, Some(nonce));
         }
     }
 
