@@ -1,4 +1,4 @@
-//! When the log is cut by its size.
+//! When the log is cut although openraft would not.
 //!
 //! openraft counts entries; a thousand of the largest commands are two gigabytes.
 //! So whoever watches over the group also asks for a snapshot once the entries after
@@ -6,6 +6,9 @@
 //! where more bytes of them are kept than a follower that was away for a moment is
 //! worth. openraft cuts nothing that a follower is still being sent; one that takes less
 //! than comes would make the log grow for ever, so what it is being sent is given up.
+//!
+//! A snapshot that was put off, while another was on its way to a follower, openraft tries
+//! again only after as many entries more. It is asked for here as soon as it can be taken.
 
 use openraft_rt::{AsyncRuntime, WatchReceiver};
 use quorate_types::{Disk, Index, NodeId};
@@ -36,6 +39,11 @@ impl Marks {
         self.applied > self.snapshot && unsaved > size.bytes_per_snapshot
     }
 
+    /// Whether so many entries are applied after the newest snapshot that another is due.
+    fn are_beyond(&self, entries_per_snapshot: u64) -> bool {
+        self.applied.0 >= self.snapshot.0 + entries_per_snapshot
+    }
+
     /// Up to where the log is to be cut, as openraft counts, which begins at 0, where more than enough
     /// is kept up to `beyond`.
     fn cut(&self, beyond: Option<Index>) -> Option<u64> {
@@ -44,13 +52,13 @@ impl Marks {
     }
 }
 
-/// Looks at the log, and asks for what its size calls for. Asked again while openraft is at it, it
+/// Looks at the log, and asks for what it calls for. Asked again while openraft is at it, it
 /// is not done twice.
-pub(crate) async fn by_size<RT: AsyncRuntime, D: Disk>(
+pub(crate) async fn see_to<RT: AsyncRuntime, D: Disk>(
     opener: &Opener<RT, D>,
     instance: &Instance<RT, D>,
 ) {
-    let Opener { log, log_size: size, outbox, shelf, .. } = opener;
+    let Opener { log, compaction, log_size: size, outbox, shelf, .. } = opener;
     let group = outbox.group();
     let (marks, followers) = {
         let metrics = instance.metrics();
@@ -73,8 +81,10 @@ pub(crate) async fn by_size<RT: AsyncRuntime, D: Disk>(
     let unsaved = log.bytes_after(marks.snapshot);
     shelf.sendings.set_too_dear(unsaved > size.bytes_held);
     let trigger = instance.trigger();
-    if marks.call_for_snapshot(unsaved, size) && !shelf.sendings.hold_others_back() {
-        tracing::debug!(%group, unsaved, "the log has grown to a snapshot's size");
+    let is_due =
+        marks.call_for_snapshot(unsaved, size) || marks.are_beyond(compaction.entries_per_snapshot);
+    if is_due && !shelf.sendings.hold_others_back() {
+        tracing::debug!(%group, unsaved, "a snapshot is due");
         if let Err(error) = trigger.snapshot().await {
             tracing::debug!(%group, %error, "no snapshot after the end");
         }
@@ -105,6 +115,11 @@ mod tests {
         assert_eq!([100, 101].map(|bytes| MARKS.call_for_snapshot(bytes, &SIZE)), [false, true]);
         let saved = Marks { snapshot: Index(30), ..MARKS };
         assert!(!saved.call_for_snapshot(101, &SIZE), "a newer one would have no more");
+    }
+
+    #[test]
+    fn a_snapshot_is_due_after_so_many_entries() {
+        assert_eq!([9, 10, 11].map(|entries| MARKS.are_beyond(entries)), [true, true, false]);
     }
 
     #[test]

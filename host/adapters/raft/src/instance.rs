@@ -16,7 +16,7 @@ use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::network::Factory;
 use crate::outbox::Outbox;
-use crate::settings::{LogSize, Timing};
+use crate::settings::{Compaction, LogSize, Timing};
 use crate::state_machine::{Shelf, StateMachine};
 use crate::types::Tc;
 
@@ -87,6 +87,7 @@ pub enum OpenError {
 pub(crate) struct Opener<RT: AsyncRuntime, D: Disk> {
     pub(crate) node: NodeId,
     pub(crate) config: Arc<Config>,
+    pub(crate) compaction: Compaction,
     pub(crate) log_size: LogSize,
     pub(crate) snapshot_bytes_per_s: u64,
     pub(crate) timing: Timing,

@@ -194,6 +194,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let opener = Opener {
             node,
             config,
+            compaction,
             log_size,
             snapshot_bytes_per_s: snapshot_bytes_per_s.max(1),
             timing: profile.timing(),

@@ -17,10 +17,10 @@ pub enum Profile {
     /// Heartbeat 50 ms, election 150–300 ms.
     #[default]
     Default,
-    /// One rack: heartbeat 20 ms, election 60–120 ms.
+    /// One rack: heartbeat 20 ms, election 60–120 ms. A quorum answers within 36 ms.
     Lan,
-    /// Several sites: heartbeat 300 ms, election 1–2 s. openraft waits for the answer to a heartbeat
-    /// only until the next is due, so a quorum must be less than 300 ms away, there and back.
+    /// Several sites: heartbeat 300 ms, election 1–2 s. A quorum must be less than 300 ms away, there
+    /// and back.
     Wan,
 }
 
@@ -28,6 +28,9 @@ pub enum Profile {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     heartbeat_ms: u64,
+    /// An answer to a heartbeat that comes later does not count. openraft calls this its heartbeat
+    /// interval; when one is sent is up to [`crate::clock`].
+    answer_ms: u64,
     election_min_ms: u64,
     election_max_ms: u64,
 }
@@ -37,7 +40,7 @@ impl Timing {
         // A follower survives the loss of one heartbeat without campaigning.
         assert!(election_min_ms >= 3 * heartbeat_ms);
         assert!(election_max_ms >= 2 * election_min_ms, "candidates must rarely collide");
-        Self { heartbeat_ms, election_min_ms, election_max_ms }
+        Self { heartbeat_ms, answer_ms: heartbeat_ms, election_min_ms, election_max_ms }
     }
 
     /// A leader without a quorum for so long restarts its own instance: it may be one that speaks
@@ -48,7 +51,7 @@ impl Timing {
     }
 
     /// An append without an answer for so long is lost. openraft's own figure is three quarters of
-    /// a heartbeat, less than a busy disk takes; a peer that is gone fails its requests at once.
+    /// its interval, less than a busy disk takes; a peer that is gone fails its requests at once.
     pub(crate) const fn append_timeout(self) -> Duration {
         Duration::from_millis(self.election_min_ms)
     }
@@ -64,9 +67,9 @@ impl Timing {
     }
 
     /// After a leader's word a follower need not look at its clock for so long: openraft's next look
-    /// comes up to a fifth of a heartbeat later, and should not come after the shortest timeout.
+    /// comes up to a fifth of its interval later, and should not come after the shortest timeout.
     pub(crate) const fn rest(self) -> Duration {
-        Duration::from_millis(self.election_min_ms - self.heartbeat_ms / 4)
+        Duration::from_millis(self.election_min_ms - self.answer_ms / 4)
     }
 
     /// The longest election timeout.
@@ -78,7 +81,8 @@ impl Timing {
 impl Profile {
     pub(crate) const fn timing(self) -> Timing {
         const DEFAULT: Timing = Timing::new(50, 150, 300);
-        const LAN: Timing = Timing::new(20, 60, 120);
+        // A busy machine is late by a heartbeat and more. 36 ms are about all that openraft allows.
+        const LAN: Timing = Timing { answer_ms: 36, ..Timing::new(20, 60, 120) };
         const WAN: Timing = Timing::new(300, 1_000, 2_000);
         match self {
             Self::Default => DEFAULT,
@@ -152,7 +156,7 @@ pub(crate) fn openraft_config(
     let timing = profile.timing();
     let config = Config {
         cluster_name: name,
-        heartbeat_interval: timing.heartbeat_ms,
+        heartbeat_interval: timing.answer_ms,
         // An append that was answered says all that a heartbeat would.
         heartbeat_min_interval: Some(timing.heartbeat_ms * 3 / 4),
         election_timeout_min: timing.election_min_ms,
@@ -192,7 +196,7 @@ mod tests {
             assert_eq!(config.enable_pre_vote, Some(true));
             assert_eq!(config.allow_log_reversion, Some(false));
             let spared = config.heartbeat_min_interval.unwrap();
-            let beat = config.heartbeat_interval;
+            let beat = profile.timing().heartbeat_ms;
             assert!((beat / 2..beat).contains(&spared), "no heartbeat stands for the next");
             let probe = config.quorum_loss_probe_interval.unwrap();
             assert!(probe >= 2 * config.election_timeout_max, "{profile:?}");

@@ -148,7 +148,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
             }
             self.give_way(instance).await;
             self.finish_joint_step(instance);
-            compaction::by_size(&self.opener, instance).await;
+            compaction::see_to(&self.opener, instance).await;
             match RT::select3(&mut *stop, server.changed(), RT::sleep(look)).await {
                 Select3::First(_stopped_or_dropped) => return End::Stopped,
                 Select3::Second(Err(_gone)) => return self.failed("openraft ended".to_owned()),

@@ -10,7 +10,7 @@ use crate::runtime::{STANDS_STILL, SimInstant, SimRuntime, elapsed, set_clock, s
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use quorate_types::door::Consistency;
 use quorate_types::rng::Rng;
-use quorate_types::{Digest, Door as _, Faults, NodeId, Request};
+use quorate_types::{Digest, Door as _, NodeId, Request};
 
 use crate::chaos::Chaos;
 use crate::fleet::Fleet;
@@ -189,10 +189,7 @@ async fn play(seed: u64, plan: Plan, world: World) {
     let chosen = |number: &usize| plan.only.as_ref().is_none_or(|only| only.contains(number));
     let blows: Vec<_> =
         blows.into_iter().enumerate().filter(|(number, _)| chosen(number)).collect();
-    // Planted faults keep the seeds that they were first seen at.
-    let compares = plan.faults == Faults::none();
-    let front =
-        Front::new(world.clone(), doors, span).comparing(compares).for_store(plan.store_only);
+    let front = Front::new(world.clone(), doors, span).for_store(plan.store_only);
     workload::begin(&front, &mut rng, knobs.rate, knobs.profile);
     let operator = members::Operator::new(front.clone(), site, fleet.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.operate());

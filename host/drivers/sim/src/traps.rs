@@ -19,6 +19,7 @@ use crate::run::conduct;
 use crate::runtime::{SimRuntime, elapsed, spawn_at};
 use crate::schedule::{Shape, Whom};
 use crate::stage::Stage;
+use crate::wire::Mesh;
 use crate::workload::Front;
 use crate::world::{World, locked};
 
@@ -54,11 +55,13 @@ pub enum Trap {
     Bridge,
     /// One follower reaches all, and the others only it.
     Star,
+    /// The leader's frames and those of the others arrive, and are of two versions of the wire format.
+    ForeignLeader,
 }
 
 impl Trap {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::DeafLeader,
         Self::MuteLeader,
         Self::LostLeader,
@@ -67,13 +70,14 @@ impl Trap {
         Self::Pair,
         Self::Bridge,
         Self::Star,
+        Self::ForeignLeader,
     ];
 
     const fn shape(self) -> (bool, Shape) {
         match self {
             Self::DeafLeader => (true, Shape::Deaf),
             Self::MuteLeader => (true, Shape::Mute),
-            Self::LostLeader => (true, Shape::Isolated),
+            Self::LostLeader | Self::ForeignLeader => (true, Shape::Isolated),
             Self::DeafFollower => (false, Shape::Deaf),
             Self::MuteFollower => (false, Shape::Mute),
             Self::Pair => (true, Shape::Pair),
@@ -192,7 +196,9 @@ async fn play(scene: Scene, world: World, found: Arc<Mutex<Seen>>) {
     let leader = stage.chaos.whom(Whom::Leader(0));
     let drawn = rng.below(scene.nodes - 1);
     let node = if leads { leader } else { NodeId(1 + (leader.0 + drawn) % scene.nodes) };
-    stage.site.mesh.cut_unnoticed(&stage.chaos.ways(node, shape));
+    let part =
+        if scene.trap == Trap::ForeignLeader { Mesh::make_foreign } else { Mesh::cut_unnoticed };
+    part(&stage.site.mesh, &stage.chaos.ways(node, shape));
     stage.site.world.fault(&format!("{:?} at {node}", scene.trap), 1);
 
     let (cut, mut led, mut leaderless) = (elapsed(), elapsed(), Duration::ZERO);

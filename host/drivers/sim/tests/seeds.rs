@@ -184,11 +184,9 @@ fn a_lost_leader_is_followed_after_one_election() {
 #[test]
 fn nobody_is_elected_in_an_idle_hour_of_jitter() {
     let _turn = turn();
-    let hour = Duration::from_secs(3_600);
-    // `lan` is for one rack: it waits 20 ms for the answer to a heartbeat, and where frames take as
-    // long by themselves it elects 148 times in this hour.
+    let (hour, jitter_ms) = (Duration::from_secs(3_600), 20);
     std::thread::scope(|scope| {
-        for (profile, jitter_ms) in [(Profile::Default, 20), (Profile::Lan, 5)] {
+        for profile in PROFILES {
             scope.spawn(move || {
                 let (elections, complaints) = idle_elections(profile, 1_000 * jitter_ms, 1, hour);
                 say(&format!(

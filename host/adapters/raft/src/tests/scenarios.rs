@@ -12,7 +12,7 @@ use quorate_types::{Faults, Gone, Index, NodeId};
 use super::cluster::{Cluster, Settings, task_of};
 use super::mesh::Weather;
 use crate::hand_off::TransferError;
-use crate::propose::{ProposeError, ReadError};
+use crate::propose::{ProposeError, ReadError, WAITING_MAX};
 use crate::settings::{Compaction, Profile};
 
 macro_rules! on_both_runtimes {
@@ -164,7 +164,7 @@ async fn a_follower_far_behind_is_sent_a_snapshot<RT: AsyncRuntime>() {
     cluster.input_bytes = 0;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
-    write_until_cut(&mut cluster, leader, Index(120)).await;
+    cluster.until("the log cut", |c| c.status(leader).purged > Index(120)).await;
     cluster.boot(away).await;
     cluster.settle().await;
     assert!(!cluster.told(away).restored.is_empty(), "it came by snapshot");
@@ -176,22 +176,11 @@ async fn a_follower_far_behind_is_sent_a_snapshot<RT: AsyncRuntime>() {
     cluster.settle().await;
 }
 
-/// A snapshot that falls due while another is being sent is put off until as many entries more have come.
-async fn write_until_cut<RT: AsyncRuntime>(
-    cluster: &mut Cluster<RT>,
-    leader: NodeId,
-    beyond: Index,
-) {
-    for _round in 0..100 {
-        if cluster.status(leader).purged <= beyond {
-            cluster.submit(5).await;
-        }
-    }
-    cluster.until("the log cut", |c| c.status(leader).purged > beyond).await;
-}
+/// After so many a snapshot is due, where one is sent slowly.
+const ENTRIES: u64 = 50;
 
-async fn a_follower_catches_up_by_snapshot_while_the_log_grows<RT: AsyncRuntime>() {
-    const ENTRIES: u64 = 50;
+/// A cluster, its leader, and a follower that is back and needs a snapshot which takes a second to send.
+async fn sending_slowly<RT: AsyncRuntime>() -> (Cluster<RT>, NodeId, NodeId) {
     let settings = Settings {
         compaction: Compaction { entries_per_snapshot: ENTRIES, entries_kept: 10 },
         snapshot_bytes_per_s: Some(4 << 20),
@@ -206,9 +195,27 @@ async fn a_follower_catches_up_by_snapshot_while_the_log_grows<RT: AsyncRuntime>
     cluster.input_bytes = 0;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
-    write_until_cut(&mut cluster, leader, Index(100)).await;
+    cluster.until("the log cut", |c| c.status(leader).purged > Index(100)).await;
     cluster.boot(away).await;
-    // Sending takes a second, in which there is enough for several snapshots.
+    (cluster, leader, away)
+}
+
+#[test]
+fn a_snapshot_that_was_put_off_is_taken_though_nothing_more_is_written() {
+    SimRuntime::with_seed(7).block_on(async {
+        let (mut cluster, leader, away) = sending_slowly::<SimRuntime>().await;
+        SimRuntime::sleep(Duration::from_millis(400)).await;
+        let sent = cluster.status(leader).snapshot;
+        cluster.submit(60).await;
+        assert!(cluster.told(away).restored.is_empty(), "one is on its way");
+        assert_eq!(cluster.status(leader).snapshot, sent, "and the next is put off");
+        cluster.until("the next is taken", |c| c.status(leader).snapshot > sent).await;
+    });
+}
+
+async fn a_follower_catches_up_by_snapshot_while_the_log_grows<RT: AsyncRuntime>() {
+    let (mut cluster, leader, away) = sending_slowly::<RT>().await;
+    // While it is sent there is enough for several snapshots.
     let mut rounds = 0;
     while cluster.status(away).applied.0 + ENTRIES < cluster.status(leader).applied.0 {
         rounds += 1;
@@ -391,6 +398,26 @@ async fn what_may_not_be_proposed_is_refused_by_name<RT: AsyncRuntime>() {
     assert_eq!(refused, Err(ProposeError::Busy(0)));
     cluster.submit(1).await;
     cluster.settle().await;
+}
+
+#[test]
+fn proposals_in_flight_hold_their_places_until_they_end() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
+        cluster.submit(1).await;
+        let leader = cluster.leader().await;
+        let (raft, command) = (cluster.handle(leader), cluster.submission());
+        let commands = vec![command.clone(); WAITING_MAX];
+        cluster.isolate(leader);
+        let mut in_flight = Box::pin(raft.propose_batch(&commands));
+        SimRuntime::timeout(Duration::from_millis(10), &mut in_flight)
+            .await
+            .expect_err("no quorum");
+        assert_eq!(raft.propose(command).await, Err(ProposeError::Busy(WAITING_MAX)));
+        assert_eq!(raft.read_barrier().await, Err(ReadError::Busy(WAITING_MAX)));
+        drop(in_flight);
+        assert_eq!(raft.read_barrier().await, Err(ReadError::NoQuorum));
+    });
 }
 
 /// Between sites 100 ms apart a leader is found, and kept while frames take 75 to 125 ms.

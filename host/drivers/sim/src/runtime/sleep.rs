@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use pin_project_lite::pin_project;
@@ -30,9 +30,17 @@ impl Sleep {
     }
 
     pub(super) fn at(since_start: Duration) -> Self {
-        let at = EPOCH.saturating_add(u64::try_from(since_start.as_nanos()).unwrap_or(u64::MAX));
-        Self { at, timer: None }
+        Self { at: virtual_time(since_start), timer: None }
     }
+}
+
+fn virtual_time(since_start: Duration) -> u64 {
+    EPOCH.saturating_add(u64::try_from(since_start.as_nanos()).unwrap_or(u64::MAX))
+}
+
+/// Wakes so long after the run began, which nobody can call off.
+pub(super) fn wake_at(since_start: Duration, waker: Waker) {
+    with_core(|core| core.timers.set(virtual_time(since_start), waker));
 }
 
 impl Future for Sleep {

@@ -49,6 +49,8 @@ pub(super) struct Air {
     pub(super) wire_us_max: u64,
     pub(super) ports: BTreeMap<NodeId, Port>,
     pub(super) cuts: BTreeSet<Way>,
+    /// Ways whose ends speak different versions of the wire format.
+    pub(super) foreign: BTreeSet<Way>,
     /// Ways that take so many microseconds more.
     pub(super) slow: BTreeMap<Way, u64>,
     /// Nodes that are held: they answer no ping.
@@ -72,6 +74,7 @@ impl Air {
             wire_us_max: knobs.wire_us_max.max(WIRE_US_MIN + 1),
             ports: BTreeMap::new(),
             cuts: BTreeSet::new(),
+            foreign: BTreeSet::new(),
             slow: BTreeMap::new(),
             held: BTreeSet::new(),
             lists: BTreeMap::new(),
@@ -86,10 +89,12 @@ impl Air {
         !self.cuts.contains(&way) && !self.held.contains(&way.0) && !self.held.contains(&way.1)
     }
 
-    /// Whether both ways are open, and neither is slow.
+    /// Whether both ways are open, and neither is slow or foreign.
     pub(super) fn is_whole(&self, (one, other): Way) -> bool {
         let both = [(one, other), (other, one)];
-        let is_whole = |way: &Way| self.is_open(*way) && !self.slow.contains_key(way);
+        let is_whole = |way: &Way| {
+            self.is_open(*way) && !self.slow.contains_key(way) && !self.foreign.contains(way)
+        };
         both.iter().all(is_whole) && self.is_admitted((one, other))
     }
 
@@ -218,6 +223,21 @@ impl Air {
         let spread = self.wire_us_max - WIRE_US_MIN + more_us;
         let delay = WIRE_US_MIN + more_us + self.rng.below(spread);
         Ok(Some((runtime::elapsed() + Duration::from_micros(delay), over, copies)))
+    }
+
+    /// A frame as the end of this way sees it: over a foreign one, of a version that is not its own.
+    pub(super) fn as_seen(&self, way: Way, frame: Bytes) -> Bytes {
+        if !self.foreign.contains(&way) {
+            return frame;
+        }
+        let mut bytes = frame.to_vec();
+        // CBOR's heads of the log's frames, of the kernel's and those of blobs, and of gossip.
+        if let [0xa5, 0, _, 1, version, ..] | [0x82, version, ..] | [0x83, _, version, ..] =
+            &mut *bytes
+        {
+            *version += 1;
+        }
+        bytes.into()
     }
 
     /// Where a letter arrives, if its connection still stands there.

@@ -133,6 +133,11 @@ impl Mesh {
         locked(&self.air).cuts.extend(ways);
     }
 
+    /// The ends of these ways speak different versions of the wire format from now on.
+    pub(crate) fn make_foreign(&self, ways: &[Way]) {
+        locked(&self.air).foreign.extend(ways);
+    }
+
     /// Frames on these ways vanish; after a while both ends notice.
     pub(crate) fn cut(&self, ways: &[Way]) {
         let weather = {
@@ -271,18 +276,19 @@ impl Mesh {
         }
     }
 
-    fn post(&self, from: &SimWire, to: NodeId, lane: Lane, frame: &Bytes) -> Result<(), SendError> {
+    fn post(&self, from: &SimWire, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let track = (from.node, to, lane);
         let mut air = locked(&self.air);
         let Some((at, over, copies)) = air.send(track, from.life)? else { return Ok(()) };
+        let frame = air.as_seen((from.node, to), frame);
         let link = air.links.entry(track).or_insert_with(|| {
             let (link, letters) = SimMpsc::channel(QUEUE_MAX);
             drop(runtime::spawn_at(to, self.clone().carry(track, letters)));
             link
         });
-        for _ in 0..copies {
-            let letter = Letter { at, over, frame: frame.clone() };
-            link.try_send(letter).map_err(|_full| SendError::Full)?;
+        for frame in std::iter::repeat_n(frame, copies) {
+            let letter = Letter { at, over, frame };
+            link.try_send(letter, at).map_err(|_full| SendError::Full)?;
         }
         Ok(())
     }
@@ -323,7 +329,7 @@ pub(crate) struct SimWire {
 
 impl Wire for SimWire {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        self.mesh.post(self, to, lane, &frame)?;
+        self.mesh.post(self, to, lane, frame)?;
         // An entry is seen before it leaves its node's memory: here, or on its way to the disk.
         if lane == Lane::Append {
             self.mesh.world.look(self.node);

@@ -53,8 +53,6 @@ pub(crate) struct Front {
     world: World,
     doors: Doors,
     until: SimInstant,
-    /// Whether some tasks ask that their results be compared.
-    compares: bool,
     /// Whether only keys are read and written.
     store_only: bool,
 }
@@ -77,17 +75,12 @@ impl Entrance {
 impl Front {
     /// Requests begin for `span`; what was begun is brought to its end.
     pub(crate) fn new(world: World, doors: Doors, span: Duration) -> Self {
-        Self { world, doors, until: SimInstant::now() + span, compares: false, store_only: false }
+        Self { world, doors, until: SimInstant::now() + span, store_only: false }
     }
 
     /// The same, where perhaps only keys are read and written.
     pub(crate) fn for_store(self, store_only: bool) -> Self {
         Self { store_only, ..self }
-    }
-
-    /// The same, where some tasks ask that their results be compared.
-    pub(crate) fn comparing(self, compares: bool) -> Self {
-        Self { compares, ..self }
     }
 
     /// The door of this node, while it is there.

@@ -66,8 +66,7 @@ async fn submit(front: Front, mut rng: Rng, capability: &str, input: Payload, co
     let attempts_max = 1 + u32::try_from(rng.below(4)).unwrap_or(0);
     let in_a_while = Duration::from_millis(2_000 + rng.below(20_000));
     // Who works outside ends a task at any door, and not only where its agent is.
-    let is_compared =
-        front.compares && capability == CAPABILITY && Digest::of(content).0[0] < COMPARED;
+    let is_compared = capability == CAPABILITY && Digest::of(content).0[0] < COMPARED;
     let spec = TaskSpec {
         capabilities: vec![capability.to_owned()],
         input,

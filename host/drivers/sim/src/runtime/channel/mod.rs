@@ -55,6 +55,7 @@ mod tests {
     use std::future::Future as _;
     use std::pin::pin;
     use std::task::Context;
+    use std::time::Duration;
 
     use openraft_rt::{Mpsc as _, MpscSender as _, Mutex as _, Watch as _, WatchReceiver as _};
 
@@ -67,7 +68,7 @@ mod tests {
         assert!(pin!(receiver.changed()).poll(&mut context).is_pending());
         assert_eq!(sender.waiting(), 0);
         let (sender, receiver) = SimMpsc::channel(1);
-        assert_eq!(sender.try_send(1), Ok(()));
+        assert_eq!(sender.try_send(1, Duration::ZERO), Ok(()));
         assert!(pin!(sender.send(2)).poll(&mut context).is_pending());
         assert_eq!(sender.waiting(), 0);
         drop(receiver);

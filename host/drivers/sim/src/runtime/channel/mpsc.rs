@@ -4,11 +4,13 @@ use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use openraft_rt::mpsc::{SendError, TryRecvError};
 use openraft_rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, OptionalSend};
 
 use super::{Waiters, wake_all};
+use crate::runtime::sleep::wake_at;
 use crate::world::locked;
 
 struct State<T> {
@@ -72,8 +74,9 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// Sends where there is room and somebody who reads, or gives it back.
-    pub(crate) fn try_send(&self, msg: T) -> Result<(), T> {
+    /// Sends where there is room and somebody who reads, or gives it back. A reader that waits is woken
+    /// when it is `due`, after the run's beginning: it would only go to sleep until then.
+    pub(crate) fn try_send(&self, msg: T, due: Duration) -> Result<(), T> {
         let mut state = locked(&self.0);
         if !state.has_receiver || state.queue.len() >= state.capacity {
             return Err(msg);
@@ -82,7 +85,7 @@ impl<T> Sender<T> {
         let reader = state.reader.take();
         drop(state);
         if let Some(reader) = reader {
-            reader.wake();
+            wake_at(due, reader);
         }
         Ok(())
     }
