@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use quorate_cli::Launch;
@@ -67,6 +68,13 @@ pub(crate) async fn terms(client: &Client) -> Vec<Term> {
     nodes.iter().flat_map(|node| &node.groups).map(|group| group.term).collect()
 }
 
+/// A line of JSON; where it is none, or did not come, the test fails with this log.
+fn json_of(line: Result<String, RecvTimeoutError>, log: &Path) -> Value {
+    let json = line.as_ref().ok().and_then(|line| serde_json::from_str(line).ok());
+    let log = || std::fs::read_to_string(log).unwrap_or_default();
+    json.unwrap_or_else(|| panic!("{line:?} from {}", log()))
+}
+
 /// A program that a test speaks to by signals. Dropped, it is killed.
 pub(crate) struct Program {
     child: Child,
@@ -109,23 +117,17 @@ impl Program {
 
     /// The first line that it prints, which is JSON.
     pub(crate) fn first_json(&mut self) -> Value {
-        let line = self.first_line();
-        let log = || std::fs::read_to_string(&self.log).unwrap_or_default();
-        serde_json::from_str(&line).unwrap_or_else(|_| panic!("`{line}` from {}", log()))
+        json_of(Ok(self.first_line()), &self.log)
     }
 
     /// Gives what it prints, which is JSON, line by line. Each must come in time.
     pub(crate) fn json_lines(&mut self) -> impl FnMut() -> Value + use<> {
         let out = self.child.stdout.take().expect("piped, and read once");
-        let ((sender, lines), log) = (std::sync::mpsc::channel(), self.log.clone());
+        let ((sender, lines), log) = (channel(), self.log.clone());
         std::thread::spawn(move || {
             BufReader::new(out).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
-        move || {
-            let log = || std::fs::read_to_string(&log).unwrap_or_default();
-            let line = lines.recv_timeout(WITHIN).unwrap_or_else(|why| panic!("{why}: {}", log()));
-            serde_json::from_str(&line).unwrap_or_else(|_| panic!("`{line}` from {}", log()))
-        }
+        move || json_of(lines.recv_timeout(WITHIN), &log)
     }
 
     /// Sends a signal, by its name without `SIG`.

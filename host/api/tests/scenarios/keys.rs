@@ -1,11 +1,9 @@
 //! Keys, leases, locks and elections over HTTP.
 
-use quorate_ledger::Ledger;
-use quorate_ledger::ShardCommand;
-use quorate_types::Faults;
-use quorate_types::Refusal;
+use quorate_ledger::{Ledger, ShardCommand};
 use quorate_types::kv::LeaseId;
 use quorate_types::problem::ProblemKind;
+use quorate_types::{Faults, Refusal};
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 

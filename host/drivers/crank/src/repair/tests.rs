@@ -377,6 +377,8 @@ fn a_damaged_snapshot_is_replaced_by_one_of_this_era_that_reaches_as_far() {
         disk.tamper(&own.list().await.expect("listed")[0].file, |bytes| bytes[54] ^= 1);
         let lost = async || own.damaged().await.expect("read").pop().expect("it is damaged");
         let (log, patient) = (open(ME, &disk).await.expect("new"), patient(&ends, &disk).await);
+        let alone = patient.replace(lost().await, &log, || [ME].into()).await;
+        assert!(alone.expect_err("nobody to ask").to_string().contains("is damaged at byte 52"));
         let lists = Table::new(vec![[ME].into(), [ME, NodeId(2)].into()]);
         let next = || lists.lock().expect("sound").pop().expect("it ends at the second list");
         let shrinking = patient.replace(lost().await, &log, next);
