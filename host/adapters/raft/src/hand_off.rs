@@ -1,20 +1,14 @@
 //! Leadership that moves without waiting for a timer.
 //!
 //! Planned: the leader asks a voter to campaign at once and waits until it leads.
-//! After a death: when the leader's process is known to be gone, every survivor
-//! tells its own openraft that the same next voter was handed the leadership.
-//! That voter campaigns at once and the others vote for it although the dead
-//! leader's lease still runs. Terms, votes and the log check are untouched, so a
-//! wrong guess costs an election and never safety; it does void leases, which is
-//! why reads here never rely on them.
 //! After a tie: of two candidates that keep each other from a quorum the one that
 //! would win campaigns again at once, and not after another election timeout.
+//! After a death: see [`crate::succession`].
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
 use openraft::ServerState;
-use openraft::raft::TransferLeaderRequest;
 use openraft_rt::{AsyncRuntime, Instant, WatchReceiver};
 use quorate_types::{Disk, NodeId};
 
@@ -22,7 +16,6 @@ use crate::instance::Instance;
 use crate::message::Voted;
 use crate::outbox::Outbox;
 use crate::raft::Raft;
-use crate::types::{Vote, leader_of};
 
 /// Entries that a voter may lack and be taken for caught up: what is under way at a busy leader.
 const LAG_MAX: u64 = 1_024;
@@ -156,31 +149,6 @@ pub(crate) fn best_successor<RT: AsyncRuntime, D: Disk>(
         .map(|(_matching, voter)| NodeId(voter))
 }
 
-/// Hands over for a leader that has died, if `dead` is one that this node follows.
-pub(crate) fn after_death<RT: AsyncRuntime, D: Disk>(raft: &Raft<RT, D>, dead: NodeId) {
-    let Some(instance) = raft.inner.slot.current() else { return };
-    let (vote, next): (Vote, _) = {
-        let server = instance.server_metrics();
-        let server = server.borrow_watched();
-        if leader_of(&server.vote) != Some(dead) {
-            return;
-        }
-        let voters: Vec<u64> = server.membership_config.voter_ids().collect();
-        (server.vote, next_voter(&voters, dead.0))
-    };
-    let Some(next) = next else { return };
-    let group = raft.inner.group;
-    tracing::info!(%group, %dead, next, "the leader is dead; hands over");
-    drop(RT::spawn(async move {
-        let request = TransferLeaderRequest::new(vote, next, None);
-        match instance.handle_transfer_leader(request).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::info!(%group, %error, "hand-over not taken"),
-            Err(error) => tracing::info!(%group, %error, "hand-over after the end"),
-        }
-    }));
-}
-
 /// Campaigns again where `rival`, which votes for itself, would have to vote for this node.
 pub(crate) fn after_tie<RT: AsyncRuntime, D: Disk>(
     instance: &Instance<RT, D>,
@@ -218,16 +186,10 @@ fn goes_first((one, own): (NodeId, &Voted), (other, rivals): (NodeId, &Voted)) -
         && (own.last, Reverse(one)) > (rivals.last, Reverse(other))
 }
 
-/// The voter after `dead` in the ring of ids: the same wherever it is asked.
-fn next_voter(voters: &[u64], dead: u64) -> Option<u64> {
-    let first = |of: fn(u64, u64) -> bool| voters.iter().filter(|id| of(**id, dead)).min().copied();
-    first(|voter, dead| voter > dead).or_else(|| first(|voter, dead| voter != dead))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{CommittedLeaderId, LogId};
+    use crate::types::{CommittedLeaderId, LogId, Vote};
 
     #[test]
     fn of_two_candidates_one_goes_first() {
@@ -248,13 +210,5 @@ mod tests {
         assert!(!other(Voted { granted: true, ..rival }));
         assert!(!other(stands(7, 3, last(6, 10))), "the other votes for a third");
         assert!(!other(Voted { vote: Vote::new_committed(7, 2), ..rival }), "the other leads");
-    }
-
-    #[test]
-    fn survivors_agree_on_the_next_voter() {
-        assert_eq!(next_voter(&[3, 1, 2], 2), Some(3));
-        assert_eq!(next_voter(&[1, 2, 3], 3), Some(1));
-        assert_eq!(next_voter(&[1, 3], 2), Some(3), "the dead one was removed meanwhile");
-        assert_eq!(next_voter(&[2], 2), None);
     }
 }

@@ -9,9 +9,9 @@
 //! `assembly`), the log
 //! and the snapshots beneath openraft (`log`, `state_machine`), the state
 //! machine (`machine`), the settings that safety hangs on (`settings`), the
-//! watchdog (`supervisor`), the hand-off (`hand_off`) and the `clock`. No openraft type
-//! leaves. Leases are never trusted, guest code never runs here, an entry that
-//! is not known stops the group and is never skipped.
+//! watchdog (`supervisor`), the hand-off (`hand_off`, `succession`) and the `clock`.
+//! No openraft type leaves. Leases are never trusted, guest code never runs here, an
+//! entry that is not known stops the group and is never skipped.
 //!
 //! Generic over the runtime: the same code runs on tokio and under a seed.
 
@@ -41,6 +41,7 @@ mod record;
 mod sending;
 mod settings;
 mod state_machine;
+mod succession;
 mod supervisor;
 mod types;
 

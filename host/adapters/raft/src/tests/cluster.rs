@@ -153,6 +153,10 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.mesh.attach(id, raft.clone());
         let node = self.nodes.get_mut(&id).unwrap();
         (node.raft, node.witness) = (Some(raft), Some(witness));
+        for other in self.live().into_iter().filter(|other| *other != id) {
+            self.handle(id).peer_up(other);
+            self.handle(other).peer_up(id);
+        }
     }
 
     /// Power loss. The others hear of it as `gone`, or not at all.

@@ -1,12 +1,13 @@
-//! Leadership is given away on purpose: to whom, and when not.
+//! Leadership moves without a timer, on purpose or after a death: to whom, and when not.
 
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::{SimInstant, SimRuntime};
-use quorate_types::NodeId;
+use quorate_types::{Gone, NodeId};
 
 use super::cluster::{Cluster, task_of};
+use super::mesh::Weather;
 use crate::hand_off::TransferError;
 
 async fn cluster(count: u64) -> Cluster<SimRuntime> {
@@ -78,6 +79,107 @@ fn a_voter_that_is_behind_is_not_handed_what_it_could_not_take() {
         assert_eq!(raft.hand_over_if_ready(next).await, Err(TransferError::NotLeader));
         cluster.stop(leader).await;
         assert_eq!(raft.hand_over_if_ready(next).await, Err(TransferError::Stopped));
+    });
+}
+
+/// The leader, and the others as they follow it in the ring of ids.
+async fn ring(cluster: &Cluster<SimRuntime>) -> Vec<NodeId> {
+    let (leader, mut ids) = (cluster.leader().await, cluster.ids());
+    ids.sort_by_key(|id| (*id < leader, *id));
+    ids
+}
+
+/// Kills these at one instant, in this order; who leads then, well before any timer has run out.
+async fn successor(cluster: &mut Cluster<SimRuntime>, dead: &[NodeId]) -> NodeId {
+    let (since, term) = (SimInstant::now(), cluster.status(dead[0]).term);
+    dead.iter().for_each(|id| cluster.kill(*id, Some(Gone::Refused)));
+    cluster.heal();
+    cluster.submit(1).await;
+    let waited = SimInstant::now() - since;
+    assert!(waited < Duration::from_millis(50), "{waited:?}: the shortest timeout has 150 ms");
+    cluster.settle().await;
+    let leader = cluster.leader().await;
+    assert_eq!(cluster.status(leader).term.0, term.0 + 1, "one election");
+    leader
+}
+
+#[test]
+fn a_next_voter_that_lacks_entries_gives_way_to_one_that_has_them() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = cluster(3).await;
+        let ring = ring(&cluster).await;
+        cluster.deafen(ring[1]);
+        cluster.submit(1).await;
+        assert_eq!(successor(&mut cluster, &ring[..1]).await, ring[2]);
+    });
+}
+
+#[test]
+fn a_next_voter_that_is_dead_too_is_passed_over() {
+    for order in [[0, 1], [1, 0]] {
+        SimRuntime::with_seed(7).block_on(async {
+            let mut cluster = cluster(5).await;
+            let ring = ring(&cluster).await;
+            assert_eq!(successor(&mut cluster, &order.map(|at| ring[at])).await, ring[2]);
+        });
+    }
+}
+
+#[test]
+fn one_of_five_that_has_more_than_the_others_spoils_no_election() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = cluster(5).await;
+        let ring = ring(&cluster).await;
+        ring[1..4].iter().for_each(|id| cluster.deafen(*id));
+        let (leader, command) = (cluster.handle(ring[0]), cluster.submission());
+        let before = cluster.status(ring[4]).last_log;
+        drop(SimRuntime::spawn(async move { leader.propose(command).await }));
+        cluster.until("one has more", |cluster| cluster.status(ring[4]).last_log > before).await;
+        assert!([ring[1], ring[4]].contains(&successor(&mut cluster, &ring[..1]).await));
+    });
+}
+
+#[test]
+fn a_survivor_that_answers_later_than_a_heartbeat_is_waited_for() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = cluster(3).await;
+        let ring = ring(&cluster).await;
+        cluster.weather(Weather { delay_us: (30_000, 30_000), ..Weather::FAIR });
+        let since = SimInstant::now();
+        cluster.kill(ring[0], Some(Gone::Refused));
+        assert_eq!(cluster.leader().await, ring[1]);
+        assert!(since.elapsed() < Duration::from_millis(150), "two round trips, and no timer");
+    });
+}
+
+/// As behind a firewall that rejects.
+#[test]
+fn a_follower_that_takes_all_others_for_dead_unseats_nobody() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = cluster(3).await;
+        let ring = ring(&cluster).await;
+        let term = cluster.status(ring[0]).term;
+        cluster.isolate(ring[1]);
+        for other in [ring[0], ring[2]] {
+            cluster.handle(ring[1]).peer_gone(other, Gone::Refused);
+        }
+        SimRuntime::sleep(Duration::from_secs(1)).await;
+        cluster.heal();
+        cluster.submit(1).await;
+        cluster.settle().await;
+        assert_eq!(cluster.status(ring[0]).term, term);
+    });
+}
+
+#[test]
+fn a_leader_that_may_live_is_left_alone() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = cluster(3).await;
+        let ring = ring(&cluster).await;
+        let term = cluster.status(ring[0]).term;
+        cluster.handle(ring[1]).peer_gone(ring[0], Gone::Timeout);
+        cluster.submit(5).await;
+        assert_eq!(cluster.status(ring[1]).term, term);
     });
 }
 
