@@ -22,6 +22,7 @@ mod chaos;
 mod checkers;
 mod desk;
 mod disk;
+mod failover;
 mod fleet;
 mod guests;
 mod knobs;
@@ -44,6 +45,7 @@ mod wire;
 mod workload;
 mod world;
 
+pub use failover::{Exit, Failover, play_failover};
 pub use knobs::{NODES_MAX, PROFILES, Plan};
 pub use law::{Complaint, Law};
 pub use many::{Budget, COMMIT, Failure, Summary, run_many};

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use quorate_ledger::FEATURE_LEVEL_KNOWN;
 use quorate_sim::{
-    BUGS, Budget, Bug, LEADERLESS_MAX, Plan, Profile, RARE, Scene, Seen, Summary, Trap,
-    idle_elections, play_trap, play_updates, run_many, run_seed, shrink,
+    BUGS, Budget, Bug, Exit, Failover, LEADERLESS_MAX, Plan, Profile, RARE, Scene, Seen, Summary,
+    Trap, idle_elections, play_failover, play_trap, play_updates, run_many, run_seed, shrink,
 };
 
 /// As in what ships.
@@ -167,17 +167,51 @@ fn no_cut_leaves_a_connected_quorum_without_a_leader() {
     assert!(worst.values().flatten().all(|longest| *longest <= LEADERLESS_MAX));
 }
 
+/// Voters, how many of them are down already, and seeds: fewer where each costs more.
+const CLUSTERS: [(u64, u64, u64); 3] = [(3, 0, 40), (5, 1, 12), (7, 2, 8)];
+
+/// For how long puts stand still in the seeds of these clusters: the median, and the longest.
+fn gaps(exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) -> [Duration; 2] {
+    let scenes = clusters.iter().flat_map(|&(nodes, down, seeds)| {
+        (1..=seeds).map(move |seed| Failover { exit, nodes, down, profile, seed })
+    });
+    let gaps = Mutex::new(Vec::new());
+    with_each(&Vec::from_iter(scenes), |scene| {
+        let (gap, complaints) = play_failover(*scene);
+        assert_eq!(complaints, [], "{scene:?}");
+        gaps.lock().unwrap_or_else(PoisonError::into_inner).push((gap, *scene));
+    });
+    let mut gaps = gaps.into_inner().unwrap_or_else(PoisonError::into_inner);
+    gaps.sort_by_key(|(gap, _scene)| *gap);
+    let ((median, _), (longest, worst)) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+    say(&format!("puts stand still for {median:.1?}, and for {longest:.1?} in {worst:?}"));
+    [median, longest]
+}
+
+/// Whoever is next may lack the last entries, or be down itself.
+#[test]
+fn a_killed_leader_is_followed_without_a_timer() {
+    let _turn = turn();
+    let [median, longest] = gaps(Exit::Killed, Profile::Default, &CLUSTERS);
+    assert!(median <= Duration::from_millis(20) && longest <= Duration::from_millis(100));
+}
+
+#[test]
+fn a_leader_that_leaves_in_order_is_hardly_missed() {
+    let _turn = turn();
+    for exit in [Exit::Transferred, Exit::Stopped] {
+        let [_median, longest] = gaps(exit, Profile::Default, &CLUSTERS[..2]);
+        assert!(longest <= Duration::from_millis(20));
+    }
+}
+
 /// The longest election timeout twice, and a moment to vote; also where two campaign at once.
 #[test]
-fn a_lost_leader_is_followed_after_one_election() {
+fn a_silent_leader_is_followed_after_one_election() {
     let _turn = turn();
     for (profile, within_ms) in PROFILES.into_iter().zip([700, 340]) {
-        let scene = |seed| Scene { trap: Trap::LostLeader, nodes: 3, profile, busy: true, seed };
-        let scenes: Vec<_> = (1..=60).map(scene).collect();
-        with_each(&scenes, |scene| {
-            let seen = play_trap(*scene);
-            assert!(seen.leaderless <= Duration::from_millis(within_ms), "{scene:?}: {seen:?}");
-        });
+        let [_median, longest] = gaps(Exit::Silent, profile, &[(3, 0, 60)]);
+        assert!(longest <= Duration::from_millis(within_ms));
     }
 }
 
