@@ -53,7 +53,7 @@ pub(crate) struct MemberDesk {
     /// Until then a group, or the list, is left alone.
     pub(crate) rest: BTreeMap<Option<GroupId>, Time>,
     /// Voters that an ask of this node would have, by ask.
-    pub(crate) asked: BTreeMap<u64, BTreeSet<NodeId>>,
+    pub(crate) asked: BTreeMap<u64, NewVoters>,
     /// Why what an ask would have was not possible when it was last tried, by ask.
     pub(crate) not_yet: BTreeMap<u64, Refusal>,
     /// The cluster was begun by this node, which leads it since: its level is yet to be raised.
@@ -121,7 +121,7 @@ impl Kernel {
                 }
             },
             MemberRequest::Voters(NewVoters { group, voters }) => {
-                // Before they are reserved: that would outlast the refusal.
+                // All this before they are reserved: that would outlast the refusal.
                 if let Err(size) = check_voters(voters.len()) {
                     let refusal = Refusal::Invalid(size.to_string());
                     return self.finish(now, id, Err(Setback::Refused(refusal)));
@@ -131,7 +131,20 @@ impl Kernel {
                     let why = format!("{strange} is not a member of the cluster; add it first");
                     return self.finish(now, id, Err(Setback::Refused(Refusal::Conflict(why))));
                 }
-                self.members_desk.asked.insert(id, voters.clone());
+                if let Some(absent) = self.absent_newcomer(group, &voters) {
+                    let why =
+                        format!("{absent} is not connected; start it, then set the voters again");
+                    return self.try_later(now, id, Refusal::Conflict(why));
+                }
+                // Its reservation would take the place of the other's.
+                if self.members_desk.asked.values().any(|asked| asked.group == group) {
+                    let why = format!(
+                        "the voters of group {group} are being changed; see what came of it with \
+                         `quorate cluster member ls`, then set them again"
+                    );
+                    return self.try_later(now, id, Refusal::Conflict(why));
+                }
+                self.members_desk.asked.insert(id, NewVoters { group, voters: voters.clone() });
                 self.reserve_and_change(now, id, group, voters);
             }
             MemberRequest::Level(NewLevel { to }) => self.raise_level(now, id, to),
@@ -143,6 +156,13 @@ impl Kernel {
                 self.change_group_for(id, group, GroupChange::Lead(to));
             }
         }
+    }
+
+    /// One of these that does not vote in the group yet, and is not connected.
+    fn absent_newcomer(&self, group: GroupId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let old = self.members_desk.voters(group);
+        let is_there = |node: &NodeId| *node == self.config.node || self.up.contains(node);
+        voters.iter().copied().find(|node| !old.contains(node) && !is_there(node))
     }
 
     /// What an ask would have of members, voters or levels, if that is what it asks for.
@@ -161,8 +181,8 @@ impl Kernel {
             None => voters.contains(&node),
         };
         let votes = desk.groups.iter().find(|(group, (voters, _))| known(group, voters));
-        let asked = desk.asked.values().any(|voters| voters.contains(&node));
-        votes.map(|(group, _)| *group).or_else(|| asked.then_some(GroupId::SYSTEM))
+        let asked = desk.asked.values().find(|asked| asked.voters.contains(&node));
+        votes.map(|(group, _)| *group).or(asked.map(|asked| asked.group))
     }
 
     /// A member has said whether it may be removed.
@@ -211,8 +231,8 @@ impl Kernel {
         let Some(id) = self.asks.unbind(ticket) else { return };
         let asked = self.members_desk.asked.remove(&id);
         match result {
-            Ok(()) => match asked.filter(|_voters| self.reserves()) {
-                Some(voters) => self.settle_reservation(now, id, voters),
+            Ok(()) => match asked.filter(|_asked| self.reserves()) {
+                Some(asked) => self.settle_reservation(now, id, asked),
                 None => {
                     self.put_by_command(now, id);
                     self.finish(now, id, reply(Reply::Done));
@@ -223,14 +243,22 @@ impl Kernel {
                 self.finish(now, id, Err(Setback::Refused(refusal)));
             }
             // A member that was just added is let in by the next look at the list.
-            Err(GroupSetback::NotYet(refusal)) => match self.asks.table.get(&id) {
-                Some(ask) if ask.deadline > now.mono + AGAIN => {
-                    self.members_desk.not_yet.insert(id, refusal);
-                    self.park(now, id);
+            Err(GroupSetback::NotYet(refusal)) => {
+                // For where the next try takes longer than is left.
+                if self.asks.table.contains_key(&id) {
+                    self.members_desk.not_yet.insert(id, refusal.clone());
                 }
-                Some(_ask) => self.finish(now, id, Err(Setback::Refused(refusal))),
-                None => {}
-            },
+                self.try_later(now, id, refusal);
+            }
+        }
+    }
+
+    /// Tries an ask again while it has time; then it is refused so.
+    fn try_later(&mut self, now: Now, id: u64, refusal: Refusal) {
+        match self.asks.table.get(&id) {
+            Some(ask) if ask.deadline > now.mono + AGAIN => self.park(now, id),
+            Some(_ask) => self.finish(now, id, Err(Setback::Refused(refusal))),
+            None => {}
         }
     }
 }

@@ -5,7 +5,8 @@
 //! The old and the new voters are reserved, then the group changes, then the new ones
 //! alone stay reserved, and only then is whoever asked told: what they ask next finds
 //! it so. Where the change fails, or its leader does, too many stay reserved; the next
-//! change of voters says who.
+//! change of voters says who. A group has one reservation, so its leader makes one change
+//! at a time.
 
 use std::collections::BTreeSet;
 
@@ -71,12 +72,16 @@ impl Kernel {
     }
 
     /// The group has these voters now.
-    pub(crate) fn settle_reservation(&mut self, now: Now, id: u64, voters: BTreeSet<NodeId>) {
-        let Some(NewVoters { group, .. }) = self.wanted(id) else { return };
-        self.reserve(now, Own::Settle(id), id, NewVoters { group, voters });
+    pub(crate) fn settle_reservation(&mut self, now: Now, id: u64, voters: NewVoters) {
+        if self.asks.table.contains_key(&id) {
+            // Still under way: a reservation that overtook this one would be undone by it.
+            self.members_desk.asked.insert(id, voters.clone());
+            self.reserve(now, Own::Settle(id), id, voters);
+        }
     }
 
     pub(crate) fn voters_settled(&mut self, now: Now, id: u64, result: &Result<Done, Setback>) {
+        self.members_desk.asked.remove(&id);
         if let Err(setback) = result {
             tracing::warn!(?setback, "former voters stay reserved until voters are set again");
         }
