@@ -158,6 +158,8 @@ async fn round(stage: &mut Stage, act: Act) -> (Duration, Duration) {
     let client = stage.client([survivor]);
     let (link, acks) = (client.connect_stream().await.unwrap(), Acks::default());
     let load = tokio::spawn(put(link, Arc::clone(&acks)));
+    // A disk may stand still for longer than is looked at.
+    first_after(&acks, Instant::now()).await;
     sleep(BEFORE).await;
     let pid = stage.cluster.pid(leader).unwrap();
     let acted = match act {
