@@ -223,6 +223,19 @@ fn names_say_what_a_thing_is() {
     assert_none("names that say nothing", &offences);
 }
 
+/// Where in the sources one of these words stands.
+fn lines_with(words: &[&str]) -> Vec<String> {
+    let mut found = Vec::new();
+    for (name, text) in all_sources() {
+        for (number, line) in (1..).zip(text.lines()) {
+            if words.iter().any(|word| line.contains(word)) {
+                found.push(format!("{name}:{number}: {}", line.trim()));
+            }
+        }
+    }
+    found
+}
+
 #[test]
 fn nothing_is_left_over() {
     // Spelled apart, so that this file does not find itself.
@@ -232,15 +245,15 @@ fn nothing_is_left_over() {
         concat!("unimpl", "emented!("),
         concat!("FIX", "ME"),
     ];
-    let mut offences = Vec::new();
-    for (name, text) in all_sources() {
-        for (number, line) in (1..).zip(text.lines()) {
-            if leftovers.iter().any(|leftover| line.contains(leftover)) {
-                offences.push(format!("{name}:{number}: {}", line.trim()));
-            }
-        }
-    }
-    assert_none("leftovers", &offences);
+    assert_none("leftovers", &lines_with(&leftovers));
+}
+
+/// What we assert, we assert in what ships; the others are not even compiled for tests.
+#[test]
+fn no_assertion_is_for_debugging_only() {
+    let macros = ["", "_eq", "_ne"].map(|kind| format!("debug_assert{kind}!"));
+    let found = lines_with(&macros.each_ref().map(String::as_str));
+    assert_none("assertions that no build has", &found);
 }
 
 /// Whoever writes a plugin has nothing else to go by.

@@ -291,7 +291,7 @@ impl Table {
         }
         self.order.insert((counter, key));
         self.top = self.top.max(counter);
-        debug_assert_eq!(self.order.len(), self.records.len(), "each key stands in the order once");
+        assert_eq!(self.order.len(), self.records.len(), "each key stands in the order once");
     }
 }
 

@@ -74,8 +74,11 @@ impl<K: Copy + Ord> Clocks<K> {
 
     /// Up to `limit` of those whose clocks have run out. They run out once more at `again`, unless
     /// they are stopped before.
+    ///
+    /// # Panics
+    /// `again` is not after `now`.
     pub fn run_out(&mut self, now: Time, again: Time, limit: usize) -> Vec<K> {
-        debug_assert!(again > now, "a clock that runs out for ever");
+        assert!(again > now, "a clock that runs out for ever");
         let mut out = Vec::new();
         while out.len() < limit
             && let Some(key) = self.take(now)

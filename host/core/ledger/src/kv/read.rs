@@ -115,7 +115,7 @@ impl Kv {
                 page.cursor = page.seats.last().map(|seat| seat.name.to_string());
                 break;
             }
-            debug_assert_eq!(*name, seat.name, "a seat stands under its name");
+            assert_eq!(*name, seat.name, "a seat stands under its name");
             page.seats.push(seat);
         }
         page
