@@ -1,14 +1,11 @@
 //! A guarded policy answers whatever its component does.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed test")]
-
-mod guests;
-
 use std::sync::Arc;
 
-use guests::PolicyGuest;
 use quorate_policy::{Balancer, Feature, Observation, Outcome, Slot};
 use quorate_wasm::{GuardCounts, GuardedBalancer, PolicyComponent, PolicyHost, PolicyLimits};
+
+use crate::guests::PolicyGuest;
 
 /// Picks the lowest slot, and does `misdeed` when the key is 13.
 fn at_13(misdeed: &str) -> String {

@@ -1,18 +1,15 @@
 //! Components that are wrong, each in one way: every one is refused by an error that
 //! says what, why and what to try, and the host goes on.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed test")]
-
-mod guests;
-
 use std::time::{Duration, Instant};
 
-use guests::{PolicyGuest, agent, text};
 use quorate_policy::{Balancer as _, Fault, Observation, Outcome};
 use quorate_wasm::{
     AdmitError, AgentHost, AgentLimits, Failure, Grant, Grants, PolicyComponent, PolicyHost,
     PolicyLimits,
 };
+
+use crate::guests::{self, PolicyGuest, agent, text};
 
 const LOOP: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
 const RECURSE: &str = "(func $deeper (param i32) (result i32)

@@ -1,13 +1,10 @@
 //! The conformance kit: what ships passes, and each misdeed is told by its own check.
 
-#![allow(clippy::unwrap_used, reason = "a failed step is a failed test")]
-
-mod guests;
-
 use bytes::Bytes;
-use guests::PolicyGuest;
 use quorate_wasm::builtin::{World, all};
 use quorate_wasm::check::{Check, check_agent, check_balancer, check_failure, world_of};
+
+use crate::guests::{self, PolicyGuest};
 
 /// The answer to one question, if the component fails it.
 fn complaint(component: &[u8], what: &str) -> Option<String> {

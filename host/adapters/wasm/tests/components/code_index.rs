@@ -1,8 +1,6 @@
 //! The code agents from end to end: files are indexed task by task, the postings merged,
 //! the shards searched, and every answer compared with a plain count of the same bytes.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed test")]
-
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

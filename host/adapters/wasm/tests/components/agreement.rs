@@ -2,8 +2,6 @@
 //! that shares no source with it. Whatever a host may do to a pool, both do the same:
 //! every pick, every refusal and every saved byte.
 
-#![expect(clippy::unwrap_used, reason = "what cannot be had ends a test")]
-
 use std::sync::{Arc, LazyLock};
 
 use proptest::collection::vec;

@@ -1,7 +1,5 @@
 //! The components that ship, under the limits that ship.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed test")]
-
 use std::time::Duration;
 
 use quorate_policy::{Balancer, Observation, Outcome, Slot};

@@ -1,9 +1,5 @@
 //! Agents at work: what they are given, what they may do, and how they end.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed test")]
-
-mod guests;
-
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -13,7 +9,6 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use guests::agent;
 use quorate_types::door::Pending;
 use quorate_types::word::{Listener, Progress, Word};
 use quorate_types::{Digest, Payload, Refusal, TraceId};
@@ -21,6 +16,8 @@ use quorate_wasm::{
     AgentEnv, AgentFault, AgentHost, AgentHosts, AgentInstance, AgentLimits, Grants, Level,
     LogLimit, Work, WorkKind,
 };
+
+use crate::guests::{self, agent};
 
 const ECHO: &str = "(call $inline (local.get 9) (local.get 10))";
 const LOOP: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
