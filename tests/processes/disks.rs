@@ -18,7 +18,7 @@ use quorate_client::{Client, ClientError, ClientOptions, Link};
 use quorate_types::council::Motion;
 use quorate_types::door::Consistency;
 use quorate_types::kv::Value;
-use quorate_types::problem::ProblemKind;
+use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{Payload, TaskId, TaskSpec};
 use tokio::task::JoinSet;
 
@@ -291,8 +291,13 @@ async fn a_full_disk_refuses_by_name_and_serves_again_when_freed() {
     let ClientError::Refused(problem) = &refused else { panic!("not a refusal: {refused}") };
     assert_eq!(problem.kind, ProblemKind::Busy, "{refused}");
     assert!(problem.detail.contains("disk is full"), "{refused}");
-    let blob = client.put_blob(vec![1; 1 << 20].into()).await.expect_err("no room");
-    assert!(blob.to_string().contains("the disk of n1 is full"), "{blob}");
+    // Asked once: our client would wait a minute for room.
+    let http = reqwest::Client::builder().no_proxy().timeout(WITHIN).build().expect("a client");
+    let blob = http.put(format!("{}/v1/blobs", cluster.urls()[0]));
+    let blob = blob.bearer_auth(cluster.token()).body(vec![1; 1 << 20]).send().await;
+    let problem: Problem = blob.expect("an answer").json().await.expect("no room");
+    assert_eq!(problem.kind, ProblemKind::Busy, "{problem:?}");
+    assert!(problem.detail.contains("the disk of n1 is full"), "{problem:?}");
     assert_all_there(&client, &acked).await;
     fs::remove_file(&ballast).expect("ours");
     let deadline = Instant::now() + Duration::from_secs(10);

@@ -40,8 +40,9 @@ fn program(dir: &Path, arguments: &[&str]) -> Command {
     OUTER_BUILD.iter().for_each(|name| {
         program.env_remove(name);
     });
-    // Tools are fetched once for all runs of the tests.
-    program.env("XDG_CACHE_HOME", env!("CARGO_TARGET_TMPDIR"));
+    // Tools are fetched, and the generator of Rust's bindings is built, once for all runs of the tests.
+    let kept = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    program.env("XDG_CACHE_HOME", kept).env("CARGO_BUILD_BUILD_DIR", kept.join("guests"));
     program.args(arguments).current_dir(dir);
     program
 }
@@ -83,16 +84,8 @@ fn is_online() -> bool {
 fn failing(folder: &Path, lang: &str, world: &str) -> Vec<String> {
     done(folder, &["plugin", "new", world, "--lang", lang, "--world", world]);
     let dir = folder.join(world);
-    // What the other one's build has compiled need not be compiled again.
-    let shared = folder.join("target");
-    if shared.is_dir() {
-        fs::rename(&shared, dir.join("target")).expect("moved");
-    }
     done(&dir, &["plugin", "test"]);
     done(&dir, &["plugin", "build"]);
-    if dir.join("target").is_dir() {
-        fs::rename(dir.join("target"), &shared).expect("moved");
-    }
     let component = format!("{world}.wasm");
     let output = quorate(&dir, &["plugin", "check", &component, "-o", "json"]);
     let report: Value = serde_json::from_slice(&output.stdout).expect("a report");
