@@ -6,7 +6,8 @@
 //! random number in every life of a node, so that an answer to an earlier life
 //! finds nobody.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender};
-use quorate_types::{GroupId, Lane, NodeId, SendError, Wire};
+use quorate_types::{Gone, GroupId, Lane, NodeId, SendError, Wire};
 
 use crate::message::{Message, encode};
 use crate::types::{OneshotRx, OneshotTx, locked};
@@ -55,6 +56,23 @@ struct Waiting<RT: AsyncRuntime> {
     reply: OneshotTx<RT, Message>,
 }
 
+/// What is known of whether a peer is there.
+#[derive(Clone, Copy)]
+struct Presence<I> {
+    /// What the wire last said of its connection: that it is there, or how it went.
+    connection: Option<Result<(), Gone>>,
+    /// It went away and has answered nothing since, though it may be connected again.
+    gone: bool,
+    /// When it last answered anything, in time or not.
+    heard: Option<I>,
+}
+
+impl<I> Default for Presence<I> {
+    fn default() -> Self {
+        Self { connection: None, gone: false, heard: None }
+    }
+}
+
 /// The requests of one group on one node.
 pub(crate) struct Outbox<RT: AsyncRuntime> {
     group: GroupId,
@@ -63,10 +81,7 @@ pub(crate) struct Outbox<RT: AsyncRuntime> {
     /// Bounded by the clients: two replication streams of a window each, a snapshot and a vote to
     /// every peer.
     waiting: Mutex<BTreeMap<u64, Waiting<RT>>>,
-    /// Peers that went away and have answered nothing since.
-    gone: Mutex<BTreeSet<NodeId>>,
-    /// When each peer last answered anything, in time or not.
-    heard: Mutex<BTreeMap<NodeId, RT::Instant>>,
+    peers: Mutex<BTreeMap<NodeId, Presence<RT::Instant>>>,
     /// Whether a read waits for replies, to know that this node still leads.
     confirms: AtomicBool,
 }
@@ -76,16 +91,8 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     pub(crate) fn new<W: Wire>(group: GroupId, wire: W, first_id: u64) -> Arc<Self> {
         let send = Box::new(move |to, lane, frame| wire.send(to, lane, frame));
         let next_id = AtomicU64::new(first_id);
-        let (waiting, gone, heard) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Arc::new(Self {
-            group,
-            send,
-            next_id,
-            waiting,
-            gone,
-            heard,
-            confirms: AtomicBool::new(false),
-        })
+        let (waiting, peers) = (Mutex::default(), Mutex::default());
+        Arc::new(Self { group, send, next_id, waiting, peers, confirms: AtomicBool::new(false) })
     }
 
     /// Which group.
@@ -159,22 +166,27 @@ impl<RT: AsyncRuntime> Outbox<RT> {
 
     /// Brings a reply to whoever waits for it, if it is from the peer that was asked.
     pub(crate) fn complete(&self, from: NodeId, id: u64, message: Message) {
-        locked(&self.heard).insert(from, RT::Instant::now());
-        let mut waiting = locked(&self.waiting);
-        if waiting.get(&id).is_none_or(|one| one.peer != from) {
-            return;
-        }
-        let reply = waiting.remove(&id).map(|one| one.reply);
-        drop(waiting);
-        locked(&self.gone).remove(&from);
+        let reply = match locked(&self.waiting).entry(id) {
+            Entry::Occupied(one) if one.get().peer == from => Some(one.remove().reply),
+            Entry::Occupied(_) | Entry::Vacant(_) => None,
+        };
+        self.note(from, |peer| {
+            peer.heard = Some(RT::Instant::now());
+            peer.gone &= reply.is_none();
+        });
         if let Some(Err(_unread)) = reply.map(|reply| reply.send(message)) {
             tracing::trace!(group = %self.group, %from, id, "reply came too late");
         }
     }
 
+    /// This peer is connected.
+    pub(crate) fn peer_up(&self, peer: NodeId) {
+        self.note(peer, |peer| peer.connection = Some(Ok(())));
+    }
+
     /// Fails every request to this peer.
-    pub(crate) fn peer_gone(&self, peer: NodeId) {
-        locked(&self.gone).insert(peer);
+    pub(crate) fn peer_gone(&self, peer: NodeId, how: Gone) {
+        self.note(peer, |peer| (peer.connection, peer.gone) = (Some(Err(how)), true));
         self.give_up(peer);
     }
 
@@ -185,13 +197,31 @@ impl<RT: AsyncRuntime> Outbox<RT> {
 
     /// Whether this peer is there, and has answered something within this span.
     pub(crate) fn answers(&self, peer: NodeId, within: Duration) -> bool {
-        let heard = locked(&self.heard).get(&peer).copied();
-        !self.is_gone(peer) && heard.is_some_and(|at| at.elapsed() <= within)
+        let Presence { gone, heard, .. } = self.presence(peer);
+        !gone && heard.is_some_and(|at| at.elapsed() <= within)
     }
 
     /// Whether this peer went away and has answered nothing since.
     pub(crate) fn is_gone(&self, peer: NodeId) -> bool {
-        locked(&self.gone).contains(&peer)
+        self.presence(peer).gone
+    }
+
+    /// Whether this peer is connected now.
+    pub(crate) fn is_up(&self, peer: NodeId) -> bool {
+        self.presence(peer).connection == Some(Ok(()))
+    }
+
+    /// Whether this peer's port refuses connections.
+    pub(crate) fn is_dead(&self, peer: NodeId) -> bool {
+        self.presence(peer).connection == Some(Err(Gone::Refused))
+    }
+
+    fn presence(&self, peer: NodeId) -> Presence<RT::Instant> {
+        locked(&self.peers).get(&peer).copied().unwrap_or_default()
+    }
+
+    fn note(&self, peer: NodeId, change: impl FnOnce(&mut Presence<RT::Instant>)) {
+        change(locked(&self.peers).entry(peer).or_default());
     }
 }
 

@@ -26,7 +26,7 @@ use crate::outbox::Outbox;
 use crate::reads::Reads;
 use crate::settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S, openraft_config};
 use crate::state_machine::Shelf;
-use crate::succession::{self, Connections};
+use crate::succession;
 use crate::supervisor::{Flags, Supervisor};
 use crate::types::{OneshotTx, index_of, index_or_none, locked, term_of};
 
@@ -150,7 +150,6 @@ pub(crate) struct Inner<RT: AsyncRuntime, D: Disk> {
     machine: Arc<Machine>,
     pub(crate) outbox: Arc<Outbox<RT>>,
     inbound: Inbound<RT, D>,
-    pub(crate) connections: Connections,
     pub(crate) log: LogStore<RT, D>,
     /// Proposals and reads that wait for an answer.
     pub(crate) waiting: Arc<AtomicUsize>,
@@ -231,7 +230,6 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             machine,
             outbox,
             inbound,
-            connections: Connections::default(),
             log,
             waiting,
             reads,
@@ -279,7 +277,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
 
     /// A peer can be reached (again): what waits for it is sent at once.
     pub fn peer_up(&self, peer: NodeId) {
-        self.inner.connections.note(peer, Ok(()));
+        self.inner.outbox.peer_up(peer);
         let Some(instance) = self.inner.slot.current() else { return };
         drop(RT::spawn(async move {
             if let Err(error) = instance.trigger().reset_backoff([peer.0]).await {
@@ -291,8 +289,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// A peer went away: its requests fail at once. When it led and is known to be dead (its port
     /// refuses connections), another voter campaigns without waiting for a timer.
     pub fn peer_gone(&self, peer: NodeId, gone: Gone) {
-        self.inner.outbox.peer_gone(peer);
-        self.inner.connections.note(peer, Err(gone));
+        self.inner.outbox.peer_gone(peer, gone);
         succession::after_death(self);
     }
 

@@ -11,7 +11,7 @@
 //! among survivors that do not all reach each other.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -19,43 +19,24 @@ use futures::stream::FuturesUnordered;
 use openraft::raft::TransferLeaderRequest;
 use openraft_rt::{AsyncRuntime, WatchReceiver};
 use quorate_types::quorum::majority;
-use quorate_types::{Disk, Gone, Lane, NodeId};
+use quorate_types::{Disk, Lane, NodeId};
 
 use crate::instance::Instance;
 use crate::members::Standing;
 use crate::message::{Ballot, Message, Transfer};
 use crate::outbox::Outbox;
 use crate::raft::{Inner, Raft};
-use crate::types::{LogId, Vote, leader_of, locked};
-
-/// What the wire last said of each peer's connection: that it is there, or how it went.
-#[derive(Debug, Default)]
-pub(crate) struct Connections(Mutex<BTreeMap<NodeId, Result<(), Gone>>>);
-
-impl Connections {
-    pub(crate) fn note(&self, peer: NodeId, said: Result<(), Gone>) {
-        locked(&self.0).insert(peer, said);
-    }
-
-    fn is_up(&self, peer: NodeId) -> bool {
-        locked(&self.0).get(&peer) == Some(&Ok(()))
-    }
-
-    /// Whether its port refuses connections.
-    fn is_dead(&self, peer: NodeId) -> bool {
-        locked(&self.0).get(&peer) == Some(&Err(Gone::Refused))
-    }
-}
+use crate::types::{LogId, Vote, leader_of};
 
 /// Hands over where the leader that this node follows is dead. It is for whenever a peer goes: the
 /// next voter may have died with the leader.
 pub(crate) fn after_death<RT: AsyncRuntime, D: Disk>(raft: &Raft<RT, D>) {
-    let Inner { node, group, slot, connections, outbox, profile, .. } = &*raft.inner;
+    let Inner { node, group, slot, outbox, profile, .. } = &*raft.inner;
     let Some(instance) = slot.current() else { return };
     let vote = instance.server_metrics().borrow_watched().vote;
-    let Some(dead) = leader_of(&vote).filter(|leader| connections.is_dead(*leader)) else { return };
+    let Some(dead) = leader_of(&vote).filter(|leader| outbox.is_dead(*leader)) else { return };
     let mut there = Standing::of(&instance).voters();
-    there.retain(|voter| voter == node || connections.is_up(*voter));
+    there.retain(|voter| voter == node || outbox.is_up(*voter));
     let Some(next) = next_after(dead, &there) else { return };
     let (own, group, outbox) = (*node, *group, Arc::clone(outbox));
     let patience = profile.timing().append_timeout();

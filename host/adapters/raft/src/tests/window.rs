@@ -13,7 +13,7 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::{SimInstant, SimRuntime};
-use quorate_types::{GroupId, Lane, NodeId, SendError, Wire};
+use quorate_types::{Gone, GroupId, Lane, NodeId, SendError, Wire};
 
 use crate::message::{Appended, Frame, Message, Received};
 use crate::outbox::Outbox;
@@ -186,7 +186,7 @@ fn a_full_lane_is_tried_again_and_a_lost_connection_is_told_after_what_was_answe
         let gone = Lines::new();
         let mut pipeline = gone.pipeline(appends(0..3, 10));
         go_on(&mut pipeline).await;
-        gone.outbox.peer_gone(FOLLOWER);
+        gone.outbox.peer_gone(FOLLOWER, Gone::Timeout);
         let lost = pipeline.next().await;
         assert!(matches!(lost, Some(Err(RPCError::Unreachable(_)))), "{lost:?}");
     });
