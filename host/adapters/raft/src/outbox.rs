@@ -7,7 +7,6 @@
 //! finds nobody.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -51,25 +50,25 @@ impl Lost {
     }
 }
 
-struct Waiting<RT: AsyncRuntime> {
-    peer: NodeId,
-    reply: OneshotTx<RT, Message>,
-}
-
-/// What is known of whether a peer is there.
-#[derive(Clone, Copy)]
-struct Presence<I> {
+/// What waits for a peer, and what is known of whether it is there.
+///
+/// One lock has both: a reply that crosses the peer's end either is taken before it, or finds
+/// nobody waiting, and so never counts as a sign of life after it.
+struct Peer<RT: AsyncRuntime> {
+    /// By their ids. Bounded by the clients: two replication streams of a window each, a snapshot
+    /// and a vote.
+    waiting: BTreeMap<u64, OneshotTx<RT, Message>>,
     /// What the wire last said of its connection: that it is there, or how it went.
     connection: Option<Result<(), Gone>>,
     /// It went away and has answered nothing since, though it may be connected again.
     gone: bool,
     /// When it last answered anything, in time or not.
-    heard: Option<I>,
+    heard: Option<RT::Instant>,
 }
 
-impl<I> Default for Presence<I> {
+impl<RT: AsyncRuntime> Default for Peer<RT> {
     fn default() -> Self {
-        Self { connection: None, gone: false, heard: None }
+        Self { waiting: BTreeMap::new(), connection: None, gone: false, heard: None }
     }
 }
 
@@ -78,10 +77,7 @@ pub(crate) struct Outbox<RT: AsyncRuntime> {
     group: GroupId,
     send: SendFrame,
     next_id: AtomicU64,
-    /// Bounded by the clients: two replication streams of a window each, a snapshot and a vote to
-    /// every peer.
-    waiting: Mutex<BTreeMap<u64, Waiting<RT>>>,
-    peers: Mutex<BTreeMap<NodeId, Presence<RT::Instant>>>,
+    peers: Mutex<BTreeMap<NodeId, Peer<RT>>>,
     /// Whether a read waits for replies, to know that this node still leads.
     confirms: AtomicBool,
 }
@@ -91,8 +87,8 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     pub(crate) fn new<W: Wire>(group: GroupId, wire: W, first_id: u64) -> Arc<Self> {
         let send = Box::new(move |to, lane, frame| wire.send(to, lane, frame));
         let next_id = AtomicU64::new(first_id);
-        let (waiting, peers) = (Mutex::default(), Mutex::default());
-        Arc::new(Self { group, send, next_id, waiting, peers, confirms: AtomicBool::new(false) })
+        let (peers, confirms) = (Mutex::default(), AtomicBool::new(false));
+        Arc::new(Self { group, send, next_id, peers, confirms })
     }
 
     /// Which group.
@@ -114,8 +110,8 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     ) -> Result<Asked<RT>, SendError> {
         let id = self.fresh_id();
         let (reply, receiver) = RT::Oneshot::channel();
-        locked(&self.waiting).insert(id, Waiting { peer, reply });
-        let asked = Asked { id, receiver, outbox: Arc::clone(self) };
+        self.with(peer, |peer| peer.waiting.insert(id, reply));
+        let asked = Asked { peer, id, receiver, outbox: Arc::clone(self) };
         self.send(peer, lane, id, message)?;
         Ok(asked)
     }
@@ -166,13 +162,11 @@ impl<RT: AsyncRuntime> Outbox<RT> {
 
     /// Brings a reply to whoever waits for it, if it is from the peer that was asked.
     pub(crate) fn complete(&self, from: NodeId, id: u64, message: Message) {
-        let reply = match locked(&self.waiting).entry(id) {
-            Entry::Occupied(one) if one.get().peer == from => Some(one.remove().reply),
-            Entry::Occupied(_) | Entry::Vacant(_) => None,
-        };
-        self.note(from, |peer| {
+        let reply = self.with(from, |peer| {
+            let reply = peer.waiting.remove(&id);
             peer.heard = Some(RT::Instant::now());
             peer.gone &= reply.is_none();
+            reply
         });
         if let Some(Err(_unread)) = reply.map(|reply| reply.send(message)) {
             tracing::trace!(group = %self.group, %from, id, "reply came too late");
@@ -181,52 +175,50 @@ impl<RT: AsyncRuntime> Outbox<RT> {
 
     /// This peer is connected.
     pub(crate) fn peer_up(&self, peer: NodeId) {
-        self.note(peer, |peer| peer.connection = Some(Ok(())));
+        self.with(peer, |peer| peer.connection = Some(Ok(())));
     }
 
     /// Fails every request to this peer.
     pub(crate) fn peer_gone(&self, peer: NodeId, how: Gone) {
-        self.note(peer, |peer| (peer.connection, peer.gone) = (Some(Err(how)), true));
-        self.give_up(peer);
+        self.with(peer, |peer| {
+            (peer.connection, peer.gone) = (Some(Err(how)), true);
+            peer.waiting.clear();
+        });
     }
 
     /// Fails every request to a peer that is there: whoever sent them begins anew with it.
     pub(crate) fn give_up(&self, peer: NodeId) {
-        locked(&self.waiting).retain(|_id, one| one.peer != peer);
+        self.with(peer, |peer| peer.waiting.clear());
     }
 
     /// Whether this peer is there, and has answered something within this span.
     pub(crate) fn answers(&self, peer: NodeId, within: Duration) -> bool {
-        let Presence { gone, heard, .. } = self.presence(peer);
-        !gone && heard.is_some_and(|at| at.elapsed() <= within)
+        self.with(peer, |peer| !peer.gone && peer.heard.is_some_and(|at| at.elapsed() <= within))
     }
 
     /// Whether this peer went away and has answered nothing since.
     pub(crate) fn is_gone(&self, peer: NodeId) -> bool {
-        self.presence(peer).gone
+        self.with(peer, |peer| peer.gone)
     }
 
     /// Whether this peer is connected now.
     pub(crate) fn is_up(&self, peer: NodeId) -> bool {
-        self.presence(peer).connection == Some(Ok(()))
+        self.with(peer, |peer| peer.connection == Some(Ok(())))
     }
 
     /// Whether this peer's port refuses connections.
     pub(crate) fn is_dead(&self, peer: NodeId) -> bool {
-        self.presence(peer).connection == Some(Err(Gone::Refused))
+        self.with(peer, |peer| peer.connection == Some(Err(Gone::Refused)))
     }
 
-    fn presence(&self, peer: NodeId) -> Presence<RT::Instant> {
-        locked(&self.peers).get(&peer).copied().unwrap_or_default()
-    }
-
-    fn note(&self, peer: NodeId, change: impl FnOnce(&mut Presence<RT::Instant>)) {
-        change(locked(&self.peers).entry(peer).or_default());
+    fn with<T>(&self, peer: NodeId, act: impl FnOnce(&mut Peer<RT>) -> T) -> T {
+        act(locked(&self.peers).entry(peer).or_default())
     }
 }
 
 /// A request under way.
 pub(crate) struct Asked<RT: AsyncRuntime> {
+    peer: NodeId,
     id: u64,
     receiver: OneshotRx<RT, Message>,
     outbox: Arc<Outbox<RT>>,
@@ -244,13 +236,14 @@ impl<RT: AsyncRuntime> Future for Asked<RT> {
 
 impl<RT: AsyncRuntime> Drop for Asked<RT> {
     fn drop(&mut self) {
-        locked(&self.outbox.waiting).remove(&self.id);
+        self.outbox.with(self.peer, |peer| peer.waiting.remove(&self.id));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use openraft_rt_sim::SimRuntime;
+    use openraft_rt_tokio::TokioRuntime;
 
     use super::*;
     use crate::message::Appended;
@@ -277,8 +270,24 @@ mod tests {
         assert_eq!(outbox.group(), GroupId(7));
         let message = Message::Appended(Appended::Whole);
         let asked = outbox.ask(NodeId(2), Lane::Vote, &message).expect("sent");
-        assert_eq!(locked(&outbox.waiting).len(), 1);
+        let waiting = || outbox.with(NodeId(2), |peer| peer.waiting.len());
+        assert_eq!(waiting(), 1);
         drop(asked);
-        assert_eq!(locked(&outbox.waiting).len(), 0);
+        assert_eq!(waiting(), 0);
+    }
+
+    #[test]
+    fn a_reply_that_crosses_the_end_of_its_peer_is_no_sign_of_life() {
+        let outbox = Outbox::<TokioRuntime>::new(GroupId(7), Nowhere, 1);
+        let message = || Message::Appended(Appended::Whole);
+        for peer in (0..50).map(NodeId) {
+            let ask = |_| outbox.ask(peer, Lane::Vote, &message()).expect("sent");
+            let asked: Vec<_> = (0..1_000).map(ask).collect();
+            std::thread::scope(|scope| {
+                scope.spawn(|| outbox.peer_gone(peer, Gone::Refused));
+                asked.iter().for_each(|one| outbox.complete(peer, one.id, message()));
+            });
+            assert!(outbox.is_gone(peer), "{peer}");
+        }
     }
 }
