@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::{ChangeMembers, ServerState};
 use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
 use quorate_types::quorum::{VotersError, check_voters, spare};
 use quorate_types::{Disk, NodeId};
@@ -238,6 +238,9 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let mut metrics = instance.metrics();
         let waiting = async {
             while let Some(why) = self.unready(instance, fresh, voters) {
+                if matches!(why, MembersError::NotLeader { .. }) {
+                    return Err(why);
+                }
                 match RT::select2(metrics.changed(), RT::sleep(CATCH_UP / 100)).await {
                     Select2::First(Err(_ended)) => return Err(why),
                     Select2::First(Ok(())) | Select2::Second(()) => {}
@@ -252,8 +255,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     }
 
     /// Why these cannot be the voters yet: a fresh one does not answer, or too many of all, or a fresh
-    /// one is furthest behind. None where this node does not lead any more, which the change itself
-    /// will say.
+    /// one is furthest behind; or this node does not lead any more, and cannot tell.
     fn unready(
         &self,
         instance: &Instance<RT, D>,
@@ -262,7 +264,11 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     ) -> Option<MembersError> {
         let metrics = instance.metrics();
         let metrics = metrics.borrow_watched();
-        let replication = metrics.replication.as_ref()?;
+        // An instance that has ended keeps all that it last published but its state.
+        let (ServerState::Leader, Some(replication)) = (metrics.state, &metrics.replication) else {
+            let other = metrics.current_leader.filter(|leader| *leader != metrics.id);
+            return Some(MembersError::NotLeader { leader: other.map(NodeId) });
+        };
         let patience = self.inner.profile.timing().election_max();
         let (own, outbox) = (self.inner.node, &self.inner.outbox);
         let is_silent = |node: &&NodeId| **node != own && !outbox.answers(**node, patience);

@@ -186,7 +186,9 @@ async fn a_joint_step_is_finished_by_whoever_leads_next<RT: AsyncRuntime>() {
 }
 
 async fn a_group_is_not_left_to_voters_that_are_gone<RT: AsyncRuntime>() {
-    let mut cluster = Cluster::<RT>::raft(5, 1).await;
+    // The leader must last through the ten seconds that a change waits, on a busy machine too.
+    let settings = Settings { profile: Profile::Wan, ..Settings::default() };
+    let mut cluster = Cluster::<RT>::start(5, 1, settings).await;
     cluster.submit(1).await;
     let leader = cluster.leader().await;
     let dead: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != leader).take(2).collect();
@@ -195,6 +197,20 @@ async fn a_group_is_not_left_to_voters_that_are_gone<RT: AsyncRuntime>() {
     let refused = cluster.handle(leader).change_voters(set(&rest)).await;
     assert!(matches!(refused, Err(MembersError::Silent(id)) if dead.contains(&id)), "{refused:?}");
     cluster.submit(1).await;
+}
+
+#[test]
+fn a_leader_that_is_cut_off_while_it_waits_blames_no_other() {
+    SimRuntime::with_seed(7).block_on(async {
+        let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
+        cluster.add(4).await;
+        cluster.add(5).await;
+        let leader = cluster.leader().await;
+        cluster.kill(NodeId(4), Some(Gone::Refused));
+        cluster.isolate(leader);
+        let refused = cluster.handle(leader).change_voters(set(&[1, 2, 3, 4, 5])).await;
+        assert_eq!(refused, Err(MembersError::NotLeader { leader: None }));
+    });
 }
 
 async fn what_a_group_may_not_become_is_refused_by_name<RT: AsyncRuntime>() {
