@@ -1,24 +1,31 @@
 //! Snapshots on their way to followers. openraft cuts the log behind each newer
 //! snapshot, whoever is being sent an older one: that follower would find no entry
 //! behind what it has just installed, and need the newer one, for as long as there is
-//! load. So while one is on its way, from when it is read, no other is taken, unless the
-//! log grows too large.
+//! load. So while one is on its way, from when it is read, no other is begun, and one that
+//! was begun before is not reported, unless the log grows too large.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+
+use crate::types::locked;
 
 /// Of one group. Each word stands by itself, so relaxed does.
 #[derive(Debug, Default)]
 pub(crate) struct Sendings {
     under_way: AtomicUsize,
     too_dear: AtomicBool,
+    /// Held by all that have begun since the last snapshot was written.
+    newest: Mutex<Arc<()>>,
 }
 
 /// A snapshot is on its way for as long as this lives.
 #[derive(Debug)]
-pub(crate) struct Sending(Arc<Sendings>);
+pub(crate) struct Sending {
+    all: Arc<Sendings>,
+    _snapshot: Arc<()>,
+}
 
 /// A snapshot's body, on its way.
 struct Held {
@@ -43,7 +50,14 @@ impl Sendings {
     /// One is about to be read.
     pub(crate) fn begin(self: &Arc<Self>) -> Sending {
         self.under_way.fetch_add(1, Ordering::Relaxed);
-        Sending(Arc::clone(self))
+        Sending { all: Arc::clone(self), _snapshot: Arc::clone(&locked(&self.newest)) }
+    }
+
+    /// A newer snapshot is on the disk, for all that begin from now on. Gives the question whether
+    /// it must still wait for one that began before.
+    pub(crate) fn supersede(&self) -> impl Fn() -> bool {
+        let older = std::mem::take(&mut *locked(&self.newest));
+        move || Arc::strong_count(&older) > 1 && self.hold_others_back()
     }
 
     /// Whether the log has grown so much that nobody is waited for.
@@ -59,7 +73,7 @@ impl Sendings {
 
 impl Drop for Sending {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.all.under_way.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -83,5 +97,19 @@ mod tests {
         sendings.set_too_dear(false);
         drop(part);
         assert!(!sendings.hold_others_back());
+    }
+
+    #[test]
+    fn a_written_snapshot_waits_for_older_ones_and_not_for_itself() {
+        let sendings = Arc::new(Sendings::default());
+        let older = sendings.begin();
+        let must_wait = sendings.supersede();
+        let _itself = sendings.begin();
+        assert!(must_wait());
+        sendings.set_too_dear(true);
+        assert!(!must_wait());
+        sendings.set_too_dear(false);
+        drop(older);
+        assert!(!must_wait());
     }
 }

@@ -33,6 +33,9 @@ const BATCH_MAX: usize = 1_024;
 /// How often a snapshot that found the disk full is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// How often a snapshot that is written looks whether an older one is still on its way.
+const LOOK_AFTER: Duration = Duration::from_millis(50);
+
 /// The group's snapshots, one writer at a time.
 pub(crate) struct Shelf<RT: AsyncRuntime, D: Disk> {
     group: GroupId,
@@ -211,7 +214,8 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
             Ok(latest) => latest,
             Err(error) => {
                 tracing::error!(group = %self.shelf.group, %error, "a snapshot is lost; another is taken");
-                // Nothing is applied meanwhile: where there is no space, this node had better end.
+                // Nothing is applied meanwhile, so it waits for nothing: not for this very sending,
+                // and where there is no space, this node had better end.
                 let mut builder = self.get_snapshot_builder().await;
                 builder.wanted = Weak::new();
                 Some(builder.build_snapshot().await?)
@@ -236,7 +240,13 @@ impl<RT: AsyncRuntime, D: Disk> RaftSnapshotBuilder<Tc<RT>> for Builder<RT, D> {
         let ledger = self.frozen.ledger.clone();
         let body = aside::<RT, _>(move || ledger.snapshot()).await?;
         let meta = self.frozen.meta.clone();
-        self.shelf.write(&meta, body.clone(), || self.wanted.strong_count() > 0).await?;
+        let is_wanted = || self.wanted.strong_count() > 0;
+        self.shelf.write(&meta, body.clone(), is_wanted).await?;
+        // The log is cut as soon as openraft hears of this one; an older may have set out meanwhile.
+        let must_wait = self.shelf.sendings.supersede();
+        while must_wait() && is_wanted() {
+            RT::sleep(LOOK_AFTER).await;
+        }
         Ok(Snapshot { meta, snapshot: body })
     }
 }

@@ -13,6 +13,7 @@ mod read_back;
 mod scenarios;
 mod seeds;
 mod slow_disk;
+mod snapshots;
 mod suite;
 mod window;
 

@@ -222,9 +222,17 @@ impl<RT: AsyncRuntime> Cluster<RT> {
 
     /// Waits until `condition` holds; looks whenever something is told, and now and then.
     pub(super) async fn until(&self, what: &str, condition: impl Fn(&Self) -> bool) {
+        self.found(what, |cluster| condition(cluster).then_some(())).await;
+    }
+
+    /// What a look has found; the next might not find it any more.
+    async fn found<T>(&self, what: &str, look: impl Fn(&Self) -> Option<T>) -> T {
         let deadline = RT::Instant::now() + PATIENCE;
         let mut ear = self.ear.clone();
-        while !condition(self) {
+        loop {
+            if let Some(found) = look(self) {
+                return found;
+            }
             assert!(RT::Instant::now() < deadline, "never {what}: {:#?}", self.statuses());
             // Positions move without being told.
             match RT::select2(ear.changed(), RT::sleep(Duration::from_millis(5))).await {
@@ -248,8 +256,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
 
     /// The node that leads, as it thinks itself; the newest term's where two do.
     pub(super) async fn leader(&self) -> NodeId {
-        self.until("a leader", |cluster| cluster.leader_now().is_some()).await;
-        self.leader_now().unwrap()
+        self.found("a leader", Self::leader_now).await
     }
 
     pub(super) async fn follower(&self) -> NodeId {

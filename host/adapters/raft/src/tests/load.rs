@@ -10,7 +10,7 @@ use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{Gone, Index, Lane, NodeId};
 
 use super::cluster::{Cluster, Settings};
-use super::scenarios::on_both_runtimes;
+use super::scenarios::{assert_within, on_both_runtimes};
 use crate::hand_off::TransferError;
 use crate::settings::{Compaction, LogSize, Profile};
 
@@ -44,8 +44,7 @@ async fn a_slow_follower_never_slows_the_majority<RT: AsyncRuntime>() {
         "100 commits: {before:?}, {while_slow:?} beside a slow disk, {while_still:?} a still one"
     );
     // One commit that waited for it would cost 50 ms, a hundred of them five seconds.
-    let most = 2 * before + Duration::from_millis(200);
-    assert!(while_slow < most && while_still < most, "{before:?} {while_slow:?} {while_still:?}");
+    assert_within::<RT>(while_slow.max(while_still), 2 * before + Duration::from_millis(200));
     cluster.disk(slow).stand_still(false);
     cluster.disk(slow).slow_down(Duration::ZERO);
     cluster.settle().await;
@@ -70,7 +69,7 @@ async fn a_follower_far_behind_catches_up_while_others_go_on<RT: AsyncRuntime>()
     println!("20 MiB behind, caught up in {elapsed:?}");
     assert_eq!(cluster.told(away).restored, [] as [Index; 0], "it came by appends");
     // An append that its lane refuses costs a back-off of 200 ms, and each window had one.
-    assert!(elapsed < Duration::from_secs(20), "{elapsed:?}");
+    assert_within::<RT>(elapsed, Duration::from_secs(20));
     cluster.settle().await;
 }
 
@@ -90,7 +89,8 @@ async fn a_leader_whose_disk_stands_still_hands_over<RT: AsyncRuntime>() {
     let elapsed = RT::Instant::now() - since;
     println!("another leads {elapsed:?} after the disk stood still");
     let stall = Profile::Default.timing().stall();
-    assert!(elapsed > stall && elapsed < stall * 4, "{elapsed:?}");
+    assert!(elapsed > stall, "{elapsed:?}");
+    assert_within::<RT>(elapsed, stall * 4);
     cluster.submit(10).await;
     cluster.disk(stalled).stand_still(false);
     drop(proposal.await);
@@ -124,7 +124,7 @@ async fn a_hand_over_that_nobody_takes_does_not_stop_the_group<RT: AsyncRuntime>
     let since = RT::Instant::now();
     cluster.submit(5).await;
     let elapsed = RT::Instant::now() - since;
-    assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
+    assert_within::<RT>(elapsed, Duration::from_secs(5));
     cluster.heal();
     cluster.settle().await;
 }

@@ -1,0 +1,132 @@
+//! When a snapshot is taken, and that one does for a follower that is far behind.
+
+use std::time::Duration;
+
+use openraft_rt::AsyncRuntime;
+use openraft_rt_sim::SimRuntime;
+use openraft_rt_tokio::TokioRuntime;
+use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::{Gone, Index, Lane, NodeId};
+
+use super::cluster::{Cluster, Settings};
+use super::scenarios::on_both_runtimes;
+use crate::settings::Compaction;
+
+on_both_runtimes!(
+    a_follower_far_behind_is_sent_a_snapshot,
+    a_follower_catches_up_by_snapshot_while_the_log_grows,
+);
+
+async fn a_follower_far_behind_is_sent_a_snapshot<RT: AsyncRuntime>() {
+    let compaction = Compaction { entries_per_snapshot: 50, entries_kept: 10 };
+    let settings = Settings { compaction, ..Settings::default() };
+    let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
+    cluster.submit(5).await;
+    let away = cluster.follower().await;
+    cluster.kill(away, Some(Gone::Timeout));
+    cluster.submit(60).await;
+    // 3.75 MiB: the snapshot comes in four pieces.
+    cluster.input_bytes = INLINE_BYTES_MAX;
+    cluster.submit(60).await;
+    cluster.input_bytes = 0;
+    cluster.submit(100).await;
+    let leader = cluster.leader().await;
+    cluster.until("the log cut", |c| c.status(leader).purged > Index(120)).await;
+    cluster.boot(away).await;
+    cluster.settle().await;
+    assert!(!cluster.told(away).restored.is_empty(), "it came by snapshot");
+    // And a node that restarts begins with its own.
+    cluster.kill(away, Some(Gone::Timeout));
+    cluster.boot(away).await;
+    assert!(cluster.told(away).restored[0] > Index(120));
+    cluster.submit(1).await;
+    cluster.settle().await;
+}
+
+/// After so many a snapshot is due, where one is sent slowly.
+const ENTRIES: u64 = 50;
+
+/// A cluster, its leader, and a follower that is away and will need a snapshot which takes a second
+/// to send.
+async fn left_behind<RT: AsyncRuntime>() -> (Cluster<RT>, NodeId, NodeId) {
+    let settings = Settings {
+        compaction: Compaction { entries_per_snapshot: ENTRIES, entries_kept: 10 },
+        snapshot_bytes_per_s: Some(4 << 20),
+        ..Settings::default()
+    };
+    let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
+    cluster.submit(5).await;
+    let away = cluster.follower().await;
+    cluster.kill(away, Some(Gone::Timeout));
+    cluster.input_bytes = INLINE_BYTES_MAX;
+    cluster.submit(60).await;
+    cluster.input_bytes = 0;
+    cluster.submit(100).await;
+    let leader = cluster.leader().await;
+    cluster.until("the log cut", |c| c.status(leader).purged > Index(100)).await;
+    (cluster, leader, away)
+}
+
+#[test]
+fn a_snapshot_that_was_put_off_is_taken_though_nothing_more_is_written() {
+    SimRuntime::with_seed(7).block_on(async {
+        let (mut cluster, leader, away) = left_behind::<SimRuntime>().await;
+        cluster.boot(away).await;
+        SimRuntime::sleep(Duration::from_millis(400)).await;
+        let sent = cluster.status(leader).snapshot;
+        cluster.submit(60).await;
+        assert!(cluster.told(away).restored.is_empty(), "one is on its way");
+        assert_eq!(cluster.status(leader).snapshot, sent, "and the next is put off");
+        cluster.until("the next is taken", |c| c.status(leader).snapshot > sent).await;
+    });
+}
+
+#[test]
+fn a_snapshot_that_was_begun_before_does_not_overtake_the_one_that_is_sent() {
+    SimRuntime::with_seed(7).block_on(async {
+        let (mut cluster, leader, away) = left_behind::<SimRuntime>().await;
+        let sent = cluster.status(leader).snapshot;
+        cluster.disk(leader).stand_still(true);
+        cluster.handle(leader).snapshot_upto(cluster.applied(leader));
+        cluster.boot(away).await;
+        cluster.until("it has set out", |c| c.carried(away, Lane::Snapshot).1 > 1 << 20).await;
+        cluster.disk(leader).stand_still(false);
+        cluster.settle().await;
+        assert_eq!(cluster.told(away).restored, [sent]);
+        cluster.until("the log cut by the next", |c| c.status(leader).purged > sent).await;
+    });
+}
+
+async fn a_follower_catches_up_by_snapshot_while_the_log_grows<RT: AsyncRuntime>() {
+    let (mut cluster, leader, away) = left_behind::<RT>().await;
+    cluster.boot(away).await;
+    // While it is sent there is enough for several snapshots.
+    let mut rounds = 0;
+    while cluster.status(away).applied.0 + ENTRIES < cluster.status(leader).applied.0 {
+        rounds += 1;
+        assert!(rounds < 500, "it never comes near: {:?}", cluster.status(away));
+        cluster.submit(10).await;
+    }
+    assert!(rounds > 5, "it was there at once");
+    assert_eq!(cluster.told(away).restored.len(), 1, "the first one did");
+    cluster.settle().await;
+}
+
+#[test]
+fn a_snapshot_is_taken_for_whoever_needs_more_than_the_newest_has() {
+    SimRuntime::with_seed(1).block_on(async {
+        let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
+        let node = cluster.follower().await;
+        // So far from what is applied the entry is that is needed, and whether one is taken.
+        for (from_applied, is_taken) in [(1, false), (0, true), (-1, false), (-1, true)] {
+            cluster.submit(1).await;
+            cluster.settle().await;
+            let applied = cluster.applied(node);
+            cluster
+                .handle(node)
+                .snapshot_upto(Index(applied.0.saturating_add_signed(from_applied)));
+            SimRuntime::sleep(Duration::from_secs(1)).await;
+            assert_eq!(cluster.status(node).snapshot == applied, is_taken, "{from_applied}");
+        }
+    });
+}
