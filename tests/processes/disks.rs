@@ -18,7 +18,7 @@ use quorate_client::{Client, ClientError, ClientOptions, Link};
 use quorate_types::council::Motion;
 use quorate_types::door::Consistency;
 use quorate_types::kv::Value;
-use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::problem::ProblemKind;
 use quorate_types::{Payload, TaskId, TaskSpec};
 use tokio::task::JoinSet;
 
@@ -35,7 +35,11 @@ fn cluster(dir: &Path, nodes: u8, program: &Path) -> LocalCluster {
 }
 
 fn client(cluster: &LocalCluster) -> Client {
-    let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
+    client_of(cluster.urls(), cluster.token())
+}
+
+fn client_of(urls: Vec<String>, token: &str) -> Client {
+    let mut options = ClientOptions::new(urls, Some(token.to_owned()));
     options.timeout = Duration::from_secs(3);
     Client::new(options).expect("a client")
 }
@@ -291,13 +295,15 @@ async fn a_full_disk_refuses_by_name_and_serves_again_when_freed() {
     let ClientError::Refused(problem) = &refused else { panic!("not a refusal: {refused}") };
     assert_eq!(problem.kind, ProblemKind::Busy, "{refused}");
     assert!(problem.detail.contains("disk is full"), "{refused}");
-    // Asked once: our client would wait a minute for room.
-    let http = reqwest::Client::builder().no_proxy().timeout(WITHIN).build().expect("a client");
-    let blob = http.put(format!("{}/v1/blobs", cluster.urls()[0]));
-    let blob = blob.bearer_auth(cluster.token()).body(vec![1; 1 << 20]).send().await;
-    let problem: Problem = blob.expect("an answer").json().await.expect("no room");
-    assert_eq!(problem.kind, ProblemKind::Busy, "{problem:?}");
-    assert!(problem.detail.contains("the disk of n1 is full"), "{problem:?}");
+    // The last that it asks is down, and has no reason to give.
+    let of_two = client_of(
+        [cluster.urls(), vec!["http://127.0.0.1:1".to_owned()]].concat(),
+        cluster.token(),
+    );
+    let blob = tokio::time::timeout(WITHIN / 2, of_two.put_blob(vec![1; 1 << 20].into())).await;
+    let blob = blob.expect("the minute is for a transfer").expect_err("no room");
+    assert_eq!(blob.kind(), Some(ProblemKind::Busy), "{blob}");
+    assert!(blob.to_string().contains("the disk of n1 is full"), "{blob}");
     assert_all_there(&client, &acked).await;
     fs::remove_file(&ballast).expect("ours");
     let deadline = Instant::now() + Duration::from_secs(10);

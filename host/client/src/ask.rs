@@ -46,6 +46,7 @@ pub(crate) struct Ask {
     repeat: Repeat,
     trace: Option<TraceId>,
     timeout: Option<Duration>,
+    busy_max: Duration,
     try_min: Duration,
     patient: bool,
 }
@@ -62,6 +63,7 @@ impl Ask {
             repeat: Repeat::Safe,
             trace: None,
             timeout: None,
+            busy_max: Duration::MAX,
             try_min: TRY_MIN,
             patient: false,
         }
@@ -108,6 +110,13 @@ impl Ask {
     /// The whole time given, in place of the client's own.
     pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
+        self
+    }
+
+    /// A node that says `Busy` so long after the first did ends the question, once all were asked:
+    /// the rest of the time is for a transfer, not for asking again.
+    pub(crate) fn busy_max(mut self, busy_max: Duration) -> Self {
+        self.busy_max = busy_max;
         self
     }
 
@@ -189,7 +198,7 @@ impl Client {
         let whole = ask.timeout.unwrap_or(self.0.timeout);
         let trace = ask.trace.unwrap_or_else(|| self.fresh_trace());
         let nodes = self.0.nodes.len();
-        let mut tried = 0;
+        let (mut tried, mut busy_since) = (0, None);
         loop {
             let node = self.preferred() % nodes;
             let url = self.url(node, &ask);
@@ -203,6 +212,12 @@ impl Client {
             // Only if no one else has moved on meanwhile, or two would step past a good node.
             if self.preferred() % nodes == node {
                 self.prefer(node + 1);
+            }
+            if error.kind() == Some(ProblemKind::Busy)
+                && busy_since.get_or_insert_with(Instant::now).elapsed() >= ask.busy_max
+                && tried >= nodes
+            {
+                return Err(error);
             }
             let pause =
                 if tried % nodes == 0 { after.unwrap_or(ROUND_PAUSE) } else { Duration::ZERO };

@@ -55,9 +55,13 @@ impl From<Plan> for PolicyTerms {
 
 impl Client {
     /// Stores a blob durably; its name is its content, so that a repeat does nothing new.
+    ///
+    /// The transfer may take a minute, or the client's timeout where that is longer. Nodes that
+    /// refuse it as `Busy`, as with a full disk, are asked again for the timeout alone.
     pub async fn put_blob(&self, content: Bytes) -> Result<Stored, ClientError> {
         let ask = Ask::new(Method::PUT, &["v1", "blobs"]).timeout(self.0.timeout.max(HEAVY));
-        self.ask(ask.try_min(HEAVY / 4).body("application/octet-stream", content)).await
+        let ask = ask.try_min(HEAVY / 4).busy_max(self.0.timeout);
+        self.ask(ask.body("application/octet-stream", content)).await
     }
 
     /// A blob, checked against its name.
