@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::guests::corpus::LOOP;
 use crate::guests::{self, PolicyGuest};
 use crate::stage::{self, QUORATE, WITHIN, agent, client, lay_out};
 use quorate_cli::local::{LocalAgent, LocalCluster};
@@ -17,7 +18,6 @@ use quorate_types::{Payload, Retry, TaskSpec, TaskState, Timeouts};
 
 /// An agent that answers with its name.
 const ANSWERS: &str = "(call $inline (i32.const 64) (i32.const 6))";
-const LOOPS: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
 const TRAPS: &str = "(unreachable)";
 /// Answers with the digest of what nobody has.
 const PROMISES: &str = "(memory.fill (i32.const 4096) (i32.const 97) (i32.const 64))
@@ -243,7 +243,7 @@ impl House {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_means_harm_fails_its_own_task_alone() {
-    let misdeeds = [("loop", LOOPS), ("grow", GROWS), ("trap", TRAPS), ("promise", PROMISES)];
+    let misdeeds = [("loop", LOOP), ("grow", GROWS), ("trap", TRAPS), ("promise", PROMISES)];
     let house = House::open(&misdeeds).await;
     for (misdeed, words) in [
         ("loop", "run timeout"),
@@ -269,7 +269,7 @@ async fn a_policy_that_cannot_be_admitted_changes_nothing() {
     let url = &house.cluster.urls()[0];
     let imports = guests::text(r#"(component (import "quorate:host/clock@0.1.0" (instance)))"#);
     let at_first = PolicyGuest::named("round-robin").body("describe", TRAPS).component();
-    let for_ever = PolicyGuest::named("round-robin").body("describe", LOOPS).component();
+    let for_ever = PolicyGuest::named("round-robin").body("describe", LOOP).component();
     for (name, component, words) in [
         ("none", b"not a component".to_vec(), "not a valid WebAssembly component"),
         ("core", guests::text("(module)"), "core WebAssembly module"),
@@ -292,7 +292,7 @@ async fn a_policy_that_cannot_be_admitted_changes_nothing() {
 async fn a_policy_that_fails_at_work_is_answered_for_natively() {
     let house = House::open(&[]).await;
     for (misdeed, body, kind) in
-        [("traps", TRAPS, "trap"), ("loops", LOOPS, "deadline"), ("grows", GROWS, "trap")]
+        [("traps", TRAPS, "trap"), ("loops", LOOP, "deadline"), ("grows", GROWS, "trap")]
     {
         let guest = PolicyGuest::named("round-robin").body("pick", body).body("pick-batch", body);
         let source = PolicySource::Component(guest.component().into(), misdeed.to_owned());
@@ -318,7 +318,7 @@ async fn a_policy_that_fails_at_work_is_answered_for_natively() {
 async fn what_is_too_large_is_refused_with_the_limit() {
     let house = House::open(&[]).await;
     let url = house.cluster.urls()[0].clone();
-    let http = reqwest::Client::new();
+    let http = stage::http();
     let inline = serde_json::json!({
         "capabilities": ["dig"], "input": { "text": "x".repeat(INLINE_BYTES_MAX + 1) },
     });

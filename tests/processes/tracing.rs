@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use crate::guests;
-use crate::stage::{Program, agent, client, lay_out, log_lines, until};
+use crate::stage::{self, Program, agent, client, lay_out, log_lines, until};
 use quorate_client::Client;
 use quorate_types::NodeId;
 use reqwest::header::CONTENT_TYPE;
@@ -46,7 +46,7 @@ impl Traced {
 
     /// Asks a node by HTTP with a `traceparent` of one's own.
     async fn post(&self, node: usize, path: &str, trace: &str, body: Value) -> reqwest::Response {
-        let response = reqwest::Client::new()
+        let response = stage::http()
             .post(format!("{}{path}", self.urls[node]))
             .bearer_auth(&self.token)
             .header("traceparent", format!("00-{trace}-b7ad6b7169203331-01"))

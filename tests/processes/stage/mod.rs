@@ -62,6 +62,11 @@ pub(crate) fn client(urls: impl IntoIterator<Item = String>, token: &str) -> Cli
     Client::new(ClientOptions::new(urls, Some(token.to_owned()))).expect("sound addresses")
 }
 
+/// Plain HTTP, for what our client would not say; never through a proxy.
+pub(crate) fn http() -> reqwest::Client {
+    reqwest::Client::builder().no_proxy().timeout(WITHIN).build().expect("a client")
+}
+
 /// The term that each group's leader leads in: they are as before where no leader was lost.
 pub(crate) async fn terms(client: &Client) -> Vec<Term> {
     let nodes = client.cluster().await.expect("they serve");

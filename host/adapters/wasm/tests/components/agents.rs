@@ -17,10 +17,10 @@ use quorate_wasm::{
     LogLimit, Work, WorkKind,
 };
 
+use crate::guests::corpus::LOOP;
 use crate::guests::{self, agent};
 
 const ECHO: &str = "(call $inline (local.get 9) (local.get 10))";
-const LOOP: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
 
 /// A node for one agent: blobs in memory, lines in a list, a clock that stands still.
 #[derive(Default)]

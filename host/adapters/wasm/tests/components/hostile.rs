@@ -9,11 +9,8 @@ use quorate_wasm::{
     PolicyLimits,
 };
 
+use crate::guests::corpus::{LOOP, RECURSE};
 use crate::guests::{self, PolicyGuest, agent, text};
-
-const LOOP: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
-const RECURSE: &str = "(func $deeper (param i32) (result i32)
-    (i32.add (call $deeper (i32.add (local.get 0) (i32.const 1))) (local.get 0)))";
 
 fn host() -> PolicyHost {
     PolicyHost::new(PolicyLimits::simulated(), None).unwrap()

@@ -3,8 +3,10 @@
 
 use super::{PolicyGuest, text};
 
-const LOOP: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
-const RECURSE: &str = "(func $deeper (param i32) (result i32)
+/// A body that never ends.
+pub(crate) const LOOP: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
+/// A function, `$deeper`, that calls itself until the stack ends.
+pub(crate) const RECURSE: &str = "(func $deeper (param i32) (result i32)
     (i32.add (call $deeper (i32.add (local.get 0) (i32.const 1))) (local.get 0)))";
 const DEEP: &str = "(call $deeper (i32.const 0))";
 /// Asks for memory until there is none, and fills it again and again.
