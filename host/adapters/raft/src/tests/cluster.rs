@@ -8,6 +8,7 @@ use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Select2, Watch, WatchReceiver};
 use quorate_ledger::{Command, Outcome, ShardCommand};
 use quorate_storage::{DirectoryId, Log, LogOptions, Snapshots};
+use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{
     Faults, Gone, GroupId, Index, Lane, NodeId, Payload, Submission, TaskId, TaskSpec, Time,
 };
@@ -170,6 +171,13 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         }
     }
 
+    /// A follower loses its power, and the others notice by its silence.
+    pub(super) async fn lose_follower(&mut self) -> NodeId {
+        let away = self.follower().await;
+        self.kill(away, Some(Gone::Timeout));
+        away
+    }
+
     /// A new node with an empty disk comes, which nobody knows yet.
     pub(super) async fn join(&mut self, id: NodeId) {
         let node = Node { disk: SlowDisk::new(id.0), raft: None, witness: None };
@@ -294,6 +302,13 @@ impl<RT: AsyncRuntime> Cluster<RT> {
                 }
             }
         }
+    }
+
+    /// The same with tasks that each carry as much as one may.
+    pub(super) async fn submit_large(&mut self, count: usize) {
+        let usual = std::mem::replace(&mut self.input_bytes, INLINE_BYTES_MAX);
+        self.submit(count).await;
+        self.input_bytes = usual;
     }
 
     /// Waits until all live nodes have applied the same entries, then judges.

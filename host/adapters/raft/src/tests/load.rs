@@ -7,7 +7,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::{Gone, Index, Lane, NodeId};
+use quorate_types::{Index, Lane, NodeId};
 
 use super::cluster::{Cluster, Settings};
 use super::scenarios::{assert_within, on_both_runtimes};
@@ -53,12 +53,9 @@ async fn a_slow_follower_never_slows_the_majority<RT: AsyncRuntime>() {
 async fn a_follower_far_behind_catches_up_while_others_go_on<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(1).await;
-    let away = cluster.follower().await;
-    cluster.kill(away, Some(Gone::Timeout));
+    let away = cluster.lose_follower().await;
     // 20 MiB of entries: several windows of what may be under way at once.
-    cluster.input_bytes = INLINE_BYTES_MAX;
-    cluster.submit(320).await;
-    cluster.input_bytes = 0;
+    cluster.submit_large(320).await;
     cluster.boot(away).await;
     let since = RT::Instant::now();
     let goal = cluster.status(cluster.leader().await).last_log;
@@ -137,11 +134,8 @@ async fn a_snapshot_goes_on_where_the_connection_broke<RT: AsyncRuntime>() {
     let settings = Settings { compaction, snapshot_bytes_per_s, ..Settings::default() };
     let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
     cluster.submit(5).await;
-    let away = cluster.follower().await;
-    cluster.kill(away, Some(Gone::Timeout));
-    cluster.input_bytes = INLINE_BYTES_MAX;
-    cluster.submit(16 * PIECES).await;
-    cluster.input_bytes = 0;
+    let away = cluster.lose_follower().await;
+    cluster.submit_large(16 * PIECES).await;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
     let cut = |c: &Cluster<RT>| c.status(leader).purged > Index(16 * 8);

@@ -133,8 +133,7 @@ async fn a_dead_member_is_replaced<RT: AsyncRuntime>() {
     cluster.vote_under_load(&ids).await;
     cluster.change(|raft| async move { raft.remove_learner(dead).await }).await;
     // One more may go now.
-    let next = cluster.follower().await;
-    cluster.kill(next, Some(Gone::Timeout));
+    let next = cluster.lose_follower().await;
     cluster.submit(10).await;
     cluster.boot(next).await;
     cluster.until_voters(&ids).await;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
-use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{Gone, Index, Lane, NodeId};
 
 use super::cluster::{Cluster, Settings};
@@ -22,13 +21,10 @@ async fn a_follower_far_behind_is_sent_a_snapshot<RT: AsyncRuntime>() {
     let settings = Settings { compaction, ..Settings::default() };
     let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
     cluster.submit(5).await;
-    let away = cluster.follower().await;
-    cluster.kill(away, Some(Gone::Timeout));
+    let away = cluster.lose_follower().await;
     cluster.submit(60).await;
     // 3.75 MiB: the snapshot comes in four pieces.
-    cluster.input_bytes = INLINE_BYTES_MAX;
-    cluster.submit(60).await;
-    cluster.input_bytes = 0;
+    cluster.submit_large(60).await;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
     cluster.until("the log cut", |c| c.status(leader).purged > Index(120)).await;
@@ -56,11 +52,8 @@ async fn left_behind<RT: AsyncRuntime>() -> (Cluster<RT>, NodeId, NodeId) {
     };
     let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
     cluster.submit(5).await;
-    let away = cluster.follower().await;
-    cluster.kill(away, Some(Gone::Timeout));
-    cluster.input_bytes = INLINE_BYTES_MAX;
-    cluster.submit(60).await;
-    cluster.input_bytes = 0;
+    let away = cluster.lose_follower().await;
+    cluster.submit_large(60).await;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
     cluster.until("the log cut", |c| c.status(leader).purged > Index(100)).await;

@@ -9,7 +9,7 @@ use quorate_wasm::{
     PolicyLimits,
 };
 
-use crate::guests::corpus::{LOOP, RECURSE};
+use crate::guests::corpus::{DEEP, LOOP, RECURSE};
 use crate::guests::{self, PolicyGuest, agent, text};
 
 fn host() -> PolicyHost {
@@ -206,8 +206,7 @@ fn a_first_life_that_fails_is_told_with_its_step() {
     let error = refusal(&PolicyGuest::named("loops").body("describe", LOOP).component());
     assert!(matches!(error, AdmitError::FirstLife { step: "describe", .. }), "{error:?}");
 
-    let deep =
-        PolicyGuest::named("deep").extra(RECURSE).body("describe", "(call $deeper (i32.const 0))");
+    let deep = PolicyGuest::named("deep").extra(RECURSE).body("describe", DEEP);
     assert_says(&refusal(&deep.component()), &["call stack exhausted"]);
 
     let error = refusal(&PolicyGuest::named("traps").body("describe", "(unreachable)").component());
@@ -311,7 +310,7 @@ fn a_pick_that_traps_or_recurses_says_so() {
 
     let mut limits = PolicyLimits::simulated();
     limits.pick_fuel = 10_000_000;
-    let deep = PolicyGuest::named("d").extra(RECURSE).body("pick", "(call $deeper (i32.const 0))");
+    let deep = PolicyGuest::named("d").extra(RECURSE).body("pick", DEEP);
     let (picked, failure) = pick(limits, deep);
     assert_eq!(failure, Some(Failure::Trap));
     assert!(picked.unwrap_err().to_string().contains("call stack exhausted"));

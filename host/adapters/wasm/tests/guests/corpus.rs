@@ -8,7 +8,8 @@ pub(crate) const LOOP: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
 /// A function, `$deeper`, that calls itself until the stack ends.
 pub(crate) const RECURSE: &str = "(func $deeper (param i32) (result i32)
     (i32.add (call $deeper (i32.add (local.get 0) (i32.const 1))) (local.get 0)))";
-const DEEP: &str = "(call $deeper (i32.const 0))";
+/// A body that calls it.
+pub(crate) const DEEP: &str = "(call $deeper (i32.const 0))";
 /// Asks for memory until there is none, and fills it again and again.
 const FILL: &str = "(drop (memory.grow (i32.const 254)))
     (loop $for_ever
