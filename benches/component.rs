@@ -1,4 +1,4 @@
-//! What routers choose by and among: a component behind its native fallback, and agents.
+//! Inputs of a router: a policy component with its native fallback, and candidate agents.
 
 use std::sync::Arc;
 
@@ -7,25 +7,25 @@ use quorate_policy::{Balancer, Snapshot};
 use quorate_types::{AgentId, Incarnation, LoadReading, NodeId};
 use quorate_wasm::{GuardedBalancer, PolicyComponent};
 
-/// As a node gives it to its routers.
+/// A policy component, wrapped as a node wraps it for its routers.
 pub(crate) struct Component {
     pub(crate) guarded: GuardedBalancer,
-    goes_on: bool,
+    restored: bool,
 }
 
 impl Component {
-    /// An instance that goes on from what another has learnt, if that is given.
+    /// Opens an instance, restoring it from `state` if given.
     pub(crate) fn open(
         component: &Arc<PolicyComponent>,
         seed: u64,
-        learnt: Option<&Snapshot>,
+        state: Option<&Snapshot>,
     ) -> Self {
         let component = Arc::clone(component);
-        let guarded = match learnt {
-            Some(learnt) => GuardedBalancer::restore(component, b"", seed, learnt),
+        let guarded = match state {
+            Some(state) => GuardedBalancer::restore(component, b"", seed, state),
             None => GuardedBalancer::open(component, b"", seed),
         };
-        Self { guarded: guarded.unwrap(), goes_on: learnt.is_some() }
+        Self { guarded: guarded.unwrap(), restored: state.is_some() }
     }
 }
 
@@ -37,11 +37,11 @@ impl Guarded for Component {
         self.guarded.last_was_fallback()
     }
     fn goes_on(&self) -> bool {
-        self.goes_on
+        self.restored
     }
 }
 
-/// As many agents on three nodes.
+/// `count` agents, spread over three nodes.
 pub(crate) fn candidates(count: u64) -> Vec<Candidate> {
     let candidate = |agent| Candidate {
         agent: AgentId(agent),

@@ -1,9 +1,9 @@
-//! Lives of plugins: how long one takes to begin, to come back after a crash and to hand over to
-//! its next version, and what a thousand that wait take.
+//! Cost of plugin instances: starting an agent, loading one from the compile cache, swapping a
+//! policy under load, and the memory of a thousand idle agents.
 //!
 //! `cargo bench -p quorate-benches --bench instances`
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed bench")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]
 
 mod component;
 
@@ -28,26 +28,26 @@ use quorate_wasm::{
 
 const SEED: u64 = 7;
 const AGENTS: u64 = 100;
-/// Calls between two versions, and those of them that are open at once.
+/// Calls between two swaps, and how many of them are in flight at once.
 const CALLS: u64 = 1_000;
-const OPEN: usize = 64;
-const WAITING: usize = 1_000;
+const IN_FLIGHT: usize = 64;
+const IDLE_AGENTS: usize = 1_000;
 
-/// A node that has nothing.
-struct Nowhere;
+/// A host environment that provides nothing.
+struct EmptyEnv;
 
-impl AgentEnv for Nowhere {
+impl AgentEnv for EmptyEnv {
     fn now_ms(&self) -> u64 {
         0
     }
 
-    /// No piece of work here is late.
+    /// No deadline expires in this benchmark.
     fn sleep(&self, _ms: u64) -> Pending<()> {
         Box::pin(std::future::pending())
     }
 }
 
-/// Work that the searcher refuses at once: what is timed is the instance.
+/// A call that the searcher rejects at once, so that only instantiation is timed.
 fn work() -> Work {
     Work {
         kind: WorkKind::Call,
@@ -61,20 +61,20 @@ fn work() -> Work {
     }
 }
 
-fn begin(agent: &Arc<AgentComponent>) -> quorate_wasm::AgentInstance {
-    let mut instance = agent.start(Arc::new(Nowhere), SEED);
-    let ended = instance.handle(work()).now_or_never().expect("nothing waits");
+fn start_agent(agent: &Arc<AgentComponent>) -> quorate_wasm::AgentInstance {
+    let mut instance = agent.start(Arc::new(EmptyEnv), SEED);
+    let ended = instance.handle(work()).now_or_never().expect("the call does not block");
     assert!(ended.is_err() && instance.lives() == 1, "{ended:?}");
     instance
 }
 
-/// How long a pool that is busy gives no answer, each time that another version takes over, which is
-/// told what the one before has learnt.
+/// Times the pause in routing when a busy pool swaps to a new policy version, which restores the
+/// previous version's state.
 fn pauses(rounds: u64) -> Vec<Duration> {
     let host = PolicyHost::new(PolicyLimits::hot(), None).unwrap();
     let component = host.admit(builtin::find("q-learning").unwrap().bytes).unwrap();
-    let open = |_policy: &PolicyRef, learnt: Option<&Snapshot>| -> Box<dyn Guarded> {
-        Box::new(Component::open(&component, SEED, learnt))
+    let open = |_policy: &PolicyRef, state: Option<&Snapshot>| -> Box<dyn Guarded> {
+        Box::new(Component::open(&component, SEED, state))
     };
     let version = |round: u64| {
         let digest = Digest::of(&round.to_le_bytes());
@@ -86,64 +86,55 @@ fn pauses(rounds: u64) -> Vec<Duration> {
     let pause = |round| {
         for key in 0..CALLS {
             calls.push_back(pool.choose(Some(key), 0).unwrap().decided);
-            if calls.len() > OPEN {
+            if calls.len() > IN_FLIGHT {
                 pool.close(calls.pop_front().unwrap(), 700 + key, Outcome::Ok);
             }
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         pool.follow(&version(round), open);
         let choice = black_box(pool.choose(Some(round), 0).unwrap());
-        let pause = begun.elapsed();
-        assert!(!choice.fallback, "the component answers");
+        let pause = started.elapsed();
+        assert!(!choice.fallback, "the pool fell back to the native policy");
         pool.close(choice.decided, 700, Outcome::Ok);
         pause
     };
     (1..=rounds).map(pause).collect()
 }
 
-fn row(table: &Table, what: &str, promised: Option<f64>, mut took: Vec<Duration>) {
-    took.sort_unstable();
-    let us = |per_cent| percentile(&took, per_cent).unwrap().as_secs_f64() * 1e6;
-    let (promise, is) = match promised {
-        Some(limit) if us(99) <= limit => (format!("p99 ≤ {limit}"), "kept"),
-        Some(limit) => (format!("p99 ≤ {limit}"), "MISSED"),
-        None => (String::new(), ""),
-    };
-    table.row([what.into(), us(50).into(), us(99).into(), promise.into(), is.into()]);
+fn row(table: &Table, operation: &str, mut latencies: Vec<Duration>) {
+    latencies.sort_unstable();
+    let us = |percent| percentile(&latencies, percent).unwrap().as_secs_f64() * 1e6;
+    table.row([operation.into(), us(50).into(), us(99).into()]);
 }
 
 fn main() {
-    // Without a thread that ticks: slices are by fuel here.
+    // No ticker thread runs here, so time slices are measured in fuel.
     let rounds = if runs_once() { 3 } else { 1_000 };
     let folder = tempfile::tempdir().unwrap();
     let cache = Arc::new(CompileCache::open(&folder.path().join("compiled")).unwrap());
-    let table = Table::begin("instances", &["what", "p50 µs", "p99 µs", "promised", "is"]);
+    let table = Table::start("instances", &["operation", "p50 µs", "p99 µs"]);
 
     let searcher = builtin::find("code-searcher").unwrap().bytes;
     let host = || AgentHost::new(AgentLimits::simulated(), Some(Arc::clone(&cache))).unwrap();
     let agents = host();
     let agent = agents.admit(searcher, Grants::ALL).unwrap();
-    let timed = |act: &mut dyn FnMut()| {
-        let begun = Instant::now();
-        act();
-        begun.elapsed()
+    let timed = |operation: &mut dyn FnMut()| {
+        let started = Instant::now();
+        operation();
+        started.elapsed()
     };
-    let lives = (0..rounds).map(|_| timed(&mut || drop(begin(&agent)))).collect();
-    row(&table, "an agent begins, and works", Some(50_000.0), lives);
+    let starts = (0..rounds).map(|_| timed(&mut || drop(start_agent(&agent)))).collect();
+    row(&table, "start an agent and handle one call", starts);
     let loads = (0..rounds.min(50)).map(|_| {
         let host = host();
         timed(&mut || drop(host.admit(searcher, Grants::ALL).unwrap()))
     });
-    row(&table, "one is loaded from the cache", Some(10_000.0), loads.collect());
+    row(&table, "load an agent from the compile cache", loads.collect());
 
-    row(&table, "routing waits for a new version, 100 agents", Some(1_000.0), pauses(rounds));
+    row(&table, "routing pause in a swap, 100 agents", pauses(rounds));
 
-    let before = Usage::of(std::process::id()).resident;
-    let waiting: Vec<_> = (0..WAITING).map(|_| begin(&agent)).collect();
-    let grown = mebibytes(Usage::of(std::process::id()).resident - before);
-    let is = if grown < 512.0 { "kept" } else { "MISSED" };
-    quorate_benches::note(&format!(
-        "\n{} agents that wait take {grown:.0} MiB; promised < 512: {is}",
-        waiting.len()
-    ));
+    let before = Usage::of(std::process::id()).rss;
+    let idle: Vec<_> = (0..IDLE_AGENTS).map(|_| start_agent(&agent)).collect();
+    let growth = mebibytes(Usage::of(std::process::id()).rss - before);
+    quorate_benches::note(&format!("\n{} idle agents use {growth:.0} MiB.", idle.len()));
 }

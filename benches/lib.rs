@@ -1,22 +1,20 @@
-//! What the benches share: a board that keeps criterion's samples and prints, at the end
-//! of the same run, each case beside the one it is measured against; tables for what is
-//! not criterion's; and the comparison with etcd.
+//! Code shared by the benchmarks: argument parsing, a load generator, result tables, a report of
+//! criterion's samples, and the comparison with etcd.
 //!
-//! A figure alone says how fast a machine is; a ratio taken in one run says what our
-//! choice costs. Benches of real processes belong to the crate that has their program,
-//! and take these files by their paths (`stage`).
+//! The benchmarks of real processes are targets of `quorate-cli`, which builds the binary. They
+//! include these files by path (see `cluster/mod.rs`).
 
 #![forbid(unsafe_code)]
 
-pub mod against;
-pub mod board;
+pub mod args;
+pub mod etcd_comparison;
 pub mod load;
 pub mod percentile;
+pub mod report;
 pub mod table;
 pub mod usage;
-pub mod words;
 
-pub use board::{Board, Case};
+pub use args::runs_once;
 pub use percentile::percentile;
+pub use report::{Case, Report};
 pub use table::{Table, line, note};
-pub use words::runs_once;

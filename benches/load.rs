@@ -1,4 +1,4 @@
-//! Clients in a closed loop: each asks again as soon as it was answered.
+//! A closed-loop load generator: each client sends its next request when the last one returns.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,79 +8,79 @@ use tokio::task::JoinSet;
 
 use crate::percentile;
 
-/// What is asked.
+/// The system under test.
 pub trait Target: Send + Sync + 'static {
-    /// Asks once, and returns when there is an answer. `client` counts from 0, and `nth` the
-    /// questions of that client from 1.
-    fn ask(&self, client: u32, nth: u64) -> impl Future<Output = ()> + Send;
+    /// Sends one request and waits for the response. `client` counts from 0, and `nth` counts that
+    /// client's requests from 1.
+    fn request(&self, client: u32, nth: u64) -> impl Future<Output = ()> + Send;
 }
 
-/// How much to ask.
+/// The limits of one run, which ends when either is reached.
 #[derive(Clone, Copy, Debug)]
-pub struct Extent {
-    /// Questions of all clients together, at most.
-    pub asks_max: u64,
-    /// None begins later than this.
-    pub span: Duration,
+pub struct Budget {
+    /// Maximum number of requests of all clients together.
+    pub requests_max: u64,
+    /// No request starts after this much time.
+    pub duration: Duration,
 }
 
-/// What was measured.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Figures {
-    /// From question to answer; ascending.
+pub struct Measurements {
+    /// Request latencies in ascending order.
     pub latencies: Vec<Duration>,
-    /// All of it.
-    pub took: Duration,
+    /// Duration of the whole run.
+    pub elapsed: Duration,
 }
 
-impl Figures {
-    /// Answers a second.
+impl Measurements {
+    /// Responses per second.
     pub fn rate(&self) -> f64 {
-        self.latencies.len() as f64 / self.took.as_secs_f64()
+        self.latencies.len() as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// Microseconds that so many of a hundred took at most; not a number where nothing was answered,
-    /// which a table leaves out.
-    pub fn us(&self, per_cent: usize) -> f64 {
-        let latency = percentile(&self.latencies, per_cent);
+    /// A latency percentile in microseconds. NaN if there were no responses, which a table prints
+    /// as a dash.
+    pub fn us(&self, percent: usize) -> f64 {
+        let latency = percentile(&self.latencies, percent);
         latency.map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e6)
     }
 
-    /// With what was measured in another piece of time.
+    /// Adds the measurements of another run.
     #[must_use]
-    pub fn and(mut self, other: Self) -> Self {
+    pub fn merge(mut self, other: Self) -> Self {
         self.latencies.extend(other.latencies);
         self.latencies.sort_unstable();
-        self.took += other.took;
+        self.elapsed += other.elapsed;
         self
     }
 }
 
-/// Has so many clients ask at once.
-pub async fn load<T: Target>(target: &Arc<T>, clients: u32, extent: Extent) -> Figures {
-    let asked = Arc::new(AtomicU64::new(0));
-    let begun = Instant::now();
+/// Runs `clients` concurrent clients against the target.
+pub async fn load<T: Target>(target: &Arc<T>, clients: u32, budget: Budget) -> Measurements {
+    let sent = Arc::new(AtomicU64::new(0));
+    let started = Instant::now();
     let mut running = JoinSet::new();
     for client in 0..clients {
-        let (target, asked) = (Arc::clone(target), Arc::clone(&asked));
+        let (target, sent) = (Arc::clone(target), Arc::clone(&sent));
         running.spawn(async move {
             let mut latencies = Vec::new();
             for nth in 1.. {
                 let since = Instant::now();
-                let over = asked.fetch_add(1, Ordering::Relaxed) >= extent.asks_max;
-                if over || since - begun >= extent.span {
+                let exhausted = sent.fetch_add(1, Ordering::Relaxed) >= budget.requests_max;
+                if exhausted || since - started >= budget.duration {
                     break;
                 }
-                target.ask(client, nth).await;
+                target.request(client, nth).await;
                 latencies.push(since.elapsed());
             }
             latencies
         });
     }
     let mut latencies = running.join_all().await.concat();
-    let took = begun.elapsed();
+    let elapsed = started.elapsed();
     latencies.sort_unstable();
-    Figures { latencies, took }
+    Measurements { latencies, elapsed }
 }
 
 #[cfg(test)]
@@ -90,28 +90,28 @@ mod tests {
 
     use super::*;
 
-    struct Counts(Mutex<BTreeSet<(u32, u64)>>);
+    struct Recorder(Mutex<BTreeSet<(u32, u64)>>);
 
-    impl Target for Counts {
-        async fn ask(&self, client: u32, nth: u64) {
-            assert!(self.0.lock().unwrap().insert((client, nth)), "asked twice");
+    impl Target for Recorder {
+        async fn request(&self, client: u32, nth: u64) {
+            assert!(self.0.lock().unwrap().insert((client, nth)), "duplicate request");
             tokio::task::yield_now().await;
         }
     }
 
     #[test]
-    fn no_more_is_asked_than_there_is_to_ask() {
+    fn stops_at_the_request_limit() {
         let runtime = tokio::runtime::Builder::new_multi_thread().build().unwrap();
-        let target = Arc::new(Counts(Mutex::default()));
-        let extent = Extent { asks_max: 100, span: Duration::from_secs(600) };
-        let figures = runtime.block_on(load(&target, 7, extent));
-        assert_eq!(figures.latencies.len(), 100);
-        assert!(figures.latencies.is_sorted() && figures.rate() > 0.0);
-        let asked = target.0.lock().unwrap();
-        let last = asked.iter().filter(|(client, _)| *client == 0).count();
-        assert!(last == 0 || asked.contains(&(0, u64::try_from(last).unwrap())), "from 1, no gap");
-        let both = figures.clone().and(figures.clone());
-        assert_eq!((both.latencies.len(), both.took), (200, 2 * figures.took));
+        let target = Arc::new(Recorder(Mutex::default()));
+        let budget = Budget { requests_max: 100, duration: Duration::from_secs(600) };
+        let measured = runtime.block_on(load(&target, 7, budget));
+        assert_eq!(measured.latencies.len(), 100);
+        assert!(measured.latencies.is_sorted() && measured.rate() > 0.0);
+        let sent = target.0.lock().unwrap();
+        let last = sent.iter().filter(|(client, _)| *client == 0).count();
+        assert!(last == 0 || sent.contains(&(0, u64::try_from(last).unwrap())), "no gaps");
+        let both = measured.clone().merge(measured.clone());
+        assert_eq!((both.latencies.len(), both.elapsed), (200, 2 * measured.elapsed));
         assert!(both.latencies.is_sorted());
     }
 }

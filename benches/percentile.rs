@@ -1,9 +1,9 @@
-//! Percentiles by nearest rank: always a value that was measured.
+//! Nearest-rank percentiles, which are always values that were measured.
 
-/// The smallest of the values, which ascend, that at least `per_cent` in a hundred of
-/// them do not exceed. None of none.
-pub fn percentile<T: Copy>(ascending: &[T], per_cent: usize) -> Option<T> {
-    let rank = (ascending.len() * per_cent).div_ceil(100).max(1);
+/// The smallest value that at least `percent` per cent of the sorted values do not exceed. `None`
+/// if there are no values.
+pub fn percentile<T: Copy>(ascending: &[T], percent: usize) -> Option<T> {
+    let rank = (ascending.len() * percent).div_ceil(100).max(1);
     ascending.get(rank.min(ascending.len()).checked_sub(1)?).copied()
 }
 
@@ -12,7 +12,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_percentile_is_one_of_the_values() {
+    fn percentile_is_one_of_the_values() {
         let hundred: Vec<u32> = (1..=100).collect();
         assert_eq!(percentile(&hundred, 50), Some(50));
         assert_eq!(percentile(&hundred, 99), Some(99));

@@ -1,15 +1,14 @@
-//! Results as a table of Markdown, which a document takes as it is, or with `--json` as
-//! a line of JSON a row, for programs.
+//! Prints results as a Markdown table, or with `--json` as one JSON object per row.
 
 use serde_json::{Map, Value};
 
 /// Prints one line of a result.
-#[expect(clippy::print_stdout, reason = "a bench has a person for a reader")]
+#[expect(clippy::print_stdout, reason = "a benchmark reports on standard output")]
 pub fn line(text: &str) {
     println!("{text}");
 }
 
-/// Prints a line for people: none where programs read.
+/// Prints a line of prose, unless the output is JSON.
 pub fn note(text: &str) {
     if !wants_json() {
         line(text);
@@ -17,63 +16,68 @@ pub fn note(text: &str) {
 }
 
 fn wants_json() -> bool {
-    std::env::args().any(|word| word == "--json")
+    std::env::args().any(|arg| arg == "--json")
 }
 
-/// A table that is printed row by row, as results come.
+/// A table that is printed row by row, as results arrive.
 #[derive(Clone, Debug)]
 pub struct Table {
     bench: &'static str,
-    heads: Vec<&'static str>,
+    headers: Vec<&'static str>,
     json: bool,
 }
 
 impl Table {
-    /// Prints the heads.
-    pub fn begin(bench: &'static str, heads: &[&'static str]) -> Self {
-        let table = Self { bench, heads: heads.to_vec(), json: wants_json() };
+    /// Prints the header.
+    pub fn start(bench: &'static str, headers: &[&'static str]) -> Self {
+        let table = Self { bench, headers: headers.to_vec(), json: wants_json() };
         if !table.json {
-            line(&table.head());
+            line(&table.format_header());
         }
         table
     }
 
-    /// Prints a row: a cell under each head.
+    /// Prints a row.
     ///
     /// # Panics
-    /// When there are more or fewer.
+    /// If the number of cells differs from the number of columns.
     pub fn row(&self, cells: impl IntoIterator<Item = Value>) {
-        line(&self.told(cells.into_iter().collect()));
+        line(&self.format_row(cells.into_iter().collect()));
     }
 
-    fn head(&self) -> String {
-        let names: Vec<String> = self.heads.iter().map(|head| padded(head, head)).collect();
-        // Numbers stand under each other at their last digit.
+    fn format_header(&self) -> String {
+        let names: Vec<String> = self.headers.iter().map(|header| padded(header, header)).collect();
+        // Columns are right-aligned.
         let rules: Vec<String> =
             names.iter().map(|name| format!("{}:", "-".repeat(name.chars().count() + 1))).collect();
         format!("\n| {} |\n|{}|", names.join(" | "), rules.join("|"))
     }
 
-    fn told(&self, cells: Vec<Value>) -> String {
-        assert_eq!(cells.len(), self.heads.len(), "a cell under each of {:?}", self.heads);
-        let named = self.heads.iter().copied().zip(cells);
+    fn format_row(&self, cells: Vec<Value>) -> String {
+        assert_eq!(
+            cells.len(),
+            self.headers.len(),
+            "expected one cell for each of {:?}",
+            self.headers
+        );
+        let named = self.headers.iter().copied().zip(cells);
         if self.json {
             let mut object = Map::new();
             object.insert("bench".to_owned(), self.bench.into());
-            object.extend(named.map(|(head, cell)| (head.to_owned(), cell)));
+            object.extend(named.map(|(header, cell)| (header.to_owned(), cell)));
             return Value::Object(object).to_string();
         }
-        let cells: Vec<String> = named.map(|(head, cell)| padded(&text(&cell), head)).collect();
+        let cells: Vec<String> = named.map(|(header, cell)| padded(&text(&cell), header)).collect();
         format!("| {} |", cells.join(" | "))
     }
 }
 
-/// As wide as its head at least, so that it can be read where it is printed.
-fn padded(text: &str, head: &str) -> String {
-    format!("{text:>width$}", width = head.chars().count().max(7))
+/// Pads a cell to the width of its header, so that the table is readable in a terminal.
+fn padded(text: &str, header: &str) -> String {
+    format!("{text:>width$}", width = header.chars().count().max(7))
 }
 
-/// A cell as people read it: three digits are enough of what was measured.
+/// Formats a cell.
 fn text(cell: &Value) -> String {
     match cell {
         Value::Null => "-".to_owned(),
@@ -86,7 +90,7 @@ fn text(cell: &Value) -> String {
     }
 }
 
-/// Three digits, or all before the point.
+/// Formats a number with two decimals below 10, one below 100, and none from there on.
 pub fn digits(number: f64) -> String {
     match number.abs() {
         ..9.995 => format!("{number:.2}"),
@@ -95,7 +99,7 @@ pub fn digits(number: f64) -> String {
     }
 }
 
-/// With a comma at each thousand.
+/// Inserts thousands separators.
 fn grouped(whole: &str) -> String {
     let mut text = String::new();
     for (at, digit) in whole.chars().enumerate() {
@@ -112,7 +116,7 @@ mod tests {
     use super::*;
 
     fn table(json: bool) -> Table {
-        Table { bench: "kv", heads: vec!["way", "clients", "puts/s", "p50 ms"], json }
+        Table { bench: "kv", headers: vec!["way", "clients", "puts/s", "p50 ms"], json }
     }
 
     fn cells() -> Vec<Value> {
@@ -120,17 +124,17 @@ mod tests {
     }
 
     #[test]
-    fn people_read_markdown() {
-        let head = "\n|     way | clients |  puts/s |  p50 ms |\n|--------:|--------:|--------:|--------:|";
-        assert_eq!(table(false).head(), head);
+    fn formats_markdown() {
+        let header = "\n|     way | clients |  puts/s |  p50 ms |\n|--------:|--------:|--------:|--------:|";
+        assert_eq!(table(false).format_header(), header);
         let row = "|  stream |   1,024 |  38,959 |    0.46 |";
-        assert_eq!(table(false).told(cells()), row);
+        assert_eq!(table(false).format_row(cells()), row);
     }
 
     #[test]
-    fn programs_read_json() {
-        let told = table(true).told(cells());
-        let read: Value = serde_json::from_str(&told).unwrap();
+    fn formats_json() {
+        let formatted = table(true).format_row(cells());
+        let read: Value = serde_json::from_str(&formatted).unwrap();
         let whole = serde_json::json!({
             "bench": "kv", "way": "stream", "clients": 1_024, "puts/s": 38_959.4, "p50 ms": 0.456
         });
@@ -138,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_three_digits_or_all_before_the_point() {
-        let told = [0.004, 9.99, 9.996, 42.04, 99.96, 1_234_567.8, -1_000.0].map(digits);
-        assert_eq!(told, ["0.00", "9.99", "10.0", "42.0", "100", "1,234,568", "-1,000"]);
+    fn rounds_and_groups_numbers() {
+        let formatted = [0.004, 9.99, 9.996, 42.04, 99.96, 1_234_567.8, -1_000.0].map(digits);
+        assert_eq!(formatted, ["0.00", "9.99", "10.0", "42.0", "100", "1,234,568", "-1,000"]);
         assert_eq!(text(&Value::from(999)), "999");
         assert_eq!(text(&Value::Null), "-");
     }

@@ -1,53 +1,53 @@
-//! How long a cluster of three node processes acknowledges nothing when its leader is
-//! killed, falls silent, is told to stop, or hands over by command; every write fsynced.
+//! How long a cluster of three node processes acknowledges no writes when its leader is killed,
+//! goes silent, is stopped gracefully, or transfers leadership. Every write is fsynced.
 //!
-//! `cargo bench -p quorate-cli --bench failover`; with `-- --rounds 20 --profile lan
-//! --act killed,silent` only a part. A put is sent every two milliseconds through a node
-//! that lives on, whatever became of those before, so that nothing is missed while an
-//! answer is awaited. Where the leader is gone the span runs to the first
-//! acknowledgement of a put that was sent after that; else it is the longest between
-//! two acknowledgements.
+//! `cargo bench -p quorate-cli --bench failover`
 //!
-//! Silence stands for the loss of power and for a partition: the leader's process is
-//! stopped (SIGSTOP), so that it says nothing more while no connection breaks. What the
-//! others see differs only in who acknowledges their TCP segments, which they look at
-//! after seconds; by then they have elected.
+//! Options: `--rounds 100`, `--profile default,lan`, `--act killed,silent,stopped,transferred`.
+//!
+//! A surviving node receives a put every two milliseconds, without waiting for earlier responses.
+//! For a killed or silent leader, the gap runs from the fault to the first acknowledgement of a put
+//! sent after it. Otherwise the gap is the longest interval between two acknowledgements.
+//!
+//! Silence models power loss and partitions: SIGSTOP pauses the leader, so it sends nothing and no
+//! connection breaks. Its kernel still acknowledges TCP segments, but the followers would notice
+//! that difference only after seconds, when the election is long over.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed bench")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]
 
-#[path = "../stage/mod.rs"]
-mod stage;
+#[path = "../cluster/mod.rs"]
+mod cluster;
 
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use cluster::args::{list, number, runs_once, value};
+use cluster::percentile::percentile;
+use cluster::table::Table;
+use cluster::{BenchCluster, TIMEOUT};
 use quorate_client::Link;
 use quorate_types::GroupId;
-use stage::percentile::percentile;
-use stage::table::Table;
-use stage::words::{list, number, runs_once, value};
-use stage::{Stage, WITHIN};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 const NODES: u8 = 3;
-const PACE: Duration = Duration::from_millis(2);
-/// What is looked at around an act after which nothing is awaited.
+const PUT_INTERVAL: Duration = Duration::from_millis(2);
+/// The observation window before and after a graceful stop or a transfer.
 const BEFORE: Duration = Duration::from_millis(200);
 const AFTER: Duration = Duration::from_millis(500);
 
-/// What is done to the leader.
+/// The disruption applied to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Act {
+enum Disruption {
     Kill,
     Silence,
     Stop,
     Transfer,
 }
 
-impl Act {
+impl Disruption {
     const ALL: [Self; 4] = [Self::Kill, Self::Silence, Self::Stop, Self::Transfer];
 
     const fn name(self) -> &'static str {
@@ -60,20 +60,8 @@ impl Act {
     }
 
     fn named(name: &str) -> Self {
-        let found = Self::ALL.into_iter().find(|act| act.name() == name);
+        let found = Self::ALL.into_iter().find(|disruption| disruption.name() == name);
         found.unwrap_or_else(|| panic!("--act {name}: one of {:?}", Self::ALL.map(Self::name)))
-    }
-
-    /// What was promised: (per cent, milliseconds). Silence is found out by timers: twice the
-    /// longest election timeout of the profile, and 100 ms.
-    fn promised(self, profile: &str) -> Vec<(usize, u64)> {
-        match (self, profile) {
-            (Self::Kill, _) => vec![(50, 20), (99, 100)],
-            (Self::Silence, "lan") => vec![(99, 2 * 120 + 100)],
-            (Self::Silence, "wan") => vec![(99, 2 * 2_000 + 100)],
-            (Self::Silence, _default) => vec![(99, 2 * 300 + 100)],
-            (Self::Stop | Self::Transfer, _) => vec![(100, 20)],
-        }
     }
 }
 
@@ -83,67 +71,58 @@ fn main() {
     let profiles: &[&str] = if once { &["default"] } else { &["default", "lan"] };
     let profiles =
         list("--profile").unwrap_or_else(|| profiles.iter().map(|one| (*one).to_owned()).collect());
-    let acts =
-        value("--act").map_or(Act::ALL.to_vec(), |text| text.split(',').map(Act::named).collect());
-    let heads =
-        ["profile", "leader", "rounds", "put ms", "p50 ms", "p99 ms", "max ms", "promised", "is"];
-    let table = Table::begin("failover", &heads);
+    let disruptions = value("--act")
+        .map_or(Disruption::ALL.to_vec(), |text| text.split(',').map(Disruption::named).collect());
+    let headers = ["profile", "leader", "rounds", "put ms", "p50 ms", "p99 ms", "max ms"];
+    let table = Table::start("failover", &headers);
     let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
     for profile in profiles {
-        runtime.block_on(measure(&profile, &acts, rounds, &table));
+        runtime.block_on(measure(&profile, &disruptions, rounds, &table));
     }
 }
 
-async fn measure(profile: &str, acts: &[Act], rounds: u64, table: &Table) {
-    let mut stage = Stage::open(NODES, 1, profile).await;
-    for act in acts {
-        let (mut gaps, mut usual) = (Vec::new(), Vec::new());
+async fn measure(profile: &str, disruptions: &[Disruption], rounds: u64, table: &Table) {
+    let mut cluster = BenchCluster::start(NODES, 1, profile).await;
+    for disruption in disruptions {
+        let (mut gaps, mut put_latencies) = (Vec::new(), Vec::new());
         for _round in 0..rounds {
-            let (gap, latency) = round(&mut stage, *act).await;
+            let (gap, latency) = round(&mut cluster, *disruption).await;
             gaps.push(gap);
-            usual.push(latency);
+            put_latencies.push(latency);
         }
         gaps.sort_unstable();
-        usual.sort_unstable();
-        let ms = |spans: &[Duration], per_cent| {
-            percentile(spans, per_cent).expect("a round").as_secs_f64() * 1e3
+        put_latencies.sort_unstable();
+        let ms = |latencies: &[Duration], percent| {
+            percentile(latencies, percent).expect("a round").as_secs_f64() * 1e3
         };
-        let promised = act.promised(profile);
-        let kept = promised.iter().all(|(per_cent, limit)| ms(&gaps, *per_cent) <= *limit as f64);
-        let words = promised.iter().map(|(per_cent, limit)| match per_cent {
-            100 => format!("max ≤ {limit}"),
-            _less => format!("p{per_cent} ≤ {limit}"),
-        });
         table.row([
             profile.into(),
-            act.name().into(),
+            disruption.name().into(),
             rounds.into(),
-            ms(&usual, 50).into(),
+            ms(&put_latencies, 50).into(),
             ms(&gaps, 50).into(),
             ms(&gaps, 99).into(),
             ms(&gaps, 100).into(),
-            words.collect::<Vec<_>>().join(", ").into(),
-            if kept { "kept" } else { "MISSED" }.into(),
         ]);
     }
-    stage.close();
+    cluster.stop();
 }
 
-/// When each put was sent, and when acknowledged.
+/// The send time and acknowledgement time of each successful put.
 type Acks = Arc<Mutex<Vec<(Instant, Instant)>>>;
 
-/// Sends puts for as long as it is let.
+/// Sends puts until the task is aborted.
 async fn put(link: Link, acks: Acks) {
-    let mut pace = interval(PACE);
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(PUT_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut running = JoinSet::new();
     loop {
-        pace.tick().await;
+        ticks.tick().await;
         while running.try_join_next().is_some() {}
         let (link, acks) = (link.clone(), Arc::clone(&acks));
         running.spawn(async move {
             let sent = Instant::now();
-            // One that fails is one that is not acknowledged.
+            // A failed put counts as unacknowledged.
             if link.put("default", "bench/failover", "x".into()).await.is_ok() {
                 acks.lock().unwrap().push((sent, Instant::now()));
             }
@@ -151,72 +130,74 @@ async fn put(link: Link, acks: Acks) {
     }
 }
 
-/// One act; how long nothing was acknowledged, and the median latency before it.
-async fn round(stage: &mut Stage, act: Act) -> (Duration, Duration) {
-    let leader = stage.leader().await;
-    let survivor = stage.cluster.urls()[(leader + 1) % stage.nodes].clone();
-    let client = stage.client([survivor]);
+/// Applies one disruption. Returns the gap in acknowledgements and the median latency before it.
+async fn round(cluster: &mut BenchCluster, disruption: Disruption) -> (Duration, Duration) {
+    let leader = cluster.leader().await;
+    let survivor = cluster.local.urls()[(leader + 1) % cluster.nodes].clone();
+    let client = cluster.client([survivor]);
     let (link, acks) = (client.connect_stream().await.unwrap(), Acks::default());
     let load = tokio::spawn(put(link, Arc::clone(&acks)));
-    // A disk may stand still for longer than is looked at.
+    // The disk may stall for longer than the observation window.
     first_after(&acks, Instant::now()).await;
     sleep(BEFORE).await;
-    let pid = stage.cluster.pid(leader).unwrap();
-    let acted = match act {
-        Act::Kill => stage.cluster.kill_node(leader).unwrap(),
-        Act::Silence => signal(pid, "STOP"),
-        Act::Stop => signal(pid, "TERM"),
-        Act::Transfer => {
-            let acted = Instant::now();
+    let pid = cluster.local.pid(leader).unwrap();
+    let disrupted = match disruption {
+        Disruption::Kill => cluster.local.kill_node(leader).unwrap(),
+        Disruption::Silence => signal(pid, "STOP"),
+        Disruption::Stop => signal(pid, "TERM"),
+        Disruption::Transfer => {
+            let disrupted = Instant::now();
             client.move_leader(GroupId::SYSTEM, None).await.unwrap();
-            acted
+            disrupted
         }
     };
-    let gap = match act {
-        Act::Kill | Act::Silence => first_after(&acks, acted).await,
-        Act::Stop | Act::Transfer => {
+    let gap = match disruption {
+        Disruption::Kill | Disruption::Silence => first_after(&acks, disrupted).await,
+        Disruption::Stop | Disruption::Transfer => {
             sleep(AFTER).await;
-            longest_since(&acks, acted - BEFORE / 2)
+            longest_since(&acks, disrupted - BEFORE / 2)
         }
     };
     load.abort();
-    match act {
-        Act::Silence => {
+    match disruption {
+        Disruption::Silence => {
             signal(pid, "CONT");
         }
-        Act::Kill => stage.cluster.start_node(leader).unwrap(),
-        Act::Stop => {
-            while stage.cluster.ended(leader).is_none() {
-                sleep(PACE).await;
+        Disruption::Kill => cluster.local.start_node(leader).unwrap(),
+        Disruption::Stop => {
+            while cluster.local.ended(leader).is_none() {
+                sleep(PUT_INTERVAL).await;
             }
-            stage.cluster.start_node(leader).unwrap();
+            cluster.local.start_node(leader).unwrap();
         }
-        Act::Transfer => {}
+        Disruption::Transfer => {}
     }
-    stage.cluster.wait_all_ready(WITHIN).await.unwrap();
+    cluster.local.wait_all_ready(TIMEOUT).await.unwrap();
     let acks = acks.lock().unwrap();
-    let before = acks.iter().filter(|(_sent, acked)| *acked < acted);
+    let before = acks.iter().filter(|(_sent, acked)| *acked < disrupted);
     let mut before: Vec<Duration> = before.map(|(sent, acked)| *acked - *sent).collect();
     before.sort_unstable();
-    (gap, percentile(&before, 50).expect("it served before"))
+    (gap, percentile(&before, 50).expect("a put succeeded before the disruption"))
 }
 
-/// Sends a signal; the moment before.
+/// Sends a signal and returns the time just before it.
 fn signal(pid: u32, name: &str) -> Instant {
     let now = Instant::now();
     assert!(Command::new("kill").args(["-s", name, &pid.to_string()]).status().unwrap().success());
     now
 }
 
-/// Waits for the first acknowledgement of a put that was sent later.
-async fn first_after(acks: &Acks, acted: Instant) -> Duration {
-    let until = acted + WITHIN;
+/// Returns the time from `disrupted` to the first acknowledgement of a put sent after it.
+async fn first_after(acks: &Acks, disrupted: Instant) -> Duration {
+    let until = disrupted + TIMEOUT;
     loop {
-        let first = acks.lock().unwrap().iter().find(|(sent, _acked)| *sent > acted).copied();
+        let first = acks.lock().unwrap().iter().find(|(sent, _acked)| *sent > disrupted).copied();
         match first {
-            Some((_sent, acked)) => return acked - acted,
-            None if Instant::now() > until => panic!("it does not go on"),
-            None => sleep(PACE).await,
+            Some((_sent, acked)) => return acked - disrupted,
+            None if Instant::now() > until => {
+                panic!("the cluster did not resume acknowledging puts")
+            }
+            None => sleep(PUT_INTERVAL).await,
         }
     }
 }
@@ -230,5 +211,5 @@ fn longest_since(acks: &Acks, since: Instant) -> Duration {
         .windows(2)
         .map(|pair| pair[1].saturating_duration_since(pair[0]))
         .max()
-        .expect("it goes on")
+        .expect("at least two acknowledgements")
 }

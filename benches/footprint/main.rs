@@ -1,86 +1,93 @@
-//! Memory and processor time of three node processes: idle, and with a million tasks in
-//! their queues.
+//! Memory and CPU usage of three node processes, idle and with a million queued tasks.
 //!
-//! `cargo bench -p quorate-cli --bench footprint`; with `-- --tasks 50000 --seconds 3` only
-//! a part. A shard takes 100,000 unfinished tasks, so there are twelve of them, and one
-//! row tells what those cost while they are idle. Recovery is the bench `recovery`.
+//! `cargo bench -p quorate-cli --bench footprint`
+//!
+//! Options: `--tasks 1000000`, `--seconds 10`.
+//!
+//! A shard holds at most 100,000 unfinished tasks, so the loaded cluster has twelve shards.
+//! Separate rows show the cost of those shards while idle.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed bench")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]
 
-#[path = "../stage/mod.rs"]
-mod stage;
+#[path = "../cluster/mod.rs"]
+mod cluster;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use cluster::BenchCluster;
+use cluster::args::{number, runs_once};
+use cluster::table::{Table, digits, note};
+use cluster::usage::{Usage, mebibytes};
 use quorate_types::limits::SUBMIT_BATCH_MAX;
 use quorate_types::{Payload, TaskSpec};
-use stage::Stage;
-use stage::table::{Table, digits, note};
-use stage::usage::{Usage, mebibytes};
-use stage::words::{number, runs_once};
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 const NODES: u8 = 3;
-/// Unfinished tasks of one shard, with room for those that chance gives it more than its part.
+/// Tasks per shard, leaving headroom below the limit because tasks spread unevenly.
 const TASKS_PER_SHARD: u64 = 90_000;
-/// What a task brings, bytes.
+/// Size of a task's input.
 const INPUT_BYTES: usize = 256;
-/// Batches under way at once.
+/// Batches in flight.
 const SUBMITTERS: usize = 8;
-/// After the last request, until nothing of it is under way any more.
-const SETTLED: Duration = Duration::from_secs(3);
+/// Time for background work to finish after the last request.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 fn main() {
     let once = runs_once();
     let tasks = number("--tasks", if once { 2_000 } else { 1_000_000 });
-    let span = Duration::from_secs(number("--seconds", if once { 1 } else { 10 }));
-    let heads = ["state", "shards", "node", "now MiB", "most MiB", "cpu %"];
-    let table = Table::begin("footprint", &heads);
+    let duration = Duration::from_secs(number("--seconds", if once { 1 } else { 10 }));
+    let headers = ["state", "shards", "node", "RSS MiB", "peak MiB", "CPU %"];
+    let table = Table::start("footprint", &headers);
     let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let stage = Stage::open(NODES, 1, "default").await;
-        look(&stage, ("idle", 1), span, &table).await;
-        stage.close();
-        let shards = u16::try_from(tasks.div_ceil(TASKS_PER_SHARD)).expect("64 at most");
-        let stage = Stage::open(NODES, shards, "default").await;
-        look(&stage, ("idle", shards), span, &table).await;
-        let begun = Instant::now();
-        submit(&stage, tasks).await;
-        let rate = tasks as f64 / begun.elapsed().as_secs_f64();
+        let cluster = BenchCluster::start(NODES, 1, "default").await;
+        sample(&cluster, ("idle", 1), duration, &table).await;
+        cluster.stop();
+        let shards = u16::try_from(tasks.div_ceil(TASKS_PER_SHARD)).expect("at most 64 shards");
+        let cluster = BenchCluster::start(NODES, shards, "default").await;
+        sample(&cluster, ("idle", shards), duration, &table).await;
+        let started = Instant::now();
+        submit(&cluster, tasks).await;
+        let rate = tasks as f64 / started.elapsed().as_secs_f64();
         let state = format!("{} tasks queued", digits(tasks as f64));
-        look(&stage, (state.as_str(), shards), span, &table).await;
-        note(&format!("\ntasks of {INPUT_BYTES} B came at {} a second", digits(rate)));
-        stage.close();
+        sample(&cluster, (state.as_str(), shards), duration, &table).await;
+        note(&format!("\nTasks of {INPUT_BYTES} B were submitted at {} per second.", digits(rate)));
+        cluster.stop();
     });
 }
 
-/// A row for each node.
-async fn look(stage: &Stage, (state, shards): (&str, u16), span: Duration, table: &Table) {
-    sleep(SETTLED).await;
-    let pids = (0..stage.nodes).map(|at| stage.cluster.pid(at).unwrap());
+/// Prints a row for each node.
+async fn sample(
+    cluster: &BenchCluster,
+    (state, shards): (&str, u16),
+    duration: Duration,
+    table: &Table,
+) {
+    sleep(SETTLE_TIME).await;
+    let pids = (0..cluster.nodes).map(|at| cluster.local.pid(at).unwrap());
     let all: Vec<(u32, Usage)> = pids.map(|pid| (pid, Usage::of(pid))).collect();
-    sleep(span).await;
+    sleep(duration).await;
     for (node, (pid, before)) in (1_u64..).zip(all) {
         let usage = Usage::of(pid);
-        let cpu = (usage.cpu - before.cpu).as_secs_f64() / span.as_secs_f64();
+        let cpu = (usage.cpu - before.cpu).as_secs_f64() / duration.as_secs_f64();
         table.row([
             state.into(),
             shards.into(),
             node.into(),
-            mebibytes(usage.resident).into(),
-            mebibytes(usage.resident_max).into(),
+            mebibytes(usage.rss).into(),
+            mebibytes(usage.peak_rss).into(),
             (100.0 * cpu).into(),
         ]);
     }
 }
 
-/// Submits so many that nobody can do.
-async fn submit(stage: &Stage, tasks: u64) {
-    let link = stage.client(stage.leader_first().await).connect_stream().await.unwrap();
+/// Submits tasks that no agent can run, so that they stay queued.
+async fn submit(cluster: &BenchCluster, tasks: u64) {
+    let link = cluster.client(cluster.leader_first().await).connect_stream().await.unwrap();
     let left = Arc::new(AtomicU64::new(tasks));
     let mut running = JoinSet::new();
     for _submitter in 0..SUBMITTERS {
@@ -94,8 +101,8 @@ async fn submit(stage: &Stage, tasks: u64) {
                 if specs.is_empty() {
                     return;
                 }
-                for answer in link.submit(specs).await.unwrap() {
-                    answer.expect("there is room for all of them");
+                for result in link.submit(specs).await.unwrap() {
+                    result.expect("the shards have capacity");
                 }
             }
         });

@@ -1,5 +1,5 @@
-//! Sources as they are found in the wild, by a seed: words by a heavy tail, sizes by a
-//! heavy tail, the punctuation of a programming language between.
+//! Generates a seeded corpus that resembles source code: word frequencies and file sizes are
+//! heavy-tailed, and words are separated by a programming language's punctuation.
 
 use quorate_types::rng::Rng;
 
@@ -9,15 +9,15 @@ const STEMS: [&str; 16] = [
     "fn", "let", "self", "Result", "index", "u64", "term", "state", "node", "Some", "apply", "log",
     "return", "match", "struct", "pub",
 ];
-/// As many different words as a few hundred files of real code have.
+/// About the number of distinct words in a few hundred files of real code.
 const VOCABULARY: u64 = 20_000;
 
-/// Files of about `bytes` in all.
+/// Generates files of about `bytes` in total.
 pub(crate) fn files(seed: u64, bytes: usize) -> Vec<Vec<u8>> {
     let mut random = Rng::new(seed);
     let (mut files, mut total) = (Vec::new(), 0);
     while total < bytes {
-        // One in sixteen is sixteen times as long.
+        // One file in sixteen is up to sixteen times as long.
         let longest = if random.below(16) == 0 { 256 << 10 } else { 16 << 10 };
         let len = usize::try_from(random.below(longest)).unwrap_or(0).min(bytes - total) + 1;
         let file = file(&mut random, len);
@@ -30,7 +30,7 @@ pub(crate) fn files(seed: u64, bytes: usize) -> Vec<Vec<u8>> {
 fn file(random: &mut Rng, len: usize) -> Vec<u8> {
     let mut text = Vec::with_capacity(len + 64);
     while text.len() < len {
-        // A number below a number: small ones are often, large ones rare.
+        // Two nested draws make small numbers frequent and large ones rare.
         let bound = 1 + random.below(VOCABULARY);
         let word = random.below(bound);
         let stem = STEMS[usize::from(word.to_le_bytes()[0] & 15)];
@@ -38,8 +38,8 @@ fn file(random: &mut Rng, len: usize) -> Vec<u8> {
         if word >= 16 {
             text.extend_from_slice(format!("_{:x}", word / 16).as_bytes());
         }
-        let place = usize::try_from(random.below(12)).unwrap_or(0);
-        text.extend_from_slice(SEPARATORS[place].as_bytes());
+        let separator = usize::try_from(random.below(12)).unwrap_or(0);
+        text.extend_from_slice(SEPARATORS[separator].as_bytes());
     }
     text
 }

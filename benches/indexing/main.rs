@@ -1,11 +1,11 @@
-//! Code indexing: MB/s of the component in its host against a native implementation, each
-//! on one core, over a generated corpus. Both give the same bytes, which is checked first.
+//! Throughput of the code indexer as a component and as native code, each on one core, over a
+//! generated corpus. The benchmark first checks that both produce the same bytes.
 //!
-//! An operation is a byte of the corpus, so that the board's M ops/s are MB/s. The
-//! component's figure has in it what running in a host costs: blobs by digest through
-//! the environment, copies in and out of its memory, slices.
+//! One operation is one byte of the corpus, so the report's M ops/s are MB/s. The component's
+//! figure includes the cost of hosting: blob reads by digest, copies into and out of its memory,
+//! and time slicing.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed bench")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]
 
 mod corpus;
 mod native;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use code_index_format::{Input, encode_task};
 use criterion::Criterion;
-use quorate_benches::{Board, Case, runs_once};
+use quorate_benches::{Case, Report, runs_once};
 use quorate_types::door::Pending;
 use quorate_types::{Digest, Payload, Refusal, TraceId};
 use quorate_wasm::{
@@ -65,7 +65,7 @@ impl AgentEnv for Store {
     }
 }
 
-/// The component, its blobs and the core it runs on.
+/// The component with its blob store and a single-threaded runtime.
 struct Component {
     runtime: Runtime,
     store: Arc<Store>,
@@ -117,22 +117,22 @@ fn main() {
     };
     let encoded: Vec<Vec<u8>> = tasks.iter().map(encode).collect();
     for (task, encoded) in tasks.iter().zip(&encoded) {
-        let answer = component.index(encoded);
-        let same = component.store.bytes_of(answer) == native::index(task);
+        let result = component.index(encoded);
+        let same = component.store.bytes_of(result) == native::index(task);
         assert!(same, "component and native index differ");
     }
 
     let ops = u64::try_from(bytes).unwrap();
-    let mut board = Board::new();
-    let mut group = board.group(&mut criterion, "code-index");
-    board.run(&mut group, "code-index", Case::new("native").of(ops), |iterations| {
+    let mut report = Report::new();
+    let mut group = report.group(&mut criterion, "code-index");
+    report.run(&mut group, "code-index", Case::new("native").with_ops(ops), |iterations| {
         for _ in 0..iterations {
             for task in &tasks {
                 black_box(native::index(black_box(task)));
             }
         }
     });
-    board.run(&mut group, "code-index", Case::new("component").of(ops), |iterations| {
+    report.run(&mut group, "code-index", Case::new("component").with_ops(ops), |iterations| {
         for _ in 0..iterations {
             for task in &encoded {
                 black_box(component.index(task));
@@ -140,7 +140,7 @@ fn main() {
         }
     });
     group.finish();
-    assert_eq!(component.agent.lives(), 1, "the component failed on its way");
+    assert_eq!(component.agent.lives(), 1, "the component was restarted");
     criterion.final_summary();
-    board.print();
+    report.print();
 }

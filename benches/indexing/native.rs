@@ -1,13 +1,13 @@
-//! The code indexer without a sandbox, on one core: what the component is measured
-//! against. Written from `plugins/code-index-format`'s document alone; it shares no
-//! source with the component, and gives the same bytes or the bench fails.
+//! A native, single-threaded code indexer: the baseline for the component. It follows the
+//! specification in `plugins/code-index-format` and shares no source with the component. The
+//! benchmark fails if their outputs differ.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 const WORD_BYTES_MAX: usize = 64;
 
-/// Which bytes stand in words.
+/// The bytes that can be part of a word.
 static IN_WORD: [bool; 256] = in_word();
 
 const fn in_word() -> [bool; 256] {
@@ -22,8 +22,8 @@ const fn in_word() -> [bool; 256] {
     }
 }
 
-/// A multiplicative hash by eight bytes a step. The corpus is ours: nobody chooses its
-/// words to collide, and the standard hash would make the native side look slow.
+/// A multiplicative hash over eight bytes per step. The corpus is generated, so collision
+/// resistance is not needed, and the standard hasher would make the baseline unfairly slow.
 #[derive(Default)]
 struct Mix(u64);
 
@@ -46,10 +46,10 @@ impl Hasher for Mix {
     }
 }
 
-/// For each word the files that have it, in order, and how often.
+/// For each word, the files that contain it, in order, with the number of occurrences.
 type Hits<'a> = HashMap<&'a [u8], Vec<(u32, u64)>, BuildHasherDefault<Mix>>;
 
-/// The postings of these files, which ascend by id, as `QIP1` bytes.
+/// Encodes the postings of these files, which must be sorted by ID, as `QIP1`.
 pub(crate) fn index(files: &[(u32, &[u8])]) -> Vec<u8> {
     let mut hits = Hits::default();
     for (id, bytes) in files {
@@ -83,7 +83,7 @@ fn count<'a>(id: u32, bytes: &'a [u8], hits: &mut Hits<'a>) {
     }
 }
 
-/// Each id as its distance from the one after the id before, then its number.
+/// Writes each ID as its distance from the previous ID plus one, followed by its number.
 fn put_ascending(out: &mut Vec<u8>, rows: impl Iterator<Item = (u32, u64)>) {
     let mut next = 0;
     for (id, number) in rows {

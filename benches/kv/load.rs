@@ -1,4 +1,4 @@
-//! Clients that put in a closed loop, and what they measured.
+//! Closed-loop clients that send puts and record their latencies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,31 +14,30 @@ use quorate_types::kv::{Act, Op, Value};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::stage::percentile::percentile;
+use crate::cluster::percentile::percentile;
 
-const SPACE: &str = "default";
-/// What each put brings, bytes.
+const NAMESPACE: &str = "default";
 const VALUE_BYTES: usize = 256;
-/// Keys that are put again and again.
+/// Number of distinct keys, which are overwritten in turn.
 const KEYS: u64 = 10_000;
-/// Acts of one batch.
+/// Operations per batch.
 const BATCH: usize = 64;
 /// Clients that share one stream.
 const CLIENTS_PER_LINK: usize = 64;
 
-/// How puts go to the cluster.
+/// The protocol and batching that clients use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Mode {
     Stream,
     Http,
     Batch,
 }
 
-impl Way {
+impl Mode {
     pub(crate) const ALL: [Self; 3] = [Self::Stream, Self::Http, Self::Batch];
 
     pub(crate) fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|way| way.name() == name)
+        Self::ALL.into_iter().find(|mode| mode.name() == name)
     }
 
     pub(crate) const fn name(self) -> &'static str {
@@ -50,20 +49,19 @@ impl Way {
     }
 }
 
-/// What was measured.
 #[derive(Debug, Default)]
-pub(crate) struct Figures {
-    /// Of single requests; ascending.
+pub(crate) struct Measurements {
+    /// Request latencies in ascending order.
     latencies: Vec<Duration>,
     pub(crate) puts: u64,
     pub(crate) failed: u64,
-    pub(crate) took: Duration,
+    pub(crate) elapsed: Duration,
 }
 
-impl Figures {
-    /// Of single requests, milliseconds.
-    pub(crate) fn ms(&self, per_cent: usize) -> f64 {
-        percentile(&self.latencies, per_cent).unwrap_or_default().as_secs_f64() * 1e3
+impl Measurements {
+    /// A percentile of request latency in milliseconds.
+    pub(crate) fn ms(&self, percent: usize) -> f64 {
+        percentile(&self.latencies, percent).unwrap_or_default().as_secs_f64() * 1e3
     }
 }
 
@@ -84,83 +82,83 @@ impl Shared {
     }
 }
 
-/// Loads the cluster for a span.
+/// Runs the clients for `duration`.
 pub(crate) async fn measure(
     urls: &[String],
     token: &str,
-    way: Way,
+    mode: Mode,
     clients: u32,
-    span: Duration,
-) -> Figures {
+    duration: Duration,
+) -> Measurements {
     let clients = usize::try_from(clients).unwrap();
     let shared = Arc::new(Shared {
         value: Value(Bytes::from(vec![b'v'; VALUE_BYTES])),
         next: AtomicU64::new(0),
-        until: Instant::now() + span,
+        until: Instant::now() + duration,
     });
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut running = JoinSet::new();
-    match way {
-        Way::Stream | Way::Batch => {
+    match mode {
+        Mode::Stream | Mode::Batch => {
             let client = Client::new(ClientOptions::new(urls.to_vec(), Some(token.to_owned())));
             let client = client.unwrap();
             let mut links = Vec::new();
             for _link in 0..clients.div_ceil(CLIENTS_PER_LINK) {
                 links.push(client.connect_stream().await.unwrap());
             }
-            let acts = if way == Way::Batch { BATCH } else { 1 };
+            let operations = if mode == Mode::Batch { BATCH } else { 1 };
             for nth in 0..clients {
                 let link = links[nth % links.len()].clone();
-                running.spawn(over_stream(link, Arc::clone(&shared), acts));
+                running.spawn(over_stream(link, Arc::clone(&shared), operations));
             }
         }
-        Way::Http => {
+        Mode::Http => {
             let host = urls.first().unwrap().trim_start_matches("http://").to_owned();
             for _client in 0..clients {
                 running.spawn(over_http(host.clone(), token.to_owned(), Arc::clone(&shared)));
             }
         }
     }
-    let mut figures = Figures::default();
+    let mut measured = Measurements::default();
     while let Some(one) = running.join_next().await {
-        let one: Figures = one.unwrap();
-        figures.latencies.extend(one.latencies);
-        figures.puts += one.puts;
-        figures.failed += one.failed;
+        let one: Measurements = one.unwrap();
+        measured.latencies.extend(one.latencies);
+        measured.puts += one.puts;
+        measured.failed += one.failed;
     }
-    figures.took = begun.elapsed();
-    figures.latencies.sort_unstable();
-    figures
+    measured.elapsed = started.elapsed();
+    measured.latencies.sort_unstable();
+    measured
 }
 
-async fn over_stream(link: Link, shared: Arc<Shared>, acts: usize) -> Figures {
-    let mut figures = Figures::default();
+async fn over_stream(link: Link, shared: Arc<Shared>, operations: usize) -> Measurements {
+    let mut measured = Measurements::default();
     while Instant::now() < shared.until {
-        let batch = (0..acts).map(|_| shared.put()).collect();
-        let begun = Instant::now();
-        match link.kv(SPACE, batch).await {
-            Ok(answer) => {
-                let done = answer.iter().filter(|one| one.is_ok()).count();
-                figures.puts += done as u64;
-                figures.failed += (answer.len() - done) as u64;
-                figures.latencies.push(begun.elapsed());
+        let batch = (0..operations).map(|_| shared.put()).collect();
+        let started = Instant::now();
+        match link.kv(NAMESPACE, batch).await {
+            Ok(response) => {
+                let done = response.iter().filter(|one| one.is_ok()).count();
+                measured.puts += done as u64;
+                measured.failed += (response.len() - done) as u64;
+                measured.latencies.push(started.elapsed());
             }
-            Err(_error) => figures.failed += acts as u64,
+            Err(_error) => measured.failed += operations as u64,
         }
     }
-    figures
+    measured
 }
 
-/// A connection of its own, driven by whoever asks: a client that does more would take the time of the
-/// nodes beside it.
-async fn over_http(host: String, token: String, shared: Arc<Shared>) -> Figures {
+/// Drives one connection per client, with no pool or extra task: a heavier HTTP client would take
+/// CPU time from the nodes on the same machine.
+async fn over_http(host: String, token: String, shared: Arc<Shared>) -> Measurements {
     let stream = TcpStream::connect(&host).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let (http, connection) = handshake(TokioIo::new(stream)).await.unwrap();
     let bearer = format!("Bearer {token}");
     tokio::select! {
-        figures = put_all(http, &host, &bearer, &shared) => figures,
-        ended = connection => panic!("the node has closed a connection: {ended:?}"),
+        measured = put_all(http, &host, &bearer, &shared) => measured,
+        ended = connection => panic!("the node closed a connection: {ended:?}"),
     }
 }
 
@@ -169,23 +167,23 @@ async fn put_all(
     host: &str,
     bearer: &str,
     shared: &Shared,
-) -> Figures {
-    let mut figures = Figures::default();
+) -> Measurements {
+    let mut measured = Measurements::default();
     while Instant::now() < shared.until {
         let put = hyper::Request::put(format!("/v1/kv/{}", shared.key()));
         let put = put.header(HOST, host).header(AUTHORIZATION, bearer);
         let put = put.body(Full::new(shared.value.0.clone())).unwrap();
-        let begun = Instant::now();
+        let started = Instant::now();
         http.ready().await.unwrap();
-        let answer = http.send_request(put).await.unwrap();
-        let is_done = answer.status().is_success();
-        answer.into_body().collect().await.unwrap();
-        if is_done {
-            figures.puts += 1;
-            figures.latencies.push(begun.elapsed());
+        let response = http.send_request(put).await.unwrap();
+        let succeeded = response.status().is_success();
+        response.into_body().collect().await.unwrap();
+        if succeeded {
+            measured.puts += 1;
+            measured.latencies.push(started.elapsed());
         } else {
-            figures.failed += 1;
+            measured.failed += 1;
         }
     }
-    figures
+    measured
 }

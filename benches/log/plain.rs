@@ -1,5 +1,5 @@
-//! Appends with nothing around them: a thread takes all that waits, writes it behind what
-//! it wrote last, syncs, and tells everybody.
+//! The baseline: one thread appends all waiting entries to a file, syncs it, and notifies the
+//! clients.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -11,14 +11,14 @@ use tokio::sync::oneshot;
 
 use crate::ENTRY_BYTES;
 
-/// Over these bytes the writes go round. They are written before, as the segments of a log that
-/// recycles them are: the first write to a block costs its file system a journal entry.
+/// Writes wrap around within this size. The file is written once in advance, like a recycled log
+/// segment, because the first write to a block costs a file system journal entry.
 const FILE_BYTES: usize = 64 << 20;
 
 #[derive(Default)]
 struct Waiting {
     bytes: Vec<u8>,
-    told: Vec<oneshot::Sender<()>>,
+    waiters: Vec<oneshot::Sender<()>>,
     closed: bool,
 }
 
@@ -38,17 +38,17 @@ impl Plain {
 }
 
 impl Target for Plain {
-    async fn ask(&self, _client: u32, _nth: u64) {
-        let (tell, told) = oneshot::channel();
+    async fn request(&self, _client: u32, _nth: u64) {
+        let (sender, receiver) = oneshot::channel();
         let (waiting, arrived) = &*self.0;
         {
             let mut waiting = waiting.lock().unwrap();
             let end = waiting.bytes.len() + ENTRY_BYTES;
             waiting.bytes.resize(end, 7);
-            waiting.told.push(tell);
+            waiting.waiters.push(sender);
         }
         arrived.notify_one();
-        told.await.expect("it is written");
+        receiver.await.expect("the writer is running");
     }
 }
 
@@ -62,7 +62,7 @@ impl Drop for Plain {
 fn write(file: &File, (waiting, arrived): &(Mutex<Waiting>, Condvar)) {
     let mut at = 0;
     loop {
-        let idle = |waiting: &mut Waiting| waiting.told.is_empty() && !waiting.closed;
+        let idle = |waiting: &mut Waiting| waiting.waiters.is_empty() && !waiting.closed;
         let batch =
             std::mem::take(&mut *arrived.wait_while(waiting.lock().unwrap(), idle).unwrap());
         if at + batch.bytes.len() > FILE_BYTES {
@@ -71,8 +71,8 @@ fn write(file: &File, (waiting, arrived): &(Mutex<Waiting>, Condvar)) {
         file.write_all_at(&batch.bytes, u64::try_from(at).unwrap()).unwrap();
         file.sync_data().unwrap();
         at += batch.bytes.len();
-        for tell in batch.told {
-            tell.send(()).expect("somebody waits");
+        for sender in batch.waiters {
+            sender.send(()).expect("the client is waiting");
         }
         if batch.closed {
             return;

@@ -1,5 +1,5 @@
-//! The log store as a node has it: on files, shared by all who append, and cut as
-//! snapshots would have it cut.
+//! The log store as a node uses it: on files, shared by all writers, and purged as it would be
+//! after snapshots.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -33,23 +33,23 @@ impl Store {
 }
 
 impl Target for Store {
-    async fn ask(&self, _client: u32, _nth: u64) {
-        let (tell, told) = oneshot::channel();
+    async fn request(&self, _client: u32, _nth: u64) {
+        let (sender, receiver) = oneshot::channel();
         {
-            // Entries follow each other, so whoever numbers one also hands it over.
+            // Indexes must be consecutive, so the append happens under the lock.
             let mut last = self.last.lock().unwrap();
             *last += 1;
             let payload = Bytes::from_static(&[7; ENTRY_BYTES]);
             let record = Record { index: Index(*last), term: TERM, payload };
-            let done = |result| tell.send(result).expect("somebody waits");
+            let done = |result| sender.send(result).expect("the client is waiting");
             self.log.append(GROUP, vec![record], done).unwrap();
-            // Cut as in a node.
+            // Purge on the same schedule as a node.
             let Compaction { entries_per_snapshot, entries_kept } = Compaction::default();
             if last.is_multiple_of(entries_per_snapshot) {
                 let upto = Index(*last - entries_kept);
                 self.log.purge_upto(GROUP, upto, TERM, drop).unwrap();
             }
         }
-        told.await.expect("it is written").unwrap();
+        receiver.await.expect("the log is running").unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! Nodes of one group in one process, and clients that propose to whoever leads.
+//! One Raft group in one process, with clients that propose to the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt_tokio::TokioRuntime;
-use quorate_benches::load::{Extent, Figures, Target, load};
+use quorate_benches::load::{Budget, Measurements, Target, load};
 use quorate_ledger::Ledger;
 use quorate_raft::{Compaction, LogSize, Observer, ProposeError, Raft, RaftOptions};
 use quorate_storage::{DirectoryId, Log, LogOptions, Snapshots};
@@ -16,19 +16,19 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::mesh::Mesh;
-use crate::work::Work;
+use crate::workload::Workload;
 
 const GROUP: GroupId = GroupId(0);
-/// Between attempts while nobody leads.
-const AGAIN: Duration = Duration::from_millis(1);
+/// Delay between attempts while there is no leader.
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// When logs are cut.
-pub(crate) type Cut = (Compaction, LogSize);
+/// The thresholds for snapshots and log purging.
+pub(crate) type LogLimits = (Compaction, LogSize);
 
-/// Who leads, by the newest term that any node has spoken of.
-struct Lookout(watch::Sender<(Term, Option<NodeId>)>);
+/// Tracks the leader of the highest term that any node has reported.
+struct LeaderWatch(watch::Sender<(Term, Option<NodeId>)>);
 
-impl Observer for Lookout {
+impl Observer for LeaderWatch {
     fn applied(&self, _: GroupId, _: Index, _: &[EventKind], _: &Arc<Ledger>) {}
 
     fn leadership(&self, _: GroupId, leader: Option<NodeId>, term: Term) {
@@ -46,28 +46,28 @@ impl Observer for Lookout {
     }
 }
 
-/// What clients share.
+/// State shared by the clients.
 struct Shared<D: Disk> {
     groups: BTreeMap<NodeId, Raft<TokioRuntime, D>>,
     leader: watch::Receiver<(Term, Option<NodeId>)>,
-    work: Work,
+    workload: Workload,
     /// Attempts that found no leader.
-    again: AtomicU64,
+    leaderless: AtomicU64,
 }
 
 impl<D: Disk> Target for Shared<D> {
-    /// Proposes until a leader has taken and applied it.
-    async fn ask(&self, client: u32, nth: u64) {
-        let command: Bytes = self.work.command(client, nth);
+    /// Retries the proposal until a leader has applied it.
+    async fn request(&self, client: u32, nth: u64) {
+        let command: Bytes = self.workload.command(client, nth);
         let mut leader = self.leader.clone();
         loop {
             let known = leader.wait_for(|(_, leader)| leader.is_some()).await.unwrap().1;
             let group = &self.groups[&known.unwrap()];
             match group.propose(command.clone()).await {
-                Ok((_, outcome)) => return self.work.check(&outcome),
+                Ok((_, outcome)) => return self.workload.check(&outcome),
                 Err(ProposeError::NotLeader { .. } | ProposeError::Unknown) => {
-                    self.again.fetch_add(1, Ordering::Relaxed);
-                    tokio::time::sleep(AGAIN).await;
+                    self.leaderless.fetch_add(1, Ordering::Relaxed);
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => panic!("{error}"),
             }
@@ -82,12 +82,16 @@ pub(crate) struct Cluster<D: Disk> {
 }
 
 impl<D: Disk> Cluster<D> {
-    /// A node on each of these disks, whose logs are cut like this.
-    pub(crate) async fn start(disks: Vec<D>, work: Work, (compaction, log_size): Cut) -> Self {
+    /// Starts one node on each disk.
+    pub(crate) async fn start(
+        disks: Vec<D>,
+        workload: Workload,
+        (compaction, log_size): LogLimits,
+    ) -> Self {
         let ids: Vec<NodeId> = (1..).take(disks.len()).map(NodeId).collect();
         let mesh = Mesh::between(&ids);
-        let (tell, leader) = watch::channel((Term(0), None));
-        let lookout = Arc::new(Lookout(tell));
+        let (sender, leader) = watch::channel((Term(0), None));
+        let leader_watch = Arc::new(LeaderWatch(sender));
         let mut groups = BTreeMap::new();
         for (id, disk) in ids.iter().copied().zip(disks) {
             let directory = DirectoryId([u8::try_from(id.0).unwrap(); 16]);
@@ -96,38 +100,38 @@ impl<D: Disk> Cluster<D> {
             let snapshots = Snapshots::open(disk).await.unwrap();
             let mut options = RaftOptions::new(id, GROUP, ids.iter().copied().collect());
             (options.compaction, options.log_size) = (compaction, log_size);
-            let observer: Arc<Lookout> = Arc::clone(&lookout);
-            let started = Raft::start(options, log, snapshots, mesh.wire(id), observer).await;
+            let observer: Arc<LeaderWatch> = Arc::clone(&leader_watch);
+            let started = Raft::start(options, log, snapshots, mesh.network(id), observer).await;
             groups.insert(id, started.unwrap());
         }
-        let lanes = mesh.carry(&groups);
-        let shared = Arc::new(Shared { groups, leader, work, again: AtomicU64::new(0) });
+        let lanes = mesh.spawn_lanes(&groups);
+        let shared = Arc::new(Shared { groups, leader, workload, leaderless: AtomicU64::new(0) });
         Self { shared, lanes }
     }
 
-    /// Returns when a first command of this client is applied.
+    /// Waits until the first command of this client is applied.
     pub(crate) async fn serve(&self, client: u32) {
-        self.shared.ask(client, 1).await;
+        self.shared.request(client, 1).await;
     }
 
-    /// So many clients at once, each waiting for its answer before it proposes again; and how many
-    /// attempts found no leader. Once a cluster: commands are numbered from 1.
-    pub(crate) async fn measure(&self, clients: u32, extent: Extent) -> (Figures, u64) {
-        // An election is not what is measured.
+    /// Runs closed-loop clients. Also returns how many attempts found no leader. Call this once per
+    /// cluster, because commands are numbered from 1.
+    pub(crate) async fn measure(&self, clients: u32, budget: Budget) -> (Measurements, u64) {
+        // Wait for a leader, so that the election is not measured.
         self.serve(clients).await;
-        self.shared.again.store(0, Ordering::Relaxed);
-        let figures = load(&self.shared, clients, extent).await;
-        (figures, self.shared.again.load(Ordering::Relaxed))
+        self.shared.leaderless.store(0, Ordering::Relaxed);
+        let measured = load(&self.shared, clients, budget).await;
+        (measured, self.shared.leaderless.load(Ordering::Relaxed))
     }
 
-    /// Ends all nodes. Whoever leads tries to hand over, so the lanes end last.
+    /// Stops all nodes. The lanes close last, because the leader tries to transfer leadership.
     pub(crate) async fn stop(self) {
-        let mut ending = JoinSet::new();
+        let mut stopping = JoinSet::new();
         for group in self.shared.groups.values() {
             let group = group.clone();
-            ending.spawn(async move { group.shutdown().await });
+            stopping.spawn(async move { group.shutdown().await });
         }
-        ending.join_all().await;
+        stopping.join_all().await;
         for lane in &self.lanes {
             lane.abort();
         }

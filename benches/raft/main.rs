@@ -1,25 +1,24 @@
-//! Consensus: from submission to applied, three nodes in one process, on disks in memory
-//! and on files that are fsynced, at several numbers of clients.
+//! Raft latency and throughput from submission to apply, with three nodes in one process, on
+//! in-memory disks and on fsynced files.
 //!
-//! The limit of the latter is the disk: its fsyncs a second are measured in the same run,
-//! by one writer and by three at once, since three nodes here share what each would have
-//! alone. A submission waits for one fsync of a quorum; that there are more submissions
-//! than fsyncs a second is group commit.
+//! The disk limits the fsynced case, so the same run measures its fsync rate with one writer and
+//! with three, because the three nodes share one disk. A submission waits for one fsync on a
+//! quorum; group commit allows more submissions than fsyncs per second.
 //!
-//! Not a criterion bench: what counts is the tail over single submissions of many
-//! clients at once, which criterion's samples would average away.
+//! This benchmark does not use criterion, whose samples would average away the tail latency of
+//! concurrent clients.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed bench")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]
 
 mod cluster;
 mod mesh;
-mod work;
+mod workload;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_benches::load::{Extent, Figures};
+use quorate_benches::load::{Budget, Measurements};
 use quorate_benches::{Table, note, runs_once};
 use quorate_node::FileDisk;
 use quorate_storage::MemoryDisk;
@@ -29,68 +28,68 @@ use tempfile::TempDir;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
-use cluster::{Cluster, Cut};
-use work::Work;
+use cluster::{Cluster, LogLimits};
+use workload::Workload;
 
-/// The one that ships.
+/// The allocator of the `quorate` binary.
 #[global_allocator]
-static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const NODES: usize = 3;
-/// One write of the fsync measurement, bytes: a page, about what a few submissions take.
+/// Size of a write in the fsync measurement: one page, about the size of a few submissions.
 const PAGE: usize = 4 << 10;
-/// Pages over which those writes go round, preallocated as the log's segments are.
+/// Pages in the file, which is preallocated like a log segment. Writes wrap around.
 const PAGES: u64 = 1 << 10;
 
-/// How much to do.
+/// The cases to run.
 struct Plan {
     clients: &'static [u32],
-    extent: Extent,
-    fsync_span: Duration,
+    budget: Budget,
+    fsync_duration: Duration,
 }
 
 impl Plan {
     fn new(once: bool) -> Self {
         if once {
-            let extent = Extent { asks_max: 64, span: Duration::from_secs(20) };
-            return Self { clients: &[1, 8], extent, fsync_span: Duration::from_millis(50) };
+            let budget = Budget { requests_max: 64, duration: Duration::from_secs(20) };
+            return Self { clients: &[1, 8], budget, fsync_duration: Duration::from_millis(50) };
         }
-        // Fewer than the unfinished tasks that a ledger takes.
-        let extent = Extent { asks_max: 80_000, span: Duration::from_secs(5) };
-        Self { clients: &[1, 64, 256], extent, fsync_span: Duration::from_secs(2) }
+        // Stay below the ledger's limit on unfinished tasks.
+        let budget = Budget { requests_max: 80_000, duration: Duration::from_secs(5) };
+        Self { clients: &[1, 64, 256], budget, fsync_duration: Duration::from_secs(2) }
     }
 }
 
-/// A folder on the disk that builds are on; the system's own may be in memory.
+/// A directory on the build disk. The system's temporary directory may be in memory.
 fn folder() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-/// Fsyncs a second, of one writer while so many write.
-async fn fsync_rate(writers: usize, span: Duration) -> f64 {
+/// Fsyncs per second and writer, with `writers` concurrent writers.
+async fn fsync_rate(writers: usize, duration: Duration) -> f64 {
     let folder = folder();
     let mut running = JoinSet::new();
     for writer in 0..writers {
         let disk = FileDisk::open(&folder.path().join(writer.to_string())).unwrap();
-        running.spawn(async move { write_pages(&disk, span).await });
+        running.spawn(async move { write_pages(&disk, duration).await });
     }
     let rates = running.join_all().await;
     rates.iter().sum::<f64>() / writers as f64
 }
 
-async fn write_pages(disk: &FileDisk, span: Duration) -> f64 {
+async fn write_pages(disk: &FileDisk, duration: Duration) -> f64 {
     let file = disk.open("pages", Open::New).await.unwrap();
     file.set_len(PAGES * PAGE as u64).await.unwrap();
     file.sync().await.unwrap();
     let page = Bytes::from(vec![7; PAGE]);
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut done = 0_u64;
-    while begun.elapsed() < span {
+    while started.elapsed() < duration {
         let offset = (done % PAGES) * PAGE as u64;
         file.write_and_sync(offset, page.clone()).await.unwrap();
         done += 1;
     }
-    done as f64 / begun.elapsed().as_secs_f64()
+    done as f64 / started.elapsed().as_secs_f64()
 }
 
 fn files(folder: &Path) -> Vec<FileDisk> {
@@ -98,36 +97,39 @@ fn files(folder: &Path) -> Vec<FileDisk> {
     (0..NODES).map(open).collect()
 }
 
-async fn measure<D: Disk>(disks: Vec<D>, clients: u32, extent: Extent) -> (Figures, u64) {
-    let cluster = Cluster::start(disks, Work::Submit, Cut::default()).await;
-    let figures = cluster.measure(clients, extent).await;
+async fn measure<D: Disk>(disks: Vec<D>, clients: u32, budget: Budget) -> (Measurements, u64) {
+    let cluster = Cluster::start(disks, Workload::Submit, LogLimits::default()).await;
+    let measured = cluster.measure(clients, budget).await;
     cluster.stop().await;
-    figures
+    measured
 }
 
 async fn run(plan: Plan) {
-    let alone = fsync_rate(1, plan.fsync_span).await;
-    let beside = fsync_rate(NODES, plan.fsync_span).await;
+    let single = fsync_rate(1, plan.fsync_duration).await;
+    let concurrent = fsync_rate(NODES, plan.fsync_duration).await;
     note(&format!(
-        "fsyncs/s of this disk: {alone:.0} by one writer, {beside:.0} by each of {NODES} at once"
+        "Disk limit: {single:.0} fsyncs/s with one writer, {concurrent:.0} each with {NODES} writers."
     ));
-    let heads = ["disk", "clients", "p50 us", "p99 us", "ops/s", "leaderless"];
-    let limits = ["/ fsync of 1", "/ fsync of 3", "/ memory"];
-    let table = Table::begin("raft", &[&heads[..], &limits].concat());
-    let tell = |disk: &str, clients: u32, (figures, again): &(Figures, u64), limits: [Value; 3]| {
-        let (p50, p99, rate) = (figures.us(50), figures.us(99), figures.rate());
+    let headers = ["disk", "clients", "p50 µs", "p99 µs", "ops/s", "leaderless"];
+    let limits = ["× fsyncs, 1 writer", "× fsyncs, 3 writers", "× memory"];
+    let table = Table::start("raft", &[&headers[..], &limits].concat());
+    let print_row = |disk: &str,
+                     clients: u32,
+                     (measured, leaderless): &(Measurements, u64),
+                     limits: [Value; 3]| {
+        let (p50, p99, rate) = (measured.us(50), measured.us(99), measured.rate());
         let cells: [Value; 5] = [disk.into(), clients.into(), p50.into(), p99.into(), rate.into()];
-        table.row(cells.into_iter().chain([(*again).into()]).chain(limits));
+        table.row(cells.into_iter().chain([(*leaderless).into()]).chain(limits));
     };
     for clients in plan.clients {
         let memory = (0..NODES).map(|_| MemoryDisk::new()).collect();
-        let in_memory = measure(memory, *clients, plan.extent).await;
-        tell("memory", *clients, &in_memory, [Value::Null, Value::Null, Value::Null]);
+        let in_memory = measure(memory, *clients, plan.budget).await;
+        print_row("memory", *clients, &in_memory, [Value::Null, Value::Null, Value::Null]);
         let folder = folder();
-        let on_files = measure(files(folder.path()), *clients, plan.extent).await;
+        let on_files = measure(files(folder.path()), *clients, plan.budget).await;
         let ops = on_files.0.rate();
-        let limits = [ops / alone, ops / beside, ops / in_memory.0.rate()].map(Value::from);
-        tell("fsync", *clients, &on_files, limits);
+        let limits = [ops / single, ops / concurrent, ops / in_memory.0.rate()].map(Value::from);
+        print_row("fsync", *clients, &on_files, limits);
     }
 }
 

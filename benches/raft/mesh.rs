@@ -1,5 +1,5 @@
-//! A wire between groups in one process: a bounded, ordered lane for each pair of nodes,
-//! without delay and without loss, so that what is measured is ours.
+//! An in-process network: bounded, ordered lanes between each pair of nodes, with no delay or loss,
+//! so that only Quorate's own cost is measured.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::JoinHandle;
 
-/// A lane takes this many frames, like a transport's.
+/// Frames that a lane can queue, as in the real transport.
 const QUEUE_MAX: usize = 256;
-/// What a group speaks on.
+/// The lanes that Raft uses.
 const LANES: [Lane; 3] = [Lane::Append, Lane::Vote, Lane::Snapshot];
 
 type Key = (NodeId, NodeId, Lane);
 
-/// The lanes of a cluster; what is sent before [`Mesh::carry`] waits in them.
+/// The lanes of a cluster. Frames sent before [`Mesh::spawn_lanes`] wait in their queues.
 pub(crate) struct Mesh {
     senders: Arc<BTreeMap<Key, Sender<Bytes>>>,
     receivers: Vec<(Key, Receiver<Bytes>)>,
@@ -40,17 +40,17 @@ impl Mesh {
         Self { senders: Arc::new(senders), receivers }
     }
 
-    /// This node's end.
-    pub(crate) fn wire(&self, from: NodeId) -> MeshWire {
-        MeshWire { from, senders: Arc::clone(&self.senders) }
+    /// The sending side for one node.
+    pub(crate) fn network(&self, from: NodeId) -> MeshNetwork {
+        MeshNetwork { from, senders: Arc::clone(&self.senders) }
     }
 
-    /// Carries frames to the groups from now on, a task a lane.
-    pub(crate) fn carry<D: Disk>(
+    /// Spawns one task per lane that delivers its frames.
+    pub(crate) fn spawn_lanes<D: Disk>(
         self,
         groups: &BTreeMap<NodeId, Raft<TokioRuntime, D>>,
     ) -> Vec<JoinHandle<()>> {
-        let carry = |((from, to, lane), mut receiver): (Key, Receiver<Bytes>)| {
+        let spawn = |((from, to, lane), mut receiver): (Key, Receiver<Bytes>)| {
             let group = groups[&to].clone();
             tokio::spawn(async move {
                 while let Some(frame) = receiver.recv().await {
@@ -58,18 +58,18 @@ impl Mesh {
                 }
             })
         };
-        self.receivers.into_iter().map(carry).collect()
+        self.receivers.into_iter().map(spawn).collect()
     }
 }
 
-/// One node's end of the mesh.
+/// One node's sending side of the mesh.
 #[derive(Clone)]
-pub(crate) struct MeshWire {
+pub(crate) struct MeshNetwork {
     from: NodeId,
     senders: Arc<BTreeMap<Key, Sender<Bytes>>>,
 }
 
-impl Wire for MeshWire {
+impl Wire for MeshNetwork {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let sender = self.senders.get(&(self.from, to, lane)).ok_or(SendError::Unconnected)?;
         sender.try_send(frame).map_err(|error| match error {

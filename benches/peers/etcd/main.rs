@@ -1,17 +1,18 @@
-//! Puts to three etcd processes on loopback, every write fsynced, 256 B values,
-//! clients in a closed loop: the same load as `benches/kv`, so that one run of both
-//! gives a ratio. With `--certificates DIR` its members and its clients speak TLS; the
-//! folder holds `ca.pem`, `member.pem` and `member.key`, as `./run` makes them.
+//! Puts to three etcd processes on loopback, with the same load as `benches/kv`: 256 B values,
+//! closed-loop clients, and every write fsynced.
+//!
+//! With `--certificates DIR`, members and clients use TLS. The directory holds `ca.pem`,
+//! `member.pem` and `member.key`, which `./run` creates.
 
+#[path = "../../args.rs"]
+#[allow(dead_code)]
+mod args;
 #[path = "../../percentile.rs"]
 #[allow(dead_code)]
 mod percentile;
 #[path = "../../table.rs"]
 #[allow(dead_code)]
 mod table;
-#[path = "../../words.rs"]
-#[allow(dead_code)]
-mod words;
 
 use std::path::Path;
 use std::process::Stdio;
@@ -25,18 +26,18 @@ use table::Table;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
-/// As the clients of quorate have.
+/// The allocator that Quorate's clients use.
 #[global_allocator]
-static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const VALUE_BYTES: usize = 256;
 const KEYS: u64 = 10_000;
 /// Clients that share one connection, as those of `benches/kv` do.
 const CLIENTS_PER_CONNECTION: usize = 64;
-/// For clients and for members.
+/// The client port and peer port of each member.
 const PORTS: [(u16, u16); 3] = [(23790, 23800), (23791, 23801), (23792, 23802)];
 
-/// Three members, and how one speaks to them.
+/// Three etcd members and the options for connecting to them.
 struct Cluster {
     members: Vec<Child>,
     endpoints: Vec<String>,
@@ -60,15 +61,15 @@ impl Cluster {
             if let Some(dir) = certificates {
                 let (ca, pem, key) =
                     (dir.join("ca.pem"), dir.join("member.pem"), dir.join("member.key"));
-                // Members show each other certificates. An authority for clients would have them show
-                // some too, which ours do not: they have tokens.
+                // Members authenticate each other with certificates. Clients present none, because
+                // Quorate's clients authenticate with tokens.
                 command.arg("--peer-client-cert-auth").arg("--peer-trusted-ca-file").arg(&ca);
                 command.arg("--peer-cert-file").arg(&pem).arg("--peer-key-file").arg(&key);
                 command.arg("--cert-file").arg(&pem).arg("--key-file").arg(&key);
             }
-            let (nothing, log) = (Stdio::null(), format!("{folder}/n{at}.log"));
-            let log = std::fs::File::create(log).expect("a folder of ours");
-            command.stdin(nothing).stdout(Stdio::null()).stderr(log).kill_on_drop(true);
+            let log = format!("{folder}/n{at}.log");
+            let log = std::fs::File::create(log).expect("the folder is writable");
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).kill_on_drop(true);
             command.spawn().expect("etcd is installed")
         };
         let options = certificates.map(|dir| {
@@ -90,7 +91,7 @@ impl Cluster {
             loop {
                 for member in &mut self.members {
                     let ended = member.try_wait().expect("a child");
-                    assert!(ended.is_none(), "a member has ended; its log is in --folder");
+                    assert!(ended.is_none(), "an etcd member exited; its log is in --folder");
                 }
                 if let Ok(mut client) = self.connect(endpoint).await
                     && client.get("ready", None).await.is_ok()
@@ -102,18 +103,18 @@ impl Cluster {
         }
     }
 
-    /// Returns when their ports are free again.
-    async fn end(mut self) {
+    /// Kills the members and waits until their ports are free.
+    async fn stop(mut self) {
         for member in &mut self.members {
             member.kill().await.expect("a child");
         }
     }
 
-    /// The endpoint of the member that leads.
+    /// The leader's endpoint.
     async fn leader(&self) -> String {
         for endpoint in &self.endpoints {
             let mut client = self.connect(endpoint).await.expect("connected");
-            let status = client.status().await.expect("answered");
+            let status = client.status().await.expect("a status response");
             if status.leader() == status.header().expect("a header").member_id() {
                 return endpoint.clone();
             }
@@ -126,14 +127,14 @@ impl Cluster {
         endpoint: &str,
         clients: usize,
         batch: usize,
-        span: Duration,
+        duration: Duration,
     ) -> Vec<Duration> {
         let next = Arc::new(AtomicU64::new(0));
         let mut connections = Vec::new();
         for _connection in 0..clients.div_ceil(CLIENTS_PER_CONNECTION) {
             connections.push(self.connect(endpoint).await.expect("connected"));
         }
-        let until = Instant::now() + span;
+        let until = Instant::now() + duration;
         let mut running = JoinSet::new();
         for nth in 0..clients {
             let client = connections[nth % connections.len()].clone();
@@ -155,47 +156,47 @@ async fn one_client(
     let key = || format!("bench/{:08}", next.fetch_add(1, Ordering::Relaxed) % KEYS);
     let mut latencies = Vec::new();
     while Instant::now() < until {
-        let begun = Instant::now();
+        let started = Instant::now();
         if batch == 1 {
             client.put(key(), value.clone(), None).await.expect("put");
         } else {
             let ops: Vec<_> = (0..batch).map(|_| TxnOp::put(key(), value.clone(), None)).collect();
             client.txn(Txn::new().and_then(ops)).await.expect("put");
         }
-        latencies.push(begun.elapsed());
+        latencies.push(started.elapsed());
     }
     latencies
 }
 
 #[tokio::main]
 async fn main() {
-    let span = Duration::from_secs(words::number("--seconds", 5));
-    let clients = words::list("--clients").unwrap_or_else(|| vec![1, 16, 64, 256, 1024]);
-    let folder = words::value("--folder").expect("--folder DIR, on the disk to measure");
-    let certificates = words::value("--certificates");
+    let duration = Duration::from_secs(args::number("--seconds", 5));
+    let clients = args::list("--clients").unwrap_or_else(|| vec![1, 16, 64, 256, 1024]);
+    let folder = args::value("--folder").expect("--folder DIR, on the disk to measure");
+    let certificates = args::value("--certificates");
     let name = if certificates.is_some() { "etcd-tls" } else { "etcd" };
     let mut cluster = Cluster::start(&folder, certificates.as_deref().map(Path::new));
     cluster.ready().await;
     let endpoint = cluster.leader().await;
-    let heads = ["way", "clients", "puts", "puts/s", "p50 ms", "p99 ms"];
-    let table = Table::begin("etcd", &heads);
-    for (way, batch) in [(name.to_owned(), 1), (format!("{name}-txn64"), 64)] {
+    let headers = ["way", "clients", "puts", "puts/s", "p50 ms", "p99 ms"];
+    let table = Table::start("etcd", &headers);
+    for (mode, batch) in [(name.to_owned(), 1), (format!("{name}-txn64"), 64)] {
         for clients in &clients {
-            let begun = Instant::now();
-            let latencies = cluster.measure(&endpoint, *clients, batch, span).await;
-            let (puts, took) = (latencies.len() * batch, begun.elapsed());
-            let ms = |per_cent| {
-                percentile(&latencies, per_cent).expect("at least one put").as_secs_f64() * 1e3
+            let started = Instant::now();
+            let latencies = cluster.measure(&endpoint, *clients, batch, duration).await;
+            let (puts, elapsed) = (latencies.len() * batch, started.elapsed());
+            let ms = |percent| {
+                percentile(&latencies, percent).expect("at least one put").as_secs_f64() * 1e3
             };
             table.row([
-                way.as_str().into(),
+                mode.as_str().into(),
                 (*clients).into(),
                 puts.into(),
-                (puts as f64 / took.as_secs_f64()).into(),
+                (puts as f64 / elapsed.as_secs_f64()).into(),
                 ms(50).into(),
                 ms(99).into(),
             ]);
         }
     }
-    cluster.end().await;
+    cluster.stop().await;
 }

@@ -1,4 +1,5 @@
-//! openraft over calls: three instances in one process, and a client of whoever leads.
+//! Bare openraft: instances in one process that call each other directly, and a client of the
+//! leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -22,13 +23,13 @@ use openraft_rt::AsyncRuntime as _;
 use quorate_benches::load::Target;
 
 use crate::Runtime;
-use crate::store::{Kept, Machine};
+use crate::store::{MemoryLog, StateMachine};
 
-const WITHIN: Duration = Duration::from_secs(20);
-/// Between attempts at a first write.
-const AGAIN: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Delay between attempts at the first write.
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// A command, which nobody reads.
+/// An opaque command.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Command(Bytes);
 
@@ -46,7 +47,7 @@ impl fmt::Display for Command {
 
 type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 
-/// openraft's own defaults wherever it has some.
+/// openraft's default types wherever it has them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 
@@ -72,33 +73,33 @@ impl RaftTypeConfig for Types {
     type ErrorSource = BoxedErrorSource;
 }
 
-type Instance = Raft<Types, Machine>;
+type Instance = Raft<Types, StateMachine>;
 
-/// All instances, from the moment when all are there.
+/// All instances, available once the last has been created.
 #[derive(Clone, Default)]
 struct Peers {
     all: Arc<OnceLock<BTreeMap<u64, Instance>>>,
-    /// From one to another.
-    way: Duration,
+    /// One-way network delay.
+    delay: Duration,
 }
 
 impl RaftNetworkFactory<Types> for Peers {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, _node: &()) -> Peer {
-        Peer(self.all.wait()[&target].clone(), self.way)
+        Peer(self.all.wait()[&target].clone(), self.delay)
     }
 }
 
-/// A client of one of them: a request is a call, after its way there, and before that back.
+/// A connection to one instance: each request is a direct call, delayed in both directions.
 struct Peer(Instance, Duration);
 
 impl Peer {
     async fn call<T>(&self, request: impl Future<Output = T>) -> T {
         self.travel().await;
-        let answer = request.await;
+        let response = request.await;
         self.travel().await;
-        answer
+        response
     }
 
     async fn travel(&self) {
@@ -116,8 +117,8 @@ impl RaftNetworkV2<Types> for Peer {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let answer = self.call(self.0.append_entries(request)).await;
-        answer.map_err(|error| lost(&error).into())
+        let response = self.call(self.0.append_entries(request)).await;
+        response.map_err(|error| unreachable(&error).into())
     }
 
     async fn vote(
@@ -125,7 +126,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.call(self.0.vote(request)).await.map_err(|error| lost(&error).into())
+        self.call(self.0.vote(request)).await.map_err(|error| unreachable(&error).into())
     }
 
     async fn full_snapshot(
@@ -135,16 +136,16 @@ impl RaftNetworkV2<Types> for Peer {
         _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let answer = self.call(self.0.install_full_snapshot(vote, snapshot)).await;
-        answer.map_err(|error| lost(&error).into())
+        let response = self.call(self.0.install_full_snapshot(vote, snapshot)).await;
+        response.map_err(|error| unreachable(&error).into())
     }
 }
 
-fn lost(error: &(impl Error + 'static)) -> Unreachable<Types> {
+fn unreachable(error: &(impl Error + 'static)) -> Unreachable<Types> {
     Unreachable::new(error)
 }
 
-/// A cluster whose clients ask the leader.
+/// A cluster whose clients send to the leader.
 pub(crate) struct Bare {
     peers: Peers,
     leader: Instance,
@@ -152,33 +153,33 @@ pub(crate) struct Bare {
 }
 
 impl Bare {
-    /// With commands of so many bytes, and nodes that are so far apart.
+    /// Starts a cluster with the given command size and one-way network delay.
     pub(crate) async fn start(
         nodes: u8,
         command_bytes: usize,
         config: Config,
-        way: Duration,
+        delay: Duration,
     ) -> Self {
         let config = Arc::new(config.validate().unwrap());
-        let peers = Peers { way, ..Peers::default() };
+        let peers = Peers { delay, ..Peers::default() };
         let mut instances = BTreeMap::new();
         for id in 1..=u64::from(nodes) {
-            let (network, log) = (peers.clone(), Kept::default());
-            let begun = Raft::new(id, Arc::clone(&config), network, log, Machine::default());
-            instances.insert(id, begun.await.unwrap());
+            let (network, log) = (peers.clone(), MemoryLog::default());
+            let created = Raft::new(id, Arc::clone(&config), network, log, StateMachine::default());
+            instances.insert(id, created.await.unwrap());
         }
         let voters: BTreeSet<u64> = instances.keys().copied().collect();
         let first = instances[&1].clone();
         assert!(peers.all.set(instances).is_ok(), "set once");
         first.initialize(voters).await.unwrap();
-        let wait = first.wait(Some(WITHIN));
+        let wait = first.wait(Some(TIMEOUT));
         let led = wait.metrics(|seen| seen.current_leader.is_some(), "a leader").await;
         let leader = led.unwrap().current_leader.unwrap();
         let leader = peers.all.wait()[&leader].clone();
         let command = Command(vec![7; command_bytes].into());
-        // Who has just been elected refuses until a quorum has answered it.
+        // A new leader rejects writes until a quorum has responded to it.
         while leader.client_write(command.clone()).await.is_err() {
-            Runtime::sleep(AGAIN).await;
+            Runtime::sleep(RETRY_DELAY).await;
         }
         Self { peers, leader, command }
     }
@@ -191,7 +192,7 @@ impl Bare {
 }
 
 impl Target for Bare {
-    async fn ask(&self, _client: u32, _nth: u64) {
+    async fn request(&self, _client: u32, _nth: u64) {
         self.leader.client_write(self.command.clone()).await.unwrap();
     }
 }

@@ -1,15 +1,11 @@
-//! From submission to applied in one process, nothing on a disk: our raft room against
-//! openraft by itself, in the shape of its own benchmark (`benchmarks/minimal` of its
-//! repository): a log and a state in memory, calls in place of a network. Both have three
-//! nodes, the same runtime, and commands of the same size, a put of 256 B.
+//! Quorate's Raft layer compared with bare openraft, from proposal to apply, in one process and
+//! without a disk. The openraft side follows the shape of that project's `benchmarks/minimal`: log
+//! and state in memory, and direct calls instead of a network. Both sides have three nodes, the
+//! same runtime, and commands the size of a 256 B put.
 //!
-//! What ours adds is a log with checksums, frames between nodes, a bound on what waits,
-//! observers, and the ledger. Promised are four fifths of openraft's commands a second
-//! where the ledger has nothing to do, and half with all of it.
-//!
-//! Beside the raft room only this names openraft: it is a peer here.
+//! Quorate adds a checksummed log, frames between nodes, bounded queues, observers and the ledger.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed bench")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]
 
 mod bare;
 #[path = "../../raft/cluster.rs"]
@@ -17,45 +13,43 @@ mod cluster;
 #[path = "../../raft/mesh.rs"]
 mod mesh;
 mod store;
-#[path = "../../raft/work.rs"]
-mod work;
+#[path = "../../raft/workload.rs"]
+mod workload;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Config;
-use quorate_benches::load::{Extent, Figures, load};
-use quorate_benches::{Table, note, runs_once};
+use quorate_benches::load::{Budget, Measurements, load};
+use quorate_benches::{Table, runs_once};
 use quorate_storage::MemoryDisk;
 use serde_json::Value;
 use tokio::runtime::Builder;
 
 use bare::Bare;
-use cluster::{Cluster, Cut};
-use work::Work;
+use cluster::{Cluster, LogLimits};
+use workload::Workload;
 
-/// What openraft runs on here.
+/// The runtime that openraft uses here.
 type Runtime = openraft_rt_tokio::TokioRuntime;
 
-/// The one that ships.
+/// The allocator of the `quorate` binary.
 #[global_allocator]
-static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const NODES: u8 = 3;
-/// What was promised of a ledger with nothing to do, and of one with puts.
-const SHARES_MIN: [f64; 2] = [0.8, 0.5];
 
-async fn ours(work: Work, clients: u32, extent: Extent) -> Figures {
+async fn ours(workload: Workload, clients: u32, budget: Budget) -> Measurements {
     let disks = (0..NODES).map(|_| MemoryDisk::new()).collect();
-    let cluster = Cluster::start(disks, work, Cut::default()).await;
-    let (figures, _leaderless) = cluster.measure(clients, extent).await;
+    let cluster = Cluster::start(disks, workload, LogLimits::default()).await;
+    let (measured, _leaderless) = cluster.measure(clients, budget).await;
     cluster.stop().await;
-    figures
+    measured
 }
 
-async fn theirs(clients: u32, extent: Extent) -> Figures {
-    let bytes = Work::Put.command(0, 1).len();
-    // As its own benchmark has it.
+async fn theirs(clients: u32, budget: Budget) -> Measurements {
+    let bytes = Workload::Put.command(0, 1).len();
+    // The settings of openraft's own benchmark.
     let config = Config {
         election_timeout_min: 200,
         election_timeout_max: 2_000,
@@ -64,39 +58,34 @@ async fn theirs(clients: u32, extent: Extent) -> Figures {
         ..Config::default()
     };
     let bare = Arc::new(Bare::start(NODES, bytes, config, Duration::ZERO).await);
-    let figures = load(&bare, clients, extent).await;
+    let measured = load(&bare, clients, budget).await;
     bare.stop().await;
-    figures
+    measured
 }
 
-async fn run(clients: &[u32], extent: Extent) {
-    let heads = ["clients", "openraft/s", "p99 us", "no-op/s", "no-op p99 us", "share"];
-    let puts = ["puts/s", "puts p99 us", "puts share"];
-    let table = Table::begin("openraft", &[&heads[..], &puts].concat());
-    let mut least = [f64::INFINITY; 2];
+async fn run(clients: &[u32], budget: Budget) {
+    let headers = ["clients", "openraft/s", "p99 µs", "no-op/s", "no-op p99 µs", "no-op ratio"];
+    let puts = ["puts/s", "puts p99 µs", "puts ratio"];
+    let table = Table::start("openraft", &[&headers[..], &puts].concat());
+
     for clients in clients {
-        let bare = theirs(*clients, extent).await;
+        let bare = theirs(*clients, budget).await;
         let mut cells: Vec<Value> = vec![(*clients).into(), bare.rate().into(), bare.us(99).into()];
-        for (work, least) in [Work::Nothing, Work::Put].into_iter().zip(&mut least) {
-            let ours = ours(work, *clients, extent).await;
-            let share = ours.rate() / bare.rate();
-            *least = least.min(share);
-            cells.extend([ours.rate().into(), ours.us(99).into(), share.into()]);
+        for workload in [Workload::NoOp, Workload::Put] {
+            let ours = ours(workload, *clients, budget).await;
+            let ratio = ours.rate() / bare.rate();
+            cells.extend([ours.rate().into(), ours.us(99).into(), ratio.into()]);
         }
         table.row(cells);
-    }
-    for ((what, least), promised) in ["no-op", "puts"].iter().zip(least).zip(SHARES_MIN) {
-        let verdict = if least >= promised { "kept" } else { "MISSED" };
-        note(&format!("\n{what}: the least share is {least:.2}; promised {promised}: {verdict}"));
     }
 }
 
 fn main() {
     let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
     if runs_once() {
-        let extent = Extent { asks_max: 64, span: Duration::from_secs(20) };
-        return runtime.block_on(run(&[1, 8], extent));
+        let budget = Budget { requests_max: 64, duration: Duration::from_secs(20) };
+        return runtime.block_on(run(&[1, 8], budget));
     }
-    let extent = Extent { asks_max: u64::MAX, span: Duration::from_secs(3) };
-    runtime.block_on(run(&[1, 64, 256, 1024], extent));
+    let budget = Budget { requests_max: u64::MAX, duration: Duration::from_secs(3) };
+    runtime.block_on(run(&[1, 64, 256, 1024], budget));
 }

@@ -1,5 +1,4 @@
-//! A log and a state machine that cost as little as they can: a map in memory, and a note
-//! of what was applied last.
+//! The cheapest possible log and state machine: an in-memory map, and the last applied log ID.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -23,17 +22,17 @@ struct Log {
     purged: Option<LogIdOf<Types>>,
 }
 
-/// A log; clones share it.
+/// An in-memory log, shared between clones.
 #[derive(Clone, Default)]
-pub(crate) struct Kept(Arc<Mutex<Log>>);
+pub(crate) struct MemoryLog(Arc<Mutex<Log>>);
 
-impl Kept {
+impl MemoryLog {
     fn log(&self) -> MutexGuard<'_, Log> {
         self.0.lock().unwrap()
     }
 }
 
-impl RaftLogReader<Types> for Kept {
+impl RaftLogReader<Types> for MemoryLog {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
@@ -46,7 +45,7 @@ impl RaftLogReader<Types> for Kept {
     }
 }
 
-impl RaftLogStorage<Types> for Kept {
+impl RaftLogStorage<Types> for MemoryLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
@@ -87,11 +86,11 @@ impl RaftLogStorage<Types> for Kept {
     }
 }
 
-/// How far it is, which is all of its state.
+/// A state machine whose only state is the last applied log ID and membership.
 #[derive(Clone, Default)]
-pub(crate) struct Machine(Arc<Mutex<SnapshotMetaOf<Types>>>);
+pub(crate) struct StateMachine(Arc<Mutex<SnapshotMetaOf<Types>>>);
 
-impl Machine {
+impl StateMachine {
     fn snapshot(&self) -> SnapshotOf<Types, ()> {
         SnapshotOf::<Types, ()> { meta: self.0.lock().unwrap().clone(), snapshot: () }
     }
@@ -105,7 +104,7 @@ impl Machine {
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Machine {
+impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, ()>> {
@@ -113,7 +112,7 @@ impl RaftSnapshotBuilder<Types> for Machine {
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = ();
     type SnapshotBuilder = Self;
 
@@ -138,7 +137,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
-        // A copy of its own: it goes on applying.
+        // The builder gets a copy, because the state machine continues to apply entries.
         Self(Arc::new(Mutex::new(self.snapshot().meta)))
     }
 

@@ -1,29 +1,28 @@
-//! What clients propose, one after the other.
+//! The commands that clients propose.
 
 use bytes::Bytes;
 use quorate_ledger::{Command, Outcome, ShardCommand};
 use quorate_types::kv::{Act, ClientId, KvRequest, Nonce, Op, Value};
 use quorate_types::{Payload, Submission, TaskId, TaskSpec, Time, Token};
 
-/// What a put brings, bytes.
 const VALUE_BYTES: usize = 256;
-/// Keys that are put again and again.
+/// Number of distinct keys, which are overwritten repeatedly.
 const KEYS: u64 = 10_000;
 
 /// One kind of command.
 #[derive(Clone, Copy, Debug)]
-#[allow(dead_code, reason = "each bench proposes its own")]
-pub(crate) enum Work {
-    /// Tasks, which pile up: the ledger takes 100,000.
+#[allow(dead_code, reason = "each benchmark uses different variants")]
+pub(crate) enum Workload {
+    /// Task submissions. Tasks accumulate, and the ledger holds at most 100,000.
     Submit,
-    /// Puts of 256 B, numbered as those of real clients.
+    /// Puts of 256 B, with request IDs like those of real clients.
     Put,
-    /// As large as a put, and changes nothing: the completion of a task that there is not. What
-    /// remains is the way to the ledger and back.
-    Nothing,
+    /// A command the size of a put that changes nothing: it completes a task that does not exist.
+    /// Only the path to the ledger and back is measured.
+    NoOp,
 }
 
-impl Work {
+impl Workload {
     /// The `nth` command of this client.
     pub(crate) fn command(self, client: u32, nth: u64) -> Bytes {
         let value = || Bytes::from_static(&[b'v'; VALUE_BYTES]);
@@ -42,7 +41,7 @@ impl Work {
                     acts: vec![Act::Op(put)],
                 }])
             }
-            Self::Nothing => {
+            Self::NoOp => {
                 let (task, token) = (TaskId(u64::MAX), Token::default());
                 ShardCommand::Complete { task, token, result: Payload::Inline(value()) }
             }
@@ -50,14 +49,14 @@ impl Work {
         Command::from(command).encode(Time(nth))
     }
 
-    /// Whether that is what must have come of it.
+    /// Asserts that the command had the expected outcome.
     pub(crate) fn check(self, outcome: &Outcome) {
         let expected = match (self, outcome) {
             (Self::Submit, Outcome::Submitted(each)) => each.iter().all(Result::is_ok),
-            (Self::Put, Outcome::Kv(answers)) => answers.iter().flatten().all(Result::is_ok),
-            (Self::Nothing, Outcome::Refused(_not_there)) => true,
+            (Self::Put, Outcome::Kv(results)) => results.iter().flatten().all(Result::is_ok),
+            (Self::NoOp, Outcome::Refused(_not_found)) => true,
             (_, _other) => false,
         };
-        assert!(expected, "{self:?} came to {outcome:?}");
+        assert!(expected, "unexpected outcome of {self:?}: {outcome:?}");
     }
 }
