@@ -100,7 +100,7 @@ Examples:
   quorate demo --nodes 5 --seed 7
   quorate demo --chaos kill,lie")]
 pub(crate) struct DemoArgs {
-    /// What to index; by default a seeded sample of the Rust sources that cargo has downloaded.
+    /// Folder to index. Default: a sample of cargo's downloaded sources, or else generated text.
     #[arg(long, value_name = "DIR")]
     pub(crate) corpus: Option<PathBuf>,
     /// How many nodes.

@@ -1,9 +1,9 @@
-//! What the demo indexes: a seeded sample of real files.
+//! The demo's input: a seeded sample of real files, or generated text.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use quorate_types::rng::Rng;
 
@@ -11,34 +11,58 @@ use quorate_types::rng::Rng;
 pub(crate) const FILES_MIN: usize = 300;
 /// At most so many files.
 pub(crate) const FILES_MAX: usize = 4_000;
+/// Enough for the demo to run for a few seconds; about 25 MB.
+const GENERATED_FILES: usize = 2_000;
 /// At most so many bytes.
 const BYTES_MAX: usize = 100_000_000;
 /// A larger file is left out: one of them would be a tenth of the corpus.
 const FILE_BYTES_MAX: u64 = 10_000_000;
 
-/// The files, by id from 0.
+/// The files to index.
 #[derive(Debug)]
 pub(crate) struct Corpus {
-    /// Their contents.
+    /// Their contents. A file's id is its index.
     pub(crate) files: Vec<Bytes>,
-    /// Where they were found.
-    pub(crate) root: PathBuf,
+    /// Where they came from, as a phrase for the user.
+    pub(crate) origin: String,
 }
 
 impl Corpus {
-    /// A sample of the files under `dir`, or of the Rust sources that cargo has downloaded.
+    /// Samples the files under `dir`. Without `dir`, samples the Rust sources that cargo has
+    /// downloaded, or generates files if there are too few of those.
     pub(crate) fn read(dir: Option<&Path>, seed: u64) -> anyhow::Result<Self> {
-        let (root, rust_only) = match dir {
-            Some(dir) => (dir.to_owned(), false),
-            None => (cargo_sources()?, true),
+        if let Some(dir) = dir {
+            return Self::sample(dir, false, seed);
+        }
+        let sampled = cargo_sources().and_then(|sources| Self::sample(&sources, true, seed).ok());
+        Ok(sampled.unwrap_or_else(|| Self::generate(seed)))
+    }
+
+    /// Generates text whose file sizes and word frequencies are skewed like those of source code.
+    fn generate(seed: u64) -> Self {
+        let mut rng = Rng::new(seed);
+        let mut file = |index: usize| {
+            let words = if index.is_multiple_of(20) { 20_000 } else { 200 + rng.below(800) };
+            let word = |_| {
+                let vocabulary = 1 << (4 + rng.below(12));
+                format!("fn_{:x} ", rng.below(vocabulary))
+            };
+            Bytes::from((0..words).map(word).collect::<String>())
         };
+        let files = (0..GENERATED_FILES).map(&mut file).collect();
+        let origin =
+            format!("generated from seed {seed} (cargo's sources are not on this machine)");
+        Self { files, origin }
+    }
+
+    fn sample(root: &Path, rust_only: bool, seed: u64) -> anyhow::Result<Self> {
         ensure!(
             root.is_dir(),
             "the corpus {} is not a folder; name one with --corpus DIR",
             root.display()
         );
         let mut paths = Vec::new();
-        walk(&root, rust_only, &mut paths)
+        walk(root, rust_only, &mut paths)
             .with_context(|| format!("cannot read the corpus {}", root.display()))?;
         // Folders list in no order of their own; the sample must depend on the seed alone.
         paths.sort_unstable();
@@ -68,7 +92,7 @@ impl Corpus {
             root.display(),
             files.len()
         );
-        Ok(Self { files, root })
+        Ok(Self { files, origin: format!("from {}", root.display()) })
     }
 
     /// Bytes in all files.
@@ -77,19 +101,10 @@ impl Corpus {
     }
 }
 
-fn cargo_sources() -> anyhow::Result<PathBuf> {
-    let home = std::env::var_os("CARGO_HOME")
-        .map(PathBuf::from)
-        .or_else(|| std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cargo")));
-    let sources = home.map(|home| home.join("registry").join("src"));
-    match sources {
-        Some(sources) if sources.is_dir() => Ok(sources),
-        Some(sources) => bail!(
-            "cargo has no downloaded sources in {}; name a folder with --corpus DIR",
-            sources.display()
-        ),
-        None => bail!("neither CARGO_HOME nor HOME is set; name a folder with --corpus DIR"),
-    }
+fn cargo_sources() -> Option<PathBuf> {
+    let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
+    let home = home.or_else(|| Some(std::env::home_dir()?.join(".cargo")))?;
+    Some(home.join("registry").join("src"))
 }
 
 fn walk(dir: &Path, rust_only: bool, paths: &mut Vec<PathBuf>) -> std::io::Result<()> {
@@ -135,6 +150,12 @@ mod tests {
         let missing = dir.path().join("missing");
         let said = Corpus::read(Some(&missing), 1).expect_err("missing").to_string();
         assert!(said.contains("is not a folder"), "{said}");
+    }
+
+    #[test]
+    fn generated_corpus_depends_only_on_the_seed() {
+        let [first, again, other] = [7, 7, 8].map(|seed| Corpus::generate(seed).files);
+        assert!(first.len() >= FILES_MIN && first == again && first != other);
     }
 
     #[test]

@@ -76,10 +76,10 @@ pub(crate) fn run(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
 async fn play(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::Result<Summary> {
     let corpus = Corpus::read(args.corpus.as_deref(), args.seed)?;
     output.line(&format!(
-        "{} files, {} MB, from {}",
+        "{} files, {} MB, {}",
         corpus.files.len(),
         corpus.bytes() / 1_000_000,
-        corpus.root.display()
+        corpus.origin
     ))?;
     let lies = args.chaos.contains(&Chaos::Lie);
     let nodes = args.nodes + u8::from(lies);
