@@ -1,6 +1,7 @@
 //! The command line: noun, then verb. Each `--help` ends with examples.
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use quorate_types::{AgentId, TaskId, TaskState};
@@ -15,11 +16,14 @@ use crate::sim_args::SimVerb;
 use crate::verbs::council::{BftVerb, DecideArgs};
 use crate::verbs::storage::StorageVerb;
 
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (commit {})", env!("CARGO_PKG_VERSION"), quorate_sim::COMMIT));
+
 /// Agents, tasks and calls on a cluster that survives its nodes.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate",
-    version,
+    version = VERSION.as_str(),
     propagate_version = true,
     arg_required_else_help = true,
     after_help = "\
