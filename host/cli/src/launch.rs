@@ -81,8 +81,9 @@ impl Launch {
         let again = self.again()?;
         let arguments = again.get_args().map(OsStr::to_owned);
         let arguments = arguments.chain(["node", "compile"].map(OsString::from)).collect();
-        // Its file may be another program by then, or gone: nodes are updated while they run.
-        let path = self.program.clone().unwrap_or_else(|| PathBuf::from("/proc/self/exe"));
+        // An upgrade replaces the file of a running node. Linux can still start the old binary.
+        let is_linux_self = cfg!(target_os = "linux") && self.program.is_none();
+        let path = if is_linux_self { "/proc/self/exe".into() } else { again.get_program().into() };
         Ok(CompilerProgram { path, arguments })
     }
 

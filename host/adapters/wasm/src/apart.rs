@@ -16,7 +16,7 @@ use std::str::FromStr;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, Signal, nice, set_parent_process_death_signal, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, nice, setrlimit};
 
 use crate::admit::AdmitError;
 use crate::engine::{self, Metering};
@@ -133,13 +133,15 @@ fn limit(order: &Order) -> io::Result<()> {
     // At the first limit comes a signal that tells why it ends, at the second one that does not.
     let (current, maximum) = (Some(order.seconds_max), Some(order.seconds_max + 2));
     setrlimit(Resource::Cpu, Rlimit { current, maximum })?;
-    // Not the address space, of which engines reserve much and use little.
+    // Not the address space, which wasmtime reserves generously. Only Linux counts `mmap` here.
+    #[cfg(target_os = "linux")]
     setrlimit(Resource::Data, at_most(MEMORY_BYTES_MAX))?;
     setrlimit(Resource::Core, at_most(0))?;
     setrlimit(Resource::Fsize, at_most(0))?;
     nice(NICENESS)?;
-    // A node that is killed leaves nothing behind that computes.
-    set_parent_process_death_signal(Some(Signal::KILL))?;
+    // Ends the compiler if its node is killed. On other systems the CPU limit ends it later.
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     Ok(())
 }
 
@@ -227,6 +229,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn who_compiles_limits_itself_first() {
         const CHILD: &str = "QUORATE_TEST_COMPILES";
         if std::env::var_os(CHILD).is_some() {
@@ -254,20 +257,22 @@ mod tests {
         CompilerProgram { path: "/bin/sh".into(), arguments }
     }
 
-    fn botched(script: &str) -> String {
+    fn failure_within(timeout: Duration, script: &str) -> String {
         let metering = Metering { fuel: true, epoch: true, frames: false };
         let order = Order { metering, quick: false, seconds_max: 1 };
-        let made = program(script).compile(&order, &[7; 1 << 20], Duration::from_secs(2));
+        let made = program(script).compile(&order, &[7; 1 << 20], timeout);
         format!("{:?}", made.expect_err("it gives no code"))
     }
 
     #[test]
     fn a_process_that_hangs_dies_or_babbles_gives_no_code() {
-        assert!(botched("exec sleep 600").contains("longer than 2 s"));
-        assert!(botched("kill -ABRT $$").contains("4 GiB of memory"));
-        assert!(botched("kill -XCPU $$").contains("processor time"));
-        assert!(botched("cat > /dev/null; printf '\\001no good'").contains("Refused(\"no good\")"));
-        assert!(botched("cat > /dev/null; printf '\\000half'; exit 3").contains("exit status: 3"));
-        assert!(botched("cat > /dev/null").contains("exit status: 0"));
+        let hung = failure_within(Duration::from_secs(2), "exec sleep 600");
+        assert!(hung.contains("longer than 2 s"));
+        let failure = |script| failure_within(Duration::from_secs(60), script);
+        assert!(failure("kill -ABRT $$").contains("4 GiB of memory"));
+        assert!(failure("kill -XCPU $$").contains("processor time"));
+        assert!(failure("cat > /dev/null; printf '\\001no good'").contains("Refused(\"no good\")"));
+        assert!(failure("cat > /dev/null; printf '\\000half'; exit 3").contains("exit status: 3"));
+        assert!(failure("cat > /dev/null").contains("exit status: 0"));
     }
 }

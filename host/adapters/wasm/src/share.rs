@@ -58,10 +58,17 @@ pub(crate) fn judge(mut store: StoreContextMut<'_, Grown>) -> wasmtime::Result<U
     Ok(UpdateDeadline::Continue(1))
 }
 
-/// How long this thread has computed in its life, nanoseconds, as Linux counts it.
+/// CPU time that this thread has used, in nanoseconds.
+#[cfg(target_os = "linux")]
 fn computed_ns() -> Option<u64> {
     let counted = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     counted.split_ascii_whitespace().next()?.parse().ok()
+}
+
+/// Unknown without `/proc`, so a call is interrupted as soon as its wall-clock deadline passes.
+#[cfg(not(target_os = "linux"))]
+fn computed_ns() -> Option<u64> {
+    None
 }
 
 #[cfg(test)]
