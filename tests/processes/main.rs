@@ -1,6 +1,6 @@
-//! Real nodes in processes of their own, and what befalls them.
+//! Tests of the `quorate` binary and of clusters of real node processes.
 //!
-//! One program for all of it: each would link the whole host again.
+//! They form one test program, because each further program would link the whole node again.
 
 #![expect(clippy::expect_used, reason = "a test that cannot go on has failed")]
 
@@ -13,6 +13,7 @@ mod stage;
 mod agents;
 mod backups;
 mod bad_input;
+mod cli;
 mod council;
 mod demo;
 mod disks;
@@ -22,6 +23,8 @@ mod levels;
 mod liars;
 mod lifecycle;
 mod membership;
+mod metrics;
+mod readme;
 mod supply;
 mod swaps;
 mod tracing;

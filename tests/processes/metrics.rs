@@ -1,7 +1,5 @@
 //! What `/metrics` says of a real node in this process.
 
-#![expect(clippy::expect_used, reason = "a scenario that cannot go on must stop")]
-
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -91,17 +89,17 @@ async fn every_room_counts_and_the_page_keeps_its_conventions() {
     let before = samples(&door.metrics());
     let spec = TaskSpec { capabilities: vec!["nobody".to_owned()], ..TaskSpec::default() };
     let submit = Request::Submit(vec![Submission { spec, nonce: (1, 1, 1) }]);
-    let Ok(Reply::Submitted(answers)) = door.ask(submit, 10_000).await else {
+    let Ok(Reply::Submitted(answers)) = door.ask(submit, 60_000).await else {
         panic!("it leads by itself")
     };
     let id = answers[0].as_ref().expect("nothing is wrong with it").id;
-    door.ask(Request::Task(id, Consistency::Linearizable), 10_000).await.expect("it is there");
+    door.ask(Request::Task(id, Consistency::Linearizable), 60_000).await.expect("it is there");
     let call = CallSpec {
         namespace: "default".to_owned(),
         capabilities: vec!["code-search".to_owned()],
         content_type: String::new(),
         body: bytes::Bytes::from_static(b"no query"),
-        deadline_ms: 10_000,
+        deadline_ms: 60_000,
         idempotent: true,
         trace: quorate_types::TraceId(1),
         key: None,

@@ -1,7 +1,5 @@
 //! From nothing to work on a live node, in each language, with the language's real tools.
 
-#![expect(clippy::expect_used, reason = "a step that failed is a failed test")]
-
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _};
@@ -200,6 +198,7 @@ impl Drop for Child {
 
 /// A balancer is put to work, and again when a source of it changes.
 #[test]
+#[ignore = "soak suite: toolchains"]
 fn one_at_work_while_it_is_written() {
     if !is_online() || !has(&[&["node", "--version"], &["npm", "--version"]]) {
         return;
@@ -299,6 +298,7 @@ fn serve<const N: usize>(pages: [(String, Vec<u8>); N]) -> (SocketAddr, Arc<Atom
 
 /// The three agents of `plugins/examples/retrieval`, built as its chapter says, answer from pages.
 #[test]
+#[ignore = "soak suite: toolchains"]
 fn a_pipeline_of_three_languages() {
     let programs: [&[&str]; 3] =
         [&["python3", "-m", "pip", "--version"], &["node", "--version"], &["npm", "--version"]];
@@ -432,6 +432,7 @@ fn rust() {
 }
 
 #[test]
+#[ignore = "soak suite: toolchains"]
 fn c() {
     if is_online() && has(&[&["python3", "-m", "pip", "--version"], &["cc", "--version"]]) {
         serves("c");
@@ -439,6 +440,7 @@ fn c() {
 }
 
 #[test]
+#[ignore = "soak suite: toolchains"]
 fn javascript() {
     if is_online() && has(&[&["node", "--version"], &["npm", "--version"]]) {
         serves("js");
@@ -446,6 +448,7 @@ fn javascript() {
 }
 
 #[test]
+#[ignore = "soak suite: toolchains"]
 fn python() {
     if is_online() && has(&[&["python3", "-m", "pip", "--version"]]) {
         serves("python");

@@ -1,7 +1,5 @@
 //! `quorate sim` as a user meets it: a seed that fails prints the command that shows it again.
 
-#![expect(clippy::expect_used, reason = "a scenario that cannot go on must stop")]
-
 use std::process::Command;
 
 use serde_json::Value;

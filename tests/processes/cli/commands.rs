@@ -1,10 +1,8 @@
 //! The binary as a user meets it: what it prints, and how it ends. The cluster
 //! behind it is the toy of the HTTP door's scenarios.
 
-#![expect(clippy::expect_used, reason = "a scenario that cannot go on must stop")]
-
 #[expect(dead_code, reason = "the toy serves other tests with more")]
-#[path = "../../api/tests/scenarios/toy/mod.rs"]
+#[path = "../../../host/api/tests/scenarios/toy/mod.rs"]
 mod toy;
 
 use std::collections::BTreeMap;

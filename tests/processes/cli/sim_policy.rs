@@ -1,8 +1,6 @@
 //! `quorate sim policy` as an author meets it: a component beside the built-in policies, and
 //! what is said where it cannot be tried.
 
-#![expect(clippy::expect_used, reason = "a scenario that cannot go on must stop")]
-
 use std::path::Path;
 use std::process::Command;
 

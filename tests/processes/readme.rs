@@ -1,0 +1,76 @@
+//! Runs the README's tour exactly as it is written, and checks the manual's links.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::stage::{Program, QUORATE};
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// Returns the lines of the shell blocks under the tour's heading.
+fn tour(readme: &str) -> Vec<&str> {
+    let section = readme.split("\n## ").find(|section| section.starts_with("Five-minute tour"));
+    let blocks = section.expect("the README has a tour").split("```sh\n").skip(1);
+    blocks.flat_map(|block| block.lines().take_while(|line| *line != "```")).collect()
+}
+
+#[test]
+fn tour_swaps_a_policy_and_rolls_it_back() {
+    let readme = std::fs::read_to_string(repository().join("README.md")).expect("a README");
+    let tour = tour(&readme);
+    assert_eq!(tour[0], "quorate dev");
+
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let home_path = home.path().to_str().expect("a UTF-8 path");
+    let binaries = Path::new(QUORATE).parent().expect("a directory");
+    let path = format!("{}:{}", binaries.display(), std::env::var("PATH").expect("a PATH"));
+    let environment = [
+        ("HOME", home_path),
+        ("XDG_CONFIG_HOME", home_path),
+        ("TMPDIR", home_path),
+        ("PATH", &path),
+    ];
+    // The first line of output appears once the cluster is ready and its context is saved.
+    let mut dev = Program::start(&["dev", "-o", "json"], home.path().join("dev.log"), &environment);
+    dev.first_json();
+
+    let run = |line: &str| {
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", line]).current_dir(home.path()).env_clear().envs(environment);
+        let output = shell.output().expect("sh starts");
+        assert!(output.status.success(), "`{line}`: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).expect("UTF-8 output")
+    };
+    let transcript: Vec<_> = tour[1..].iter().map(|line| (*line, run(line))).collect();
+    for (command, expected) in [
+        ("agent ls", "echo"),
+        ("call echo", "hello"),
+        ("task submit", "completed"),
+        ("policy ls", "round-robin"),
+        ("policy explain", "round-robin"),
+        ("kv get", "hello"),
+        ("quorate lock", "I hold the lock"),
+    ] {
+        let step = transcript.iter().find(|(line, _)| line.contains(command));
+        assert!(step.is_some_and(|(_, output)| output.contains(expected)), "{command}: {step:?}");
+    }
+    assert!(run("quorate policy ls").contains("peak-ewma"), "the rollback restores the default");
+    dev.signal("INT");
+    assert!(dev.end().success());
+}
+
+#[test]
+fn relative_links_lead_to_files() {
+    let pages = std::fs::read_dir(repository().join("docs")).expect("the manual");
+    let pages = pages.map(|entry| entry.expect("a readable entry").path());
+    let pages = pages.filter(|page| page.extension().is_some_and(|extension| extension == "md"));
+    for page in pages.chain([repository().join("README.md")]) {
+        let text = std::fs::read_to_string(&page).expect("a text file");
+        let targets = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+        for target in targets.filter(|target| !target.contains("://")) {
+            assert!(page.with_file_name(target).exists(), "{}: {target}", page.display());
+        }
+    }
+}
