@@ -1,17 +1,17 @@
 """Takes the text out of a page: one passage a line."""
 
 from componentize_py_types import Err
-from wit_world.exports.working import Descriptor, Payload_Inline
+from wit_world.exports.working import Descriptor, Payload, Payload_Inline, Work
 from wit_world.imports.types import Fault_Invalid
 
 from passages import passages
 
 
 class Working:
-    def describe(self):
+    def describe(self) -> Descriptor:
         return Descriptor(name="extract", capabilities=["extract"])
 
-    def handle(self, work):
+    def handle(self, work: Work) -> Payload:
         if not isinstance(work.input, Payload_Inline):
             raise Err(Fault_Invalid("send the page inline"))
         page = work.input.value.decode(errors="replace")

@@ -3,7 +3,7 @@
 import http from "quorate:host/http@0.1.0";
 import keys from "quorate:host/keys@0.1.0";
 
-import { decode, encode, header, kept, recall } from "./page.js";
+import { decode, header, kept, recall } from "./page.js";
 
 const WITHIN_MS = 10_000;
 

@@ -1,2 +1,2 @@
-def shout(text):
+def shout(text: str) -> str:
     return text.upper()

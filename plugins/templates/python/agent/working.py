@@ -1,7 +1,7 @@
 """An agent that shouts: text in, upper case out. wit/working.wit says what a node calls."""
 
 from componentize_py_types import Err
-from wit_world.exports.working import Descriptor, Payload_Inline
+from wit_world.exports.working import Descriptor, Payload, Payload_Inline, Work
 from wit_world.imports import log
 from wit_world.imports.types import Fault_Invalid
 
@@ -9,10 +9,10 @@ from shout import shout
 
 
 class Working:
-    def describe(self):
+    def describe(self) -> Descriptor:
         return Descriptor(name="my-plugin", capabilities=["shout"])
 
-    def handle(self, work):
+    def handle(self, work: Work) -> Payload:
         if not isinstance(work.input, Payload_Inline):
             raise Err(Fault_Invalid("send the text inline"))
         text = work.input.value.decode()

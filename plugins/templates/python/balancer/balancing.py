@@ -2,13 +2,13 @@
 
 from componentize_py_types import Err
 from wit_world.exports.balancing import Descriptor
-from wit_world.imports.types import Fault_Invalid, Snapshot
+from wit_world.imports.types import Fault_Invalid, Outcome, Snapshot
 
 from fewest import Fewest
 
 
 class Balancing:
-    def describe(self):
+    def describe(self) -> Descriptor:
         return Descriptor(
             name="my-plugin",
             state_schema=1,
@@ -19,36 +19,36 @@ class Balancing:
 
 
 class Pool:
-    def __init__(self):
+    def __init__(self) -> None:
         self.fewest = Fewest()
 
     @classmethod
-    def open(cls, config, seed):
+    def open(cls, config: bytes, seed: int) -> "Pool":
         if config:
             raise Err(Fault_Invalid("there is nothing to configure"))
         return cls()
 
     @classmethod
-    def restore(cls, config, seed, prior):
+    def restore(cls, config: bytes, seed: int, prior: Snapshot) -> "Pool":
         return cls.open(config, seed)
 
-    def replace(self, revision, slots, columns):
+    def replace(self, revision: int, slots: list[int], columns: list[int]) -> None:
         self.fewest.in_flight = dict(zip(slots, columns))
 
-    def patch(self, feature, slots, values):
+    def patch(self, feature: int, slots: list[int], values: list[int]) -> None:
         self.fewest.in_flight.update(zip(slots, values))
 
-    def pick(self, key, cost):
+    def pick(self, key: int, cost: int) -> int | None:
         return self.fewest.pick()
 
-    def pick_batch(self, first_key, count):
+    def pick_batch(self, first_key: int, count: int) -> list[int]:
         picks = [self.fewest.pick() for _ in range(count)]
         return [slot for slot in picks if slot is not None]
 
-    def observe(self, slots, latency_us, outcomes):
+    def observe(self, slots: list[int], latency_us: list[int], outcomes: list[Outcome]) -> None:
         for slot in slots:
             self.fewest.ended(slot)
 
-    def save(self):
+    def save(self) -> Snapshot:
         """Empty: the node counts what is in flight, and tells it again."""
         return Snapshot(schema=1, applied=0, body=b"")

@@ -2,19 +2,19 @@
 
 
 class Fewest:
-    def __init__(self):
+    def __init__(self) -> None:
         # How much each slot of the pool has in flight, the lowest slot first.
-        self.in_flight = {}
+        self.in_flight: dict[int, int] = {}
 
-    def pick(self):
+    def pick(self) -> int | None:
         """The lowest of equals; none where there are no slots."""
         if not self.in_flight:
             return None
-        slot = min(self.in_flight, key=self.in_flight.get)
+        slot = min(self.in_flight, key=lambda slot: self.in_flight[slot])
         self.in_flight[slot] += 1
         return slot
 
-    def ended(self, slot):
+    def ended(self, slot: int) -> None:
         """A pick of this slot has ended. The slot may have left the pool since."""
         if self.in_flight.get(slot, 0) > 0:
             self.in_flight[slot] -= 1
