@@ -23,6 +23,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("host/adapters/raft", &["types", "ledger", "storage"]),
     ("host/adapters/wasm", &["types", "policy"]),
     ("host/adapters/web", &["types"]),
+    ("host/adapters/registry", &["types"]),
     ("host/drivers/crank", &["types", "policy", "ledger", "kernel", "dispatch", "storage", "raft"]),
     ("host/drivers/council", &["types", "proof", "bft", "storage", "crank"]),
     (
@@ -53,7 +54,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("host/api", &["types", "proof"]),
     ("host/client", &["types"]),
-    ("host/cli", &["types", "proof", "bft", "scenario", "api", "client", "node", "sim"]),
+    (
+        "host/cli",
+        &["types", "proof", "bft", "scenario", "api", "client", "node", "sim", "registry"],
+    ),
 ];
 
 /// Foreign libraries, and the only rooms that may name them.
@@ -69,12 +73,13 @@ const FOREIGN: &[(&str, &[&str])] = &[
     ("libp2p", &["transport"]),
     ("libp2p-stream", &["transport"]),
     ("wasmtime", &["wasm"]),
-    ("wasm-pkg-client", &["cli"]),
+    ("wasm-pkg-common", &["registry"]),
+    ("ureq", &["registry"]),
     ("wasmparser", &["wasm"]),
     ("wit-component", &["wasm"]),
     ("axum", &["api"]),
     ("reqwest", &["client"]),
-    ("rustls", &["web"]),
+    ("rustls", &["web", "registry"]),
     ("hyper-rustls", &["web"]),
     ("clap", &["cli"]),
     ("anyhow", &["cli"]),
@@ -239,13 +244,29 @@ fn lines_with(words: &[&str]) -> Vec<String> {
 #[test]
 fn nothing_is_left_over() {
     // Spelled apart, so that this file does not find itself.
-    let leftovers = [
-        concat!("#[ig", "nore"),
-        concat!("tod", "o!("),
-        concat!("unimpl", "emented!("),
-        concat!("FIX", "ME"),
-    ];
+    let leftovers = [concat!("tod", "o!("), concat!("unimpl", "emented!("), concat!("FIX", "ME")];
     assert_none("leftovers", &lines_with(&leftovers));
+}
+
+/// A test may leave the default tier only for a suite that `.ci/soak` runs.
+#[test]
+fn every_ignored_test_belongs_to_a_soak_suite() {
+    let soak = fs::read_to_string(root().join(".ci/soak")).expect("the soak script");
+    let mut offences = lines_with(&[concat!("#[ig", "nore")]);
+    offences.retain(|line| {
+        let Some((_, suite)) = line.split_once("\"soak suite: ") else { return true };
+        let suite = suite.trim_end_matches("\"]");
+        // Each suite selects its ignored tests by test program, and then by module.
+        let location = match suite {
+            "seeds" => "host/drivers/sim/tests/seeds",
+            "processes" => "tests/processes/",
+            "toolchains" => "tests/processes/cli/plugins.rs",
+            "upgrade" => "tests/processes/compat/rolling_upgrade.rs",
+            _ => return true,
+        };
+        !line.starts_with(location) || !soak.contains(&format!("suite_{suite}()"))
+    });
+    assert_none("ignored tests that no soak suite runs", &offences);
 }
 
 /// What we assert, we assert in what ships; the others are not even compiled for tests.

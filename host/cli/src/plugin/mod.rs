@@ -20,10 +20,10 @@ use quorate_client::Client;
 use quorate_node::Grant;
 use quorate_node::check::world_of;
 use quorate_node::pace::{pace_agent, pace_balancer};
+use quorate_registry::Registry;
 use quorate_types::Digest;
 use quorate_types::plugin::{LibraryChange, Publisher, PublisherKey, Version};
 use serde::Serialize;
-use wasm_pkg_client::Registry;
 
 use crate::args::Global;
 use crate::exit::{Exit, ended};
@@ -262,7 +262,7 @@ pub(crate) fn run(
             if let PluginVerb::Pull(args) = verb
                 && let Some(package) = registry::package(&args.plugin)
             {
-                return runtime.block_on(registry::pull(&package, args, output));
+                return registry::pull(&package, args, output);
             }
             if let PluginVerb::Pull(PullArgs { plugin, registry: Some(registry), .. }) = verb {
                 let what =
