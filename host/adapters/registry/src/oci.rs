@@ -113,7 +113,7 @@ impl Repository {
             return Ok(response);
         }
         self.authorization = self.answer_challenge(&response)?;
-        self.send(path, accept)
+        Ok(self.send(path, accept)?)
     }
 
     fn send(&self, path: &str, accept: &str) -> Result<Response<Body>, ureq::Error> {

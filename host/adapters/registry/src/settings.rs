@@ -73,8 +73,10 @@ impl OciSettings {
                 }
             }
         }
+        #[expect(deprecated, reason = "ring lacks post-quantum TLS, but aws-lc is slow to build")]
+        let provider = rustls::crypto::ring::default_provider();
         let tls = TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .unversioned_rustls_crypto_provider(Arc::new(provider))
             .root_certs(roots.into())
             .disable_verification(self.accept_invalid_certificates);
         let config = Agent::config_builder()

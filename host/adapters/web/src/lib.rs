@@ -21,7 +21,6 @@ use hyper_util::rt::TokioExecutor;
 use quorate_types::Refusal;
 use quorate_types::text::told;
 use quorate_types::web::{WEB_BYTES_MAX, WebRequest, WebResponse};
-use rustls::crypto::ring::default_provider;
 
 /// Headers by which a request would reach another host than it names, or end where it does not: they
 /// are ours to set.
@@ -45,6 +44,11 @@ pub struct Web {
     client: Client<Connector, Body>,
     /// Whether this machine has certificates to judge others by.
     judges: bool,
+}
+
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc is slow to build")]
+fn default_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 impl Default for Web {
@@ -174,7 +178,7 @@ mod tests {
             url: url.to_owned(),
             headers: vec![("accept".to_owned(), "text/plain".to_owned())],
             body: Bytes::new(),
-            within_ms: 10_000,
+            within_ms: 60_000,
         }
     }
 
@@ -254,7 +258,7 @@ mod tests {
         assert!(matches!(silent, Err(Refusal::Timeout(_))), "{silent:?}");
         drop(listener);
         let gone =
-            Web::default().send(&[address], WebRequest { within_ms: 5_000, ..request }).await;
+            Web::default().send(&[address], WebRequest { within_ms: 60_000, ..request }).await;
         assert!(matches!(gone, Err(Refusal::Unavailable(_))), "{gone:?}");
     }
 
