@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
 /// As they depend on each other.
-const PACKAGES: [&str; 4] = ["common", "host", "balancer", "agent"];
+const PACKAGES: [&str; 5] = ["common", "host", "balancer", "agent", "failure"];
 
 /// What a package says, by name: types and functions as text.
 type Said = BTreeMap<String, String>;
@@ -22,10 +22,15 @@ fn own() -> &'static Path {
 
 fn read(packages: &Path) -> Said {
     let mut resolve = Resolve::default();
-    for package in PACKAGES {
-        resolve.push_path(packages.join(package)).unwrap();
+    // The oldest contract has no failure package.
+    for package in PACKAGES.map(|name| packages.join(name)).iter().filter(|path| path.exists()) {
+        resolve.push_path(package).unwrap();
     }
     let mut said = Said::new();
+    // A component names each import and export by package and version.
+    for (_id, package) in &resolve.packages {
+        said.insert(format!("package {}", package.name), String::new());
+    }
     for (_id, interface) in &resolve.interfaces {
         let Some(name) = &interface.name else { continue };
         let package = &resolve.packages[interface.package.unwrap()].name.name;
@@ -37,6 +42,10 @@ fn read(packages: &Path) -> Said {
         }
     }
     for (_id, world) in &resolve.worlds {
+        for key in world.imports.keys() {
+            let import = resolve.name_world_key(key);
+            said.insert(format!("import {import} of world {}", world.name), String::new());
+        }
         let exports = world.exports.iter().map(|(key, item)| match (key, item) {
             (WorldKey::Interface(id), WorldItem::Interface { .. }) => {
                 resolve.interfaces[*id].name.clone().unwrap()

@@ -1,0 +1,224 @@
+//! The released public surface of the plugin SDK, as code that must keep compiling.
+//!
+//! `tests/fixtures/surface/README.md` in the repository root describes how to extend it.
+
+#![allow(deprecated, reason = "a renamed item stays available under its released name")]
+#![allow(unused_macros, reason = "the macros are shared with the client's record")]
+
+#[macro_use]
+#[path = "../../../tests/fixtures/surface/macros.rs"]
+mod macros;
+
+use std::error::Error;
+use std::fmt::Debug;
+
+use quorate_sdk::agent::{self, Agent, calls, clock, http, keys, log, output, random};
+use quorate_sdk::balancer::{self, Balancer, Columns};
+use quorate_sdk::failure::{self, Action, Failure, FailurePolicy, Heard};
+use quorate_sdk::{
+    Choices, Config, Fault, Outcome, Slot, Snapshot, SplitMix64, Tournament, choices, config,
+    reward, splitmix, tournament,
+};
+
+fields! {
+    Failure {
+        endpoint: u64, cause: failure::Cause, attempt: u32, attempts_max: u32, left_ms: u32,
+        repeatable: bool
+    }
+    Heard { silent_ms: u32, mean_ms: u32, deviation_ms: u32 }
+    Snapshot { schema: u32, applied: u64, body: Vec<u8> }
+    SplitMix64 { state: u64 }
+    agent::Work {
+        kind: agent::Kind, id: String, attempt: u32, capability: String, content_type: String,
+        input: agent::Payload, trace: String
+    }
+    agent::contract::Descriptor { name: String, capabilities: Vec<String> }
+    balancer::contract::Descriptor {
+        name: String, state_schema: u32, reads_schemas: Vec<u32>, features: Vec<String>,
+        max_batch: u32
+    }
+    calls::Request {
+        capability: String, content_type: String, body: Vec<u8>, within_ms: u32, idempotent: bool
+    }
+    failure::contract::Descriptor { name: String, state_schema: u32, reads_schemas: Vec<u32> }
+    http::Request {
+        method: String, url: String, headers: Vec<(String, String)>, body: Vec<u8>, within_ms: u32
+    }
+    http::Response { status: u16, headers: Vec<(String, String)>, body: Vec<u8> }
+    keys::Entry { value: Vec<u8>, revision: String }
+}
+
+variants! {
+    Action {
+        RetryAfter { 0: u32 }, Requeue {}, Eject { 0: u32 }, Promote {}, Isolate { 0: u32 },
+        Wait { 0: u32 }, GiveUp {}
+    }
+    Fault {
+        Invalid { 0: String }, UnsupportedSchema { 0: u32 }, OverBudget {}, Unavailable { 0: u64 },
+        Internal { 0: String }
+    }
+    Outcome { Ok {}, Error {}, Timeout {}, Refused {}, Unused {} }
+    agent::Kind { Task {}, Call {} }
+    agent::Payload { Inline { 0: Vec<u8> }, Blob { 0: (String, u64) } }
+    failure::Cause { Error {}, Timeout {}, Refused {}, Crashed {}, Lost {} }
+    keys::Expected { Anything {}, Absent {}, Unchanged { 0: String } }
+    log::Level { Debug {}, Info {}, Warn {}, Error {} }
+}
+
+traits! {
+    [Clone + Debug]
+        Choices, SplitMix64, agent::Payload, agent::Work, calls::Request, http::Request,
+        http::Response, keys::Entry, keys::Expected;
+    [Clone + Debug + Default] Tournament;
+    [Clone + Debug + Eq] Snapshot;
+    [Clone + Eq + Error] Fault;
+    [Copy + Debug] Columns<'static>;
+    [Copy + Debug + Eq] Action, Failure, Heard;
+    [Copy + Debug + Ord] Outcome, agent::Kind, failure::Cause, log::Level;
+    [Debug + Default] Config;
+}
+
+functions! {
+    fn Choices::open(&Config, u64, u64, Option<&Snapshot>) -> Result<Choices, Fault>;
+    fn Choices::draw(&mut Choices, usize) -> &[usize];
+    fn Choices::save(&Choices) -> Vec<u8>;
+    fn Columns::column(Columns<'_>, usize) -> &[i64];
+    fn Config::parse(&[u8], &[&str]) -> Result<Config, Fault>;
+    fn Config::number(&Config, &str, u64, u64) -> Result<u64, Fault>;
+    fn Config::small(&Config, &str, u32, u32) -> Result<u32, Fault>;
+    fn SplitMix64::draw(&mut SplitMix64) -> u64;
+    fn SplitMix64::below(&mut SplitMix64, u32) -> u32;
+    fn Tournament::new(Vec<i64>) -> Tournament;
+    fn Tournament::key(&Tournament, usize) -> i64;
+    fn Tournament::set(&mut Tournament, usize, i64) -> ();
+    fn Tournament::lowest(&Tournament) -> usize;
+    fn agent::load(agent::Payload, usize) -> Result<Vec<u8>, Fault>;
+    fn agent::load_blob(&str, usize) -> Result<Vec<u8>, Fault>;
+    fn agent::read_blob(&str, &mut dyn FnMut(&[u8])) -> Result<(), Fault>;
+    fn agent::reply(Vec<u8>) -> Result<agent::Payload, Fault>;
+    fn balancer::place_of(&[Slot], Slot) -> Option<usize>;
+    fn calls::call(&calls::Request) -> Result<Vec<u8>, Fault>;
+    fn clock::now_ms() -> u64;
+    fn clock::sleep_ms(u64) -> ();
+    fn failure::is_over(&Failure) -> bool;
+    fn http::send(&http::Request) -> Result<http::Response, Fault>;
+    fn keys::get(&str) -> Result<Option<keys::Entry>, Fault>;
+    fn keys::put(&str, &[u8], &keys::Expected) -> Result<Option<String>, Fault>;
+    fn keys::delete(&str, &keys::Expected) -> Result<bool, Fault>;
+    fn keys::find(&str, Option<&str>, u32) -> Result<Vec<String>, Fault>;
+    fn log::write(log::Level, &str) -> ();
+    fn output::write(&[u8]) -> Result<(), Fault>;
+    fn output::progress(u32, &str) -> ();
+    fn quorate_sdk::invalid(&str) -> Fault;
+    fn random::draw() -> u64;
+    fn reward::reward(u64, Outcome) -> Option<i32>;
+    fn reward::learned(i32, i64) -> i32;
+}
+
+functions! {
+    const fn SplitMix64::new(u64) -> SplitMix64;
+}
+
+aliases! {
+    Slot = u32;
+    agent::contract::Work = agent::Work;
+    choices::Choices = Choices;
+    config::Config = Config;
+    failure::contract::Failure = Failure;
+    splitmix::SplitMix64 = SplitMix64;
+    tournament::Tournament = Tournament;
+}
+
+const _: usize = agent::INLINE_BYTES_MAX;
+const _: u32 = balancer::BATCH_MAX;
+const _: usize = balancer::SNAPSHOT_BYTES_MAX;
+const _: usize = choices::CHOICES_MAX;
+
+/// Implements only the required items of each trait, so a new required item fails to compile.
+struct Plugin;
+
+impl Agent for Plugin {
+    const NAME: &'static str = "agent";
+    const CAPABILITIES: &'static [&'static str] = &["echo"];
+
+    fn start() -> Self {
+        Self
+    }
+
+    fn handle(&mut self, work: agent::Work) -> Result<agent::Payload, Fault> {
+        Ok(work.input)
+    }
+}
+
+impl Balancer for Plugin {
+    const NAME: &'static str = "balancer";
+    const STATE_SCHEMA: u32 = 3;
+    const FEATURES: &'static [&'static str] = &[];
+
+    fn open(_config: &Config, _seed: u64, _prior: Option<&Snapshot>) -> Result<Self, Fault> {
+        Ok(Self)
+    }
+
+    fn slots(&self) -> &[Slot] {
+        &[]
+    }
+
+    fn replace(&mut self, _slots: Vec<Slot>, _columns: Columns<'_>) {}
+
+    fn patch(&mut self, _feature: usize, _index: usize, _value: i64) {}
+
+    fn pick(&mut self, key: u64, _cost: u32) -> Option<Slot> {
+        key.try_into().ok()
+    }
+
+    fn ended(&mut self, _index: usize, _latency_us: u64, _outcome: Outcome) {}
+
+    fn save(&self) -> Vec<u8> {
+        Vec::new()
+    }
+}
+
+impl FailurePolicy for Plugin {
+    const NAME: &'static str = "failure";
+    const STATE_SCHEMA: u32 = 4;
+    const CONFIG_KEYS: &'static [&'static str] = &[];
+
+    fn open(_config: &Config, _seed: u64, _prior: Option<&Snapshot>) -> Result<Self, Fault> {
+        Ok(Self)
+    }
+
+    fn assess(&mut self, heard: &Heard) -> u32 {
+        heard.silent_ms
+    }
+
+    fn plan(&mut self, _failure: &Failure) -> Vec<Action> {
+        vec![Action::GiveUp]
+    }
+
+    fn succeeded(&mut self, _endpoint: u64) {}
+
+    fn save(&self) -> Vec<u8> {
+        Vec::new()
+    }
+}
+
+// A scope for each export, because the macros define items with the same names.
+const _: () = {
+    quorate_sdk::export_agent!(Plugin);
+};
+const _: () = {
+    quorate_sdk::export_balancer!(Plugin);
+};
+const _: () = {
+    quorate_sdk::export_failure_policy!(Plugin);
+};
+
+#[test]
+fn provided_balancer_items_keep_their_defaults() {
+    assert_eq!(<Plugin as Balancer>::READS_SCHEMAS, [3]);
+    assert_eq!(<Plugin as Balancer>::PICKS_MAX, balancer::BATCH_MAX);
+    assert_eq!(<Plugin as Balancer>::CONFIG_KEYS, [""; 0]);
+    let mut picked = Vec::new();
+    Plugin.pick_batch(7, 3, &mut picked);
+    assert_eq!(picked, [7, 8, 9]);
+}
