@@ -1,6 +1,7 @@
 //! Whole groups in one process: the same scenarios on tokio and under a seed.
 
 mod cluster;
+mod compat;
 mod full_disk;
 mod hand_over;
 mod judges;

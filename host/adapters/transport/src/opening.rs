@@ -6,6 +6,9 @@
 //! the opener has read it, the peer's reader exists. Optimistic negotiation
 //! (`V1Lazy`) alone would let a lane look open that the peer refused.
 
+#[cfg(test)]
+mod compat_tests;
+
 use std::io;
 
 use futures::future::BoxFuture;

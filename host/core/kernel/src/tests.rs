@@ -2,6 +2,7 @@
 
 mod asks;
 mod blobs;
+mod compat;
 mod employed;
 mod ends;
 mod kv;

@@ -1,6 +1,7 @@
 //! The ledger by scenario, and by a model that random histories are held against.
 
 mod compared;
+mod compat;
 mod council;
 mod delivery;
 pub(crate) mod digests;

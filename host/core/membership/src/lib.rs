@@ -28,6 +28,8 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+mod compat_tests;
 mod config;
 mod detector;
 mod errands;

@@ -6,6 +6,9 @@
 //! lost or comes late. Frames go on two lanes, each in its own order: short ones where bulk does not delay
 //! them.
 
+#[cfg(test)]
+mod compat_tests;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -28,6 +28,8 @@
 //! meet since the copy was made. Two of three nodes would have to be replaced or
 //! cut off for that.
 
+#[cfg(test)]
+mod compat_tests;
 mod elsewhere;
 mod fence;
 mod refusal;

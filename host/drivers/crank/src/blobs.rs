@@ -10,6 +10,8 @@
 //! more goes after a while: `collect`.
 
 pub(crate) mod collect;
+#[cfg(test)]
+mod compat_tests;
 mod copies;
 mod pull;
 

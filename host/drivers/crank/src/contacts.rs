@@ -21,6 +21,8 @@
 //! before who dialled by it would lose each other. These words pass before admission
 //! has told who is elsewhere, so they tell it themselves.
 
+#[cfg(test)]
+mod compat_tests;
 mod listener;
 
 use std::collections::{BTreeMap, BTreeSet};

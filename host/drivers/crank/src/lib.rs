@@ -38,6 +38,9 @@ mod members;
 pub mod post;
 pub mod queue;
 pub mod repair;
+#[cfg(test)]
+#[path = "../../../../tests/fixtures/samples.rs"]
+mod samples;
 mod watching;
 
 pub use admission::AdmissionError;

@@ -19,6 +19,8 @@
 //!
 //! A damaged snapshot beside a sound log needs less (`snapshot`).
 
+#[cfg(test)]
+mod compat_tests;
 mod copy;
 mod pharmacy;
 mod snapshot;

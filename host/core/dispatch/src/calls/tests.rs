@@ -1,5 +1,7 @@
 //! One call over two nodes, and frames that do not all arrive.
 
+mod compat;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_types::{CapabilitySet, Digest, LoadReading, TraceId};

@@ -1,0 +1,373 @@
+//! Every frame on the `Control` and `Call` lanes keeps the encoding of its frozen sample.
+
+#[path = "../../../../../tests/fixtures/samples.rs"]
+mod samples;
+#[path = "../../../../../tests/fixtures/values.rs"]
+mod values;
+
+use quorate_types::council::{Followed, Mandate};
+use quorate_types::door::{AgentFilter, Consistency, Steer, TaskFilter};
+use quorate_types::finding::Finding;
+use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
+use quorate_types::plugin::{AuditEntry, Library};
+use quorate_types::replay::{Ended, How, Recorded, Seen, Work};
+use quorate_types::rollout::{Arm, Latencies, RolloutView, Step, Turn};
+use quorate_types::view::{
+    AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
+    PolicyView, TaskPage, TaskView, Why,
+};
+use quorate_types::word::Progress;
+use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Term, Time};
+
+use self::samples::{Samples, all, check, variants, wrap};
+use self::values::*;
+use crate::frame::{Control, Done, Errand, Routed, Said, Setback, decode, encode};
+
+fn requests() -> Samples<Request> {
+    let (stale, slot) = (Consistency::Stale, || "balancer".to_owned());
+    let tasks = TaskFilter {
+        namespace: "team".into(),
+        state: Some(TaskState::Queued),
+        queue: Some("nightly".into()),
+        cursor: Some("cursor".into()),
+        limit: 50,
+    };
+    let agents = AgentFilter { namespace: Some("team".into()), capabilities: vec!["rust".into()] };
+    let mut requests = variants!(Request;
+        "submit" => Submit(submissions()),
+        "task" => Task(task(), Consistency::Linearizable),
+        "tasks" => Tasks(tasks, stale),
+        "why" => Why(task(), stale),
+        "cancel" => Cancel(task()),
+        "register" => Register(agent_spec()),
+        "heartbeat" => Beat(AGENT, INCARNATION, Some(READING)),
+        "deregister" => Deregister(AGENT, INCARNATION),
+        "retire" => Retire { agent: AGENT, incarnation: INCARNATION, reason: "why".into() },
+        "set-capabilities" => SetCapabilities {
+            agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(),
+        },
+        "note-denied" => NoteDenied { subject: "fewest".into(), why: "why".into() },
+        "progress" => Progress(task()),
+        "agents" => Agents(agents, stale),
+        "take" => Take {
+            agent: AGENT, incarnation: INCARNATION, max: 2, wait_ms: 30, holding: Some(vec![TOKEN]),
+        },
+        "renew" => Renew(task(), TOKEN),
+        "complete" => Complete(task(), TOKEN, inline()),
+        "attest" => Vouch(task(), TOKEN, failure(), SIGNATURE),
+        "fail" => Fail(task(), TOKEN, "failed".into(), true),
+        "give-back" => GiveBack(task(), TOKEN, "why".into()),
+        "membership" => Membership(MemberRequest::Level(NewLevel { to: None })),
+        "members" => Members,
+        "cluster" => Cluster,
+        "node-status" => NodeStatus,
+        "policies" => Policies(stale),
+        "kv" => Kv(vec![kv_request()]),
+        "kv-read" => KvRead(kv_reads(), stale),
+        "kv-keepalive" => KvKeep(lease()),
+        "read-barrier" => Fresh(vec![GROUP]),
+        "apply-policy" => ApplyPolicy {
+            slot: slot(),
+            name: "fewest".into(),
+            digest: DIGEST,
+            force: true,
+            allow_slow: false,
+            plan: plan(),
+            config: "{}".into(),
+        },
+        "promote-policy" => SteerPolicy { slot: slot(), epoch: EPOCH, steer: Steer::Promote },
+        "keep-policy" => SteerPolicy { slot: slot(), epoch: EPOCH, steer: Steer::Keep },
+        "roll-back-policy" => SteerPolicy { slot: slot(), epoch: EPOCH, steer: Steer::RollBack },
+        "policy-statistics" => PolicyArms,
+        "policy-canary" => PolicyTrial,
+        "decisions" => Decisions(100),
+        "change-library" => ChangeLibrary(all(library_changes()).remove(0)),
+        "library" => Library(stale),
+        "audit" => Audit(50, stale),
+        "prepare-policy" => PreparePolicy {
+            slot: slot(), digest: DIGEST, allow_slow: true, config: "{}".into(),
+        },
+    );
+    let voters = || NewVoters { group: GROUP, voters: [NODE].into() };
+    let address = ([192, 0, 2, 3], 7000).into();
+    let membership = variants!(MemberRequest;
+        "add" => Add(NewMember { id: NODE, name: "node-3".into(), peer: "peer-3".into(), address }),
+        "remove" => Remove(NODE),
+        "voters" => Voters(voters()),
+        "leader" => Lead(NewLeader { group: GROUP, to: Some(NODE) }),
+        "level" => Level(NewLevel { to: Some(9) }),
+        "reserve" => Reserve(voters()),
+    );
+    requests.extend(wrap("membership", membership, Request::Membership));
+    requests
+}
+
+fn lease_view() -> LeaseView {
+    LeaseView {
+        task: task(),
+        agent: AGENT,
+        incarnation: INCARNATION,
+        token: TOKEN,
+        policy_epoch: EPOCH,
+        term_ms: 10_000,
+        attempt: 2,
+    }
+}
+
+fn task_view() -> TaskView {
+    let finding = Finding {
+        witness: WITNESS,
+        agent: AGENT,
+        token: TOKEN,
+        spec: DIGEST,
+        result: Digest([0xd2; 32]),
+        signature: SIGNATURE,
+    };
+    TaskView {
+        id: task(),
+        spec: task_spec(),
+        state: TaskState::Completed,
+        attempts: 2,
+        failures: 1,
+        lease: Some(lease_view()),
+        result: Some(BLOB),
+        error: Some("failed".into()),
+        created: TIME,
+        finished: Some(Time(TIME.0 + 2)),
+        found: vec![finding],
+    }
+}
+
+fn task_page() -> TaskPage {
+    let states = variants!(TaskState;
+        "queued" => Queued,
+        "leased" => Leased,
+        "retrying" => Retrying,
+        "completed" => Completed,
+        "dead-letter" => DeadLetter,
+        "cancelled" => Cancelled,
+    );
+    let counts = all(states).into_iter().zip(1..).collect();
+    TaskPage { tasks: vec![task_view()], cursor: Some("cursor".into()), counts, stale: true }
+}
+
+fn why() -> Why {
+    let decision = Decision {
+        agent: AGENT,
+        policy_epoch: EPOCH,
+        policy: "fewest".into(),
+        fallback: true,
+        candidates: 3,
+        reading: READING,
+        token: TOKEN,
+        at: TIME,
+        ended: Some("failed".into()),
+    };
+    Why { task: task(), trace: TRACE, waits: Some("no agent".into()), decisions: vec![decision] }
+}
+
+fn node_view() -> NodeView {
+    let group = GroupView {
+        group: GROUP,
+        leader: Some(NodeId(1)),
+        term: Term(7),
+        voters: vec![NodeId(1), NODE],
+        learners: vec![NodeId(4)],
+        applied_index: INDEX,
+        state_digest: DIGEST,
+    };
+    let policies = [("balancer".into(), "fewest".into())].into();
+    NodeView { node: NODE, groups: vec![group], feature_level: 8, knows_level: 9, policies }
+}
+
+fn policy_view() -> PolicyView {
+    let name = || "fewest".to_owned();
+    let events = variants!(Turn;
+        "on-trial" => OnTrial,
+        "activated" => Activated,
+        "kept" => Kept,
+        "rolled-back" => RolledBack,
+        "withdrawn" => Withdrawn,
+    );
+    let step = |(note, turn)| Step {
+        index: INDEX,
+        at: TIME,
+        turn,
+        name: name(),
+        digest: DIGEST,
+        epoch: EPOCH,
+        note,
+    };
+    let rollout = RolloutView {
+        name: name(),
+        digest: DIGEST,
+        epoch: EPOCH,
+        plan: plan(),
+        stage: 1,
+        since: TIME,
+    };
+    PolicyView {
+        slot: "balancer".into(),
+        name: name(),
+        digest: DIGEST,
+        epoch: EPOCH,
+        index: INDEX,
+        adopted: [(GROUP, Index(60))].into(),
+        nodes: [(NODE, "active".into())].into(),
+        decisions: [(EPOCH, 100)].into(),
+        rollout: Some(rollout),
+        history: events.into_iter().map(step).collect(),
+    }
+}
+
+fn routing_decisions() -> Vec<Recorded> {
+    let outcomes = variants!(How;
+        "ok" => Ok,
+        "error" => Error,
+        "timeout" => Timeout,
+        "refused" => Refused,
+        "unused" => Unused,
+    );
+    let kinds = all(variants!(Work; "call" => Call, "task" => Task));
+    let recorded = |((pool, how), work)| Recorded {
+        ago_ms: 20,
+        work,
+        pool,
+        epoch: EPOCH,
+        chosen: AGENT,
+        endpoints: vec![Seen { agent: AGENT, capacity: 4, in_flight: -1, reading: READING }],
+        ended: Some(Ended { took_us: 300, how }),
+    };
+    outcomes.into_iter().zip(kinds.into_iter().cycle()).map(recorded).collect()
+}
+
+fn replies() -> Samples<Reply> {
+    let agent = AgentView {
+        id: AGENT,
+        incarnation: INCARNATION,
+        spec: agent_spec(),
+        leases: 2,
+        reading: Some(READING),
+    };
+    let member = MemberView {
+        node: NODE,
+        name: "node-3".into(),
+        peer: "peer-3".into(),
+        address: "192.0.2.3:7000".into(),
+        api: Some("127.0.0.1:7400".into()),
+        status: "alive".into(),
+        incarnation: INCARNATION,
+    };
+    let mut latencies = Latencies::default();
+    latencies.note(1500);
+    let statistics =
+        Arm { choices: 9, calls: 8, errors: 7, traps: 6, differed: 5, latencies, nodes: 3 };
+    let pinned = Mandate { slot: "balancer".into(), component: Some(DIGEST), config: "{}".into() };
+    let library = Library {
+        publishers: vec![publisher()],
+        releases: vec![release()],
+        council: Some(Followed { council: DIGEST, epoch: 1, mandates: vec![pinned] }),
+    };
+    let audit = AuditEntry {
+        index: INDEX,
+        at: TIME,
+        act: "apply".into(),
+        subject: "fewest".into(),
+        denied: Some("why".into()),
+    };
+    variants!(Reply;
+        "submitted" => Submitted(submitted()),
+        "task" => Task(Box::new(task_view()), true),
+        "tasks" => Tasks(task_page()),
+        "why" => Why(why()),
+        "registered" => Registered(AGENT, INCARNATION),
+        "progress" => Progress(Some(Progress { done_ppm: 500_000, note: "half".into() })),
+        "agents" => Agents(vec![agent]),
+        "leases" => Leases(vec![LeaseGrant { lease: lease_view(), spec: task_spec() }]),
+        "renewed" => Renewed(10_000),
+        "kv" => Kv(vec![kv_answer()]),
+        "kv-found" => KvFound(kv_found(), true),
+        "members" => Members(vec![member]),
+        "cluster" => Cluster(vec![node_view()]),
+        "node" => Node(node_view()),
+        "policies" => Policies(vec![policy_view()]),
+        "applied" => Applied(Box::new(policy_view())),
+        "policy-statistics" => Arms([(EPOCH, statistics)].into()),
+        "decisions" => Decisions(routing_decisions()),
+        "library" => Library(library),
+        "audit" => Audit(vec![audit]),
+        "done" => Done,
+    )
+}
+
+#[test]
+fn control_frames_match_frozen_samples() {
+    let mut operations = variants!(Errand;
+        "client" => Door(Box::new(Request::Members)),
+        "node-up" => NodeUp { api: Some("127.0.0.1:7400".into()), shards: 2, boot: u64::MAX },
+        "barrier" => Barrier,
+        "unused-blobs" => Unused(vec![DIGEST]),
+        "leave" => Leave,
+    );
+    operations.extend(wrap("client", requests(), |request| Errand::Door(Box::new(request))));
+    let mut results = variants!(Done;
+        "client" => Door(Box::new(Reply::Done)),
+        "node-up" => NodeUp(INCARNATION),
+        "barrier" => Barrier(INDEX),
+        "unused-blobs" => Unused(vec![DIGEST]),
+    );
+    results.extend(wrap("client", replies(), |reply| Done::Door(Box::new(reply))));
+    let mut failures = variants!(Setback;
+        "rejected" => Refused(error()),
+        "not-leader" => NotLeader(Some(NODE)),
+    );
+    failures.extend(wrap("rejected", errors(), Setback::Refused));
+
+    let mut frames = variants!(Control;
+        "request" => Ask { id: 1, group: None, errand: Errand::Barrier, within_ms: 500 },
+        "response" => Answer { id: 1, result: Err(Setback::NotLeader(None)) },
+        "alive" => Alive(vec![(AGENT, INCARNATION)]),
+        "started" => Started(vec![(task(), TOKEN)]),
+        "offer" => Offer {
+            agent: AGENT, incarnation: INCARNATION, open: 2, as_of: vec![(GROUP, INDEX)],
+        },
+        "leader-pinned" => Put(GROUP),
+    );
+    let request = |errand| Control::Ask { id: 1, group: Some(GROUP), errand, within_ms: 500 };
+    frames.extend(wrap("request", operations, request));
+    frames.extend(wrap("response", results, |done| Control::Answer { id: 1, result: Ok(done) }));
+    frames.extend(wrap("error", failures, |error| Control::Answer { id: 1, result: Err(error) }));
+    check("control-frames", &frames, encode, |frame| decode(frame).expect("a frame"));
+}
+
+#[test]
+fn call_frames_match_frozen_samples() {
+    let (call, attempt) = (CallId(77), 2);
+    let spec = Box::new(CallSpec {
+        namespace: "team".into(),
+        capabilities: vec!["echo".into()],
+        content_type: "text/plain".into(),
+        body: "hello".into(),
+        deadline_ms: 2000,
+        idempotent: true,
+        trace: TRACE,
+        // The routing key stays on the caller's node.
+        key: None,
+    });
+    let mut frames = variants!(Routed;
+        "start" => Begin {
+            call, attempt, agent: AGENT, incarnation: INCARNATION, within_ms: 500, spec,
+        },
+        "abandon" => Abandon { call, attempt },
+        "response" => Said { call, attempt, said: Said::Done(0) },
+    );
+    let responses = variants!(Said;
+        "chunk" => Chunk("hello".into()),
+        "done" => Done(5),
+        "busy" => Busy,
+        "unknown" => Unknown,
+        "failed" => Failed("why".into()),
+    );
+    frames.extend(wrap("response", responses, |said| Routed::Said { call, attempt, said }));
+    check("call-frames", &frames, encode, |frame| decode(frame).expect("a frame"));
+}

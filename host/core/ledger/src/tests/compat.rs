@@ -1,0 +1,135 @@
+//! Every log command keeps the encoding of its frozen sample.
+
+#[path = "../../../../../tests/fixtures/samples.rs"]
+mod samples;
+#[path = "../../../../../tests/fixtures/values.rs"]
+mod values;
+
+use quorate_types::kv::KvRequest;
+use quorate_types::plugin::PluginOrigin;
+
+use self::samples::{Samples, all, check, variants, wrap};
+use self::values::*;
+use crate::{
+    Activate, Advance, AgentAdoption, Assignment, AuditNote, Command, NodeDown, NodeUp, Offer,
+    PolicyAdoption, Reservation, RetireAgent, Revert, RosterMember, SetCapabilities, ShardCommand,
+    Standing, SystemCommand,
+};
+
+fn system_commands() -> Samples<SystemCommand> {
+    let member = || RosterMember {
+        id: NODE,
+        name: "node-3".into(),
+        peer: "peer-3".into(),
+        address: "192.0.2.3:7000".into(),
+    };
+    let activate = || Activate {
+        slot: "balancer".into(),
+        name: "fewest".into(),
+        digest: DIGEST,
+        world: "quorate:balancer@0.1.0".into(),
+        config: "{}".into(),
+    };
+    let origin = PluginOrigin { publisher: PUBLISHER, name: "fewest".into(), version: version() };
+    let mut commands = variants!(SystemCommand;
+        "node-up" => NodeUp(NodeUp {
+            node: NODE,
+            name: "node-3".into(),
+            api: Some("127.0.0.1:7400".into()),
+            shards: 2,
+            boot: u64::MAX,
+        }),
+        "node-down" => NodeDown(NodeDown {
+            node: NODE, incarnation: INCARNATION, reason: "why".into(),
+        }),
+        "register-agent" => RegisterAgent(agent_spec()),
+        "retire-agent" => RetireAgent(RetireAgent {
+            agent: AGENT, incarnation: INCARNATION, reason: "why".into(),
+        }),
+        "activate-policy" => ActivatePolicy(activate()),
+        "raise-feature-level" => RaiseFeatureLevel(9),
+        "seed-members" => SeedMembers(vec![member()]),
+        "admit-member" => AdmitMember(member()),
+        "remove-member" => RemoveMember(NODE),
+        "reserve-voters" => ReserveVoters(Reservation { group: GROUP, voters: [NODE].into() }),
+        "offer-policy" => OfferPolicy(Offer {
+            activate: activate(), plan: plan(), origin: Some(Box::new(origin)),
+        }),
+        "offer-policy-unsigned" => OfferPolicy(Offer {
+            activate: activate(), plan: plan(), origin: None,
+        }),
+        "advance-policy" => AdvancePolicy(Advance {
+            slot: "balancer".into(), epoch: EPOCH, stage: 1,
+        }),
+        "revert-policy" => RevertPolicy(Revert {
+            slot: "balancer".into(), epoch: EPOCH, reason: "why".into(), measured: true,
+        }),
+        "change-library" => ChangeLibrary(all(library_changes()).remove(0)),
+        "note" => Note(AuditNote {
+            act: "apply".into(), subject: "fewest".into(), denied: Some("why".into()),
+        }),
+        "set-capabilities" => SetCapabilities(SetCapabilities {
+            agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(),
+        }),
+    );
+    commands.extend(wrap("change-library", library_changes(), SystemCommand::ChangeLibrary));
+    commands
+}
+
+fn shard_commands() -> Samples<ShardCommand> {
+    let assignment = |witness| Assignment {
+        task: task(),
+        agent: AGENT,
+        incarnation: INCARNATION,
+        policy_epoch: EPOCH,
+        policy: "fewest".into(),
+        fallback: true,
+        candidates: 3,
+        reading: READING,
+        term_ms: 10_000,
+        witness,
+    };
+    let adoption = |standing| AgentAdoption {
+        agent: AGENT,
+        incarnation: INCARNATION,
+        standing,
+        reason: "why".into(),
+    };
+    let states =
+        variants!(Standing; "live" => Live, "retired" => Retired, "forgotten" => Forgotten);
+    let agents = all(states).into_iter().map(adoption).collect();
+    let anonymous = KvRequest { namespace: "team".into(), nonce: None, acts: Vec::new() };
+    variants!(ShardCommand;
+        "submit" => Submit(submissions()),
+        "assign" => Assign(vec![assignment(Some(WITNESS)), assignment(None)]),
+        "complete" => Complete { task: task(), token: TOKEN, result: inline() },
+        "attest-result" => Vouch {
+            task: task(), token: TOKEN, found: Ok(BLOB), signature: SIGNATURE,
+        },
+        "attest-failure" => Vouch {
+            task: task(), token: TOKEN, found: failure(), signature: SIGNATURE,
+        },
+        "fail" => Fail { task: task(), token: TOKEN, error: "failed".into(), retry: true },
+        "expire" => Expire { leases: vec![(task(), TOKEN)], reason: "why".into() },
+        "cancel" => Cancel(task()),
+        "adopt-agents" => AdoptAgents { from: INDEX, agents },
+        "adopt-policy" => AdoptPolicy(PolicyAdoption {
+            slot: "balancer".into(), epoch: EPOCH, name: "fewest".into(),
+        }),
+        "sweep" => Sweep,
+        "kv" => Kv(vec![kv_request(), anonymous]),
+        "kv-expire" => KvExpire(vec![lease()]),
+    )
+}
+
+#[test]
+fn log_commands_match_frozen_samples() {
+    let mut commands = wrap("system", system_commands(), Command::System);
+    commands.extend(wrap("shard", shard_commands(), Command::Shard));
+    let decode = |entry: &[u8]| {
+        let (command, stamp) = Command::decode(entry).expect("a log entry");
+        assert_eq!(stamp, TIME);
+        command
+    };
+    check("log-commands", &commands, |command| command.encode(TIME), decode);
+}

@@ -1,0 +1,116 @@
+//! Every BFT message, and the authenticated frames that carry messages, keep the encoding of
+//! their frozen samples.
+
+#[path = "../../../../../tests/fixtures/samples.rs"]
+mod samples;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_bft::{Message, Status};
+use quorate_proof::council::{
+    Certificate, Evidence, Seat, Signature, Signed, Signer, Statement, Step, VoteKey,
+};
+use quorate_proof::decision::{Batch, Decision};
+use quorate_proof::members::{Amendment, Change, Warrant};
+use quorate_types::council::Mandate;
+use quorate_types::{Digest, Lane, NodeId, cbor};
+
+use self::samples::{check, check_bytes, variants, wrap};
+use super::{Heard, Lines};
+
+const DIGEST: Digest = Digest([0xd1; 32]);
+const SIGNATURE: Signature = Signature([0x51; 64]);
+
+fn signed(step: Step, value: Option<Digest>) -> Signed {
+    let lock = value.map(|_value| 1);
+    let statement = Statement { seat: Seat(3), height: 300, round: 2, step, value, lock };
+    Signed { statement, signature: SIGNATURE }
+}
+
+fn certificate(step: Step) -> Certificate {
+    let signatures = vec![(Seat(3), SIGNATURE)];
+    Certificate { epoch: 1, height: 300, round: 2, step, value: DIGEST, signatures }
+}
+
+#[test]
+fn messages_match_frozen_samples() {
+    let (key, commands) = (VoteKey([0xa1; 32]), || vec![Bytes::from("command")]);
+    let evidence = || Evidence {
+        one: signed(Step::Prevote, Some(DIGEST)),
+        other: signed(Step::Prevote, None),
+    };
+    let eviction = || Amendment { change: Change::Evict(key), warrant: Warrant::Liar(evidence()) };
+    let batch = |amendment| -> Bytes {
+        cbor::encode(&Batch { parent: DIGEST, commands: commands(), amendment }).into()
+    };
+    let (proposal, polka) = (signed(Step::Propose, Some(DIGEST)), certificate(Step::Prevote));
+    let mut messages = variants!(Message;
+        "commands" => Commands(commands()),
+        "reconfigure" => Amend(eviction()),
+        "proposal" => Proposal {
+            signed: proposal, body: batch(Some(eviction())), polka: Some(polka.clone()),
+        },
+        "compact-proposal" => Outline {
+            signed: proposal,
+            digests: vec![DIGEST],
+            amendment: Some(Box::new(eviction())),
+            polka: Some(polka),
+        },
+        "vote" => Vote(signed(Step::Precommit, Some(DIGEST))),
+        "status" => Status(Status { height: 300, heard: vec![(2, [1, 3, 7])], named: 8 }),
+        "status-bare" => Status(Status { height: 300, heard: Vec::new(), named: 0 }),
+        "decided" => Decided(Decision {
+            certificate: certificate(Step::Precommit), body: batch(None),
+        }),
+        "evidence" => Lie(evidence()),
+    );
+    let pinned = Mandate { slot: "balancer".into(), component: Some(DIGEST), config: "{}".into() };
+    let changes = variants!(Change;
+        "admit" => Admit(key),
+        "evict" => Evict(key),
+        "replace" => Replace(key, VoteKey([0xa2; 32])),
+        "pin-policy" => Mandate(pinned),
+    );
+    messages.extend(wrap("reconfigure", changes, |change| {
+        let warrant = Warrant::Operators(certificate(Step::Precommit));
+        Message::Amend(Amendment { change, warrant })
+    }));
+    check("bft-messages", &messages, cbor::encode, |bytes| {
+        cbor::decode(bytes, bytes.len()).expect("a message")
+    });
+}
+
+/// The keys and nonces are fixed, so the samples also cover key derivation and the frame tags.
+#[test]
+fn handshake_and_tagged_frames_match_frozen_samples() {
+    let member = |id: u8| {
+        let mut member =
+            Lines::new(&[id; 32], DIGEST, NodeId(id.into()), Arc::new(move || [id; 16]));
+        let greeting = member.up(NodeId((3 - id).into()));
+        (member, Signer::from_seed([id; 32]).key(), greeting)
+    };
+    let (mut sender, sender_key, _greeting) = member(1);
+    let (mut receiver, receiver_key, greeting) = member(2);
+    let Heard::Answer(reply) = sender.hear(NodeId(2), Lane::Vote, &greeting) else {
+        panic!("a first greeting gets a reply");
+    };
+    let body = Bytes::from("message");
+    let mut send = |lane| sender.say(receiver_key, lane, &body).remove(0).1;
+    let encoded = [
+        ("greeting", greeting),
+        ("greeting-reply", reply),
+        ("vote-lane", send(Lane::Vote)),
+        ("append-lane", send(Lane::Append)),
+    ];
+    let frozen = check_bytes("bft-frames", &encoded);
+
+    let mut receive = |name: &str, lane| receiver.hear(NodeId(1), lane, frozen[name]);
+    assert!(matches!(receive("greeting-reply", Lane::Vote), Heard::Nothing));
+    for (name, lane) in [("vote-lane", Lane::Vote), ("append-lane", Lane::Append)] {
+        let Heard::Message(from, message) = receive(name, lane) else {
+            panic!("{name} is dropped")
+        };
+        assert_eq!((from, &message), (sender_key, &body));
+    }
+}

@@ -1,0 +1,33 @@
+//! The frames that exchange member lists keep the encoding of their frozen samples.
+
+use quorate_ledger::RosterMember;
+use quorate_types::{Era, Index, NodeId, cbor};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{ASK, LIST, List, head_of};
+use crate::samples::check;
+
+const GENERATION: Option<Era> = Some(Era { number: 2, mark: u128::MAX - 1 });
+
+fn check_frame<T: std::fmt::Debug + Serialize + DeserializeOwned>(name: &str, kind: u8, body: T) {
+    let head = head_of(kind);
+    let encode = |body: &T| [&head[..], &cbor::encode(body)].concat();
+    check(name, &[(name.to_owned(), body)], encode, |frame| {
+        let body = frame.strip_prefix(&head).expect("the header");
+        cbor::decode(body, body.len()).expect("a body")
+    });
+}
+
+#[test]
+fn frames_match_frozen_samples() {
+    let member = RosterMember {
+        id: NodeId(3),
+        name: "node-3".into(),
+        peer: "peer-3".into(),
+        address: "192.0.2.3:7000".into(),
+    };
+    check_frame("member-list-request", ASK, (GENERATION, Index(60)));
+    let list = List { era: GENERATION, at: Index(70_000), members: vec![member] };
+    check_frame("member-list", LIST, list);
+}
