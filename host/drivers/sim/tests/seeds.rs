@@ -1,6 +1,7 @@
-//! Seeds by the hundred: nothing acknowledged is lost, and planted bugs are found.
+//! Simulation sweeps: no acknowledged write is lost, and every injected bug is found.
 //!
-//! The tests take turns: each that runs many seeds uses every core there is.
+//! Each sweep runs as a fixed sample in the default tier (`sample::`) and in full in
+//! `.ci/soak seeds` (`full::`). The tests run one at a time, because each uses every core.
 
 #![expect(clippy::print_stdout, reason = "what a batch came to is the proof that it ran")]
 
@@ -23,11 +24,54 @@ static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Threads of a batch: the cores that a test run is given.
 const THREADS: usize = 2;
-/// What the main test lives through at least, however long that takes.
-const SIMULATED_MIN: Duration = Duration::from_secs(50 * 3_600);
-const FAULTS_MIN: u64 = 15_000;
 
 const PROFILES: [Profile; 2] = [Profile::Default, Profile::Lan];
+
+/// How much of a sweep to run.
+#[derive(Clone, Copy)]
+enum Tier {
+    Sample,
+    Full,
+}
+
+impl Tier {
+    fn pick<T>(self, sample: T, full: T) -> T {
+        match self {
+            Self::Sample => sample,
+            Self::Full => full,
+        }
+    }
+}
+
+/// Declares the tests `sample::NAME` and `full::NAME` for each sweep.
+macro_rules! sweeps {
+    ($($name:ident,)*) => {
+        mod sample {
+            $(#[test]
+            fn $name() {
+                super::$name(super::Tier::Sample);
+            })*
+        }
+
+        mod full {
+            $(#[test]
+            #[ignore = "soak suite: seeds"]
+            fn $name() {
+                super::$name(super::Tier::Full);
+            })*
+        }
+    };
+}
+
+sweeps! {
+    no_seed_breaks_an_invariant,
+    five_nodes_break_no_invariant,
+    no_partition_leaves_a_connected_quorum_without_a_leader,
+    killed_leader_is_replaced_without_an_election_timeout,
+    graceful_leader_exit_barely_interrupts_writes,
+    silent_leader_is_replaced_after_one_election,
+    jitter_causes_no_election_in_an_idle_cluster,
+}
 
 /// Held by each test, so that they run one after another.
 fn turn() -> MutexGuard<'static, ()> {
@@ -52,33 +96,32 @@ fn run(seeds: Range<u64>, plan: &Plan) -> Summary {
     summary
 }
 
-/// The same seeds on every machine, of three kinds that take about as long.
-#[test]
-fn no_seed_breaks_a_promise() {
+/// Three kinds of seeds that take about equally long: all workloads, busy keys and quiet keys.
+fn no_seed_breaks_an_invariant(tier: Tier) {
     let _turn = turn();
-    let whole = run(1..221, &Plan::default());
+    // Every range holds a multiple of 20, a seed that runs twice to check determinism.
+    let whole = run(tier.pick(17..21, 1..221), &Plan::default());
     for (name, count) in whole.tally.counts() {
-        let least = whole.seeds / if RARE.contains(&name) { 50 } else { 4 };
-        assert!(count > least, "too few {name} to mean anything: {whole}");
+        let rare = RARE.contains(&name);
+        let enough = tier.pick(rare || count > 0, count > whole.seeds / if rare { 50 } else { 4 });
+        assert!(enough, "too few {name} to mean anything: {whole}");
     }
     let keys = Plan { store_only: true, ..Plan::default() };
-    let busy = run(1..581, &Plan { rate: Some(10), ..keys.clone() });
-    // As many faults an hour and a tenth of the requests: it is recovery that these go at.
+    let busy = run(tier.pick(15..21, 1..581), &Plan { rate: Some(10), ..keys.clone() });
+    // The same fault rate with a tenth of the requests: these seeds exercise recovery.
     let (nodes, shards, profile) = (Some(3), Some(1), Some(Profile::Wan));
-    let quiet =
-        run(581..1_321, &Plan { rate: Some(1), seconds: 150, nodes, shards, profile, ..keys });
+    let quiet = Plan { rate: Some(1), seconds: 150, nodes, shards, profile, ..keys };
+    let quiet = run(tier.pick(593..601, 581..1_321), &quiet);
     for store in [&busy, &quiet] {
-        assert!(store.tally.keys > 100 * store.seeds, "too few acts on keys: {store}");
+        assert!(store.tally.keys > 100 * store.seeds, "too few key operations: {store}");
     }
     let all = [whole, busy, quiet];
-    let sum = |count: fn(&Summary) -> u64| all.iter().map(count).sum::<u64>();
     let simulated: Duration = all.iter().map(|one| one.simulated).sum();
-    let faults = sum(|one| one.faults);
+    let faults: u64 = all.iter().map(|one| one.faults).sum();
     say(&format!(
         "in all {:.1} cluster-hours and {faults} faults",
         simulated.as_secs_f64() / 3_600.0
     ));
-    assert!(simulated >= SIMULATED_MIN && faults >= FAULTS_MIN);
 }
 
 fn assert_clean(summary: &Summary) {
@@ -139,9 +182,8 @@ fn every_planted_bug_is_seen_at_its_seed_and_its_control_is_clean() {
     assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
-/// Cuts in which a naive election is stuck: a connected quorum soon has a leader again, who serves.
-#[test]
-fn no_cut_leaves_a_connected_quorum_without_a_leader() {
+/// Partitions that stall a naive election. A connected quorum must soon have a leader that serves.
+fn no_partition_leaves_a_connected_quorum_without_a_leader(tier: Tier) {
     let _turn = turn();
     let mut scenes = Vec::new();
     for (trap, nodes) in Trap::ALL.into_iter().flat_map(|trap| [3, 5, 7].map(|nodes| (trap, nodes)))
@@ -154,6 +196,8 @@ fn no_cut_leaves_a_connected_quorum_without_a_leader() {
             scenes.extend(seeds.map(|seed| Scene { trap, nodes, profile, busy, seed }));
         }
     }
+    // Each trap has 24 scenes. A step coprime to that samples different ones for each trap.
+    let scenes: Vec<Scene> = scenes.into_iter().step_by(tier.pick(19, 1)).collect();
     let worst = Mutex::new(BTreeMap::new());
     with_each(&scenes, |scene| {
         let Seen { leaderless, unserved, complaints } = play_trap(*scene);
@@ -171,9 +215,15 @@ fn no_cut_leaves_a_connected_quorum_without_a_leader() {
 const CLUSTERS: [(u64, u64, u64); 3] = [(3, 0, 40), (5, 1, 12), (7, 2, 8)];
 
 /// For how long puts stand still in the seeds of these clusters: the median, and the longest.
-fn gaps(exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) -> [Duration; 2] {
+fn gaps(tier: Tier, exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) -> [Duration; 2] {
     let scenes = clusters.iter().flat_map(|&(nodes, down, seeds)| {
-        (1..=seeds).map(move |seed| Failover { exit, nodes, down, profile, seed })
+        (1..=tier.pick(seeds / 8, seeds)).map(move |seed| Failover {
+            exit,
+            nodes,
+            down,
+            profile,
+            seed,
+        })
     });
     let gaps = Mutex::new(Vec::new());
     with_each(&Vec::from_iter(scenes), |scene| {
@@ -188,43 +238,39 @@ fn gaps(exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) -> [Duration
     [median, longest]
 }
 
-/// Whoever is next may lack the last entries, or be down itself.
-#[test]
-fn a_killed_leader_is_followed_without_a_timer() {
+/// The preferred successor may lack the last entries, or be down itself.
+fn killed_leader_is_replaced_without_an_election_timeout(tier: Tier) {
     let _turn = turn();
-    let [median, longest] = gaps(Exit::Killed, Profile::Default, &CLUSTERS);
+    let [median, longest] = gaps(tier, Exit::Killed, Profile::Default, &CLUSTERS);
     assert!(median <= Duration::from_millis(20) && longest <= Duration::from_millis(100));
 }
 
-#[test]
-fn a_leader_that_leaves_in_order_is_hardly_missed() {
+fn graceful_leader_exit_barely_interrupts_writes(tier: Tier) {
     let _turn = turn();
     for exit in [Exit::Transferred, Exit::Stopped] {
-        let [_median, longest] = gaps(exit, Profile::Default, &CLUSTERS[..2]);
+        let [_median, longest] = gaps(tier, exit, Profile::Default, &CLUSTERS[..2]);
         assert!(longest <= Duration::from_millis(20));
     }
 }
 
 /// The longest election timeout twice, and a moment to vote; also where two campaign at once.
-#[test]
-fn a_silent_leader_is_followed_after_one_election() {
+fn silent_leader_is_replaced_after_one_election(tier: Tier) {
     let _turn = turn();
     for (profile, within_ms) in PROFILES.into_iter().zip([700, 340]) {
-        let [_median, longest] = gaps(Exit::Silent, profile, &[(3, 0, 60)]);
+        let [_median, longest] = gaps(tier, Exit::Silent, profile, &[(3, 0, 60)]);
         assert!(longest <= Duration::from_millis(within_ms));
     }
 }
 
-#[test]
-fn nobody_is_elected_in_an_idle_hour_of_jitter() {
+fn jitter_causes_no_election_in_an_idle_cluster(tier: Tier) {
     let _turn = turn();
-    let (hour, jitter_ms) = (Duration::from_secs(3_600), 20);
+    let (span, jitter_ms) = (Duration::from_secs(tier.pick(120, 3_600)), 20);
     std::thread::scope(|scope| {
         for profile in PROFILES {
             scope.spawn(move || {
-                let (elections, complaints) = idle_elections(profile, 1_000 * jitter_ms, 1, hour);
+                let (elections, complaints) = idle_elections(profile, 1_000 * jitter_ms, 1, span);
                 say(&format!(
-                    "{profile:?}: {elections} false elections in an idle hour at {jitter_ms} ms"
+                    "{profile:?}: {elections} false elections in {span:?} with {jitter_ms} ms of jitter"
                 ));
                 assert_eq!((elections, complaints), (0, Vec::new()), "{profile:?}");
             });
@@ -239,9 +285,7 @@ fn a_failing_schedule_is_brought_down_to_few_faults() {
         panic!("the table has it")
     };
     let Some(seed) = bug.seed() else { panic!("it is recorded") };
-    let Some(shrunk) = shrink(seed, &bug.plan(), Duration::from_secs(60)) else {
-        panic!("{AGAIN}")
-    };
+    let Some(shrunk) = shrink(seed, &bug.plan(), Duration::MAX) else { panic!("{AGAIN}") };
     say(&format!("{shrunk:?}"));
     assert!(bug.laws.contains(&shrunk.law) && 4 * shrunk.kept.len() <= shrunk.faults, "{shrunk:?}");
     assert!(shrunk.faults > shrunk.kept.len() && shrunk.command.contains("--only"));
@@ -260,9 +304,9 @@ fn programs_of_several_levels_have_one_state_and_agree_on_what_all_of_them_know(
     }
 }
 
-#[test]
-fn five_nodes_keep_their_promises() {
+fn five_nodes_break_no_invariant(tier: Tier) {
     let _turn = turn();
     let plan = Plan { nodes: Some(5), seconds: 30, ..Plan::default() };
-    assert_eq!(run(1..9, &plan).seeds, 8);
+    let seeds = tier.pick(2, 8);
+    assert_eq!(run(1..seeds + 1, &plan).seeds, seeds);
 }

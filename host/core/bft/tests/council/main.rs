@@ -24,11 +24,11 @@ const THREADS: usize = 2;
 /// followed.
 const SCENARIOS: [(u8, u64); 3] = [(4, 6_000), (7, 2_000), (10, 2_000)];
 
-/// Of a hundred scenarios so many are run; `QUORATE_SCENARIOS_PERCENT` says another number.
-#[expect(clippy::disallowed_methods, reason = "how many is up to whoever runs them")]
+/// The percentage of the scenarios to run. `.ci/soak councils` sets `QUORATE_SCENARIOS_PERCENT` to 100.
+#[expect(clippy::disallowed_methods, reason = "the test tier sets the sample size")]
 fn percent() -> u64 {
     let asked = std::env::var("QUORATE_SCENARIOS_PERCENT").ok();
-    asked.and_then(|percent| percent.parse().ok()).unwrap_or(100)
+    asked.and_then(|percent| percent.parse().ok()).unwrap_or(2)
 }
 
 /// One of all, by chance.
@@ -59,19 +59,20 @@ fn run_with(members: u8, seed: u64, liars: usize, faults: Faults) -> World {
 fn liars_change_nothing() {
     for (members, wanted) in SCENARIOS {
         let wanted = wanted * percent() / 100;
-        let (next, total) = (AtomicU64::new(0), Mutex::new([0_u64; 4]));
-        std::thread::scope(|scope| {
-            for _thread in 0..THREADS {
-                scope.spawn(|| {
-                    while total.lock().unwrap()[0] < wanted {
-                        let counts = judged(members, next.fetch_add(1, Ordering::Relaxed));
-                        let mut total = total.lock().unwrap();
-                        (0..4).for_each(|at| total[at] += counts[at]);
-                    }
-                });
+        let total = Mutex::new([0_u64; 4]);
+        // Each batch replaces the scenarios that did not count, so the seeds that run do not depend on
+        // thread scheduling.
+        let [counted, all, heights, named] = loop {
+            let so_far @ [counted, all, ..] = *total.lock().unwrap();
+            if counted == wanted {
+                break so_far;
             }
-        });
-        let [counted, all, heights, named] = total.into_inner().unwrap();
+            for_each(wanted - counted, |number| {
+                let counts = judged(members, all + number);
+                let mut total = total.lock().unwrap();
+                (0..4).for_each(|at| total[at] += counts[at]);
+            });
+        };
         say(&format!(
             "{members} members: {counted} scenarios of {all} count, {heights} heights, {named} liars named"
         ));
@@ -84,7 +85,7 @@ fn liars_change_nothing() {
 #[test]
 fn who_says_two_things_is_named_by_everybody() {
     for members in [4, 7, 10] {
-        for seed in 0..50 {
+        for seed in 0..(50 * percent() / 100).max(6) {
             let liar = members - 1 - u8::try_from(seed % 3).unwrap();
             let mut world = World::new(members, Rng::new(seed));
             world.corrupt(liar, Character::Equivocator);
