@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::guests;
-use crate::stage::{WITHIN, agent, client, lay_out, quorate, terms};
+use crate::stage::{WITHIN, advances, agent, checks_timing, client, lay_out, quorate, terms};
 use quorate_cli::local::LocalCluster;
 use quorate_client::{CallRequest, Client, PolicySource, PolicyTerms};
+use quorate_types::door::Consistency;
 use quorate_types::{EventKind, Payload, TaskId, TaskSpec, TaskState};
 
 /// Says where it is, takes its time, and answers with one letter.
@@ -78,7 +79,12 @@ async fn a_new_version_takes_over_and_work_in_hand_ends_as_it_began() {
         let task = house.submit().await;
         let deadline = Instant::now() + WITHIN;
         while house.client.progress(task).await.expect("they serve").is_none() {
-            assert!(Instant::now() < deadline, "it does not begin");
+            // On a stalled machine the task can finish between two polls.
+            let read = house.client.task(task, Consistency::Linearizable).await;
+            if read.expect("the task exists").task.state == TaskState::Completed {
+                break;
+            }
+            assert!(Instant::now() < deadline, "the task does not start");
         }
         begun.push(task);
     }
@@ -195,8 +201,10 @@ async fn hostile_agents_cost_no_other_work_and_no_leader() {
     let answered = Arc::new(AtomicU64::new(0));
     let (client, counted) = (house.client.clone(), Arc::clone(&answered));
     let others = tokio::spawn(async move {
+        let mut call = CallRequest::new("echo", "x");
+        call.deadline = WITHIN;
         loop {
-            let reply = client.call(&CallRequest::new("echo", "x")).await;
+            let reply = client.call(&call).await;
             assert_eq!(reply.expect("no call of another agent fails").body, "x");
             counted.fetch_add(1, Ordering::Relaxed);
         }
@@ -210,7 +218,7 @@ async fn hostile_agents_cost_no_other_work_and_no_leader() {
     for (misdeed, end, imports, handle) in MISDEEDS {
         apply(guests::agent(imports, handle)).await;
         let mut call = CallRequest::new("dig", "x");
-        call.deadline = Duration::from_millis(500);
+        call.deadline = if end == LATE { Duration::from_millis(500) } else { WITHIN / 4 };
         let deadline = Instant::now() + WITHIN;
         // A node may have the version before for a moment, or its agent wait after a crash.
         while let said = house.client.call(&call).await.map_err(|error| error.to_string())
@@ -218,16 +226,12 @@ async fn hostile_agents_cost_no_other_work_and_no_leader() {
         {
             assert!(Instant::now() < deadline, "one that {misdeed}: {said:?}");
         }
-        let so_far = answered.load(Ordering::Relaxed);
-        let goes_on = async {
-            while answered.load(Ordering::Relaxed) < so_far + 20 {
-                tokio::task::yield_now().await;
-            }
-        };
-        let went_on = tokio::time::timeout(WITHIN, goes_on).await;
-        assert!(went_on.is_ok() && !others.is_finished(), "others stand still: it {misdeed}");
+        advances(&format!("calls beside an agent that {misdeed}"), &answered, 20).await;
+        assert!(!others.is_finished(), "a call failed beside an agent that {misdeed}");
     }
-    assert_eq!(terms(&house.client).await, before, "no leader missed a heartbeat");
+    if checks_timing() {
+        assert_eq!(terms(&house.client).await, before, "a leader missed its heartbeats");
+    }
     apply(good).await;
     let task = house.submit().await;
     assert_eq!(house.result(task).await, b"a", "whoever has its place next is not held to account");

@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use crate::stage::{WITHIN, client, lay_out_shards, quorate, until};
 use quorate_cli::local::LocalCluster;
@@ -134,7 +133,7 @@ async fn write(client: &Client, value: &str) -> (Token, Revision) {
     for key in KEYS {
         (last, _) = link.put(SPACE, key, value.into()).await.expect("put");
     }
-    let guard = link.lock(SPACE, "app/lock", Duration::from_secs(5)).await.expect("free");
+    let guard = link.lock(SPACE, "app/lock", WITHIN).await.expect("free");
     let token = guard.token();
     guard.release().await.expect("given up");
     (token, last)

@@ -214,11 +214,12 @@ impl House {
         Self { client, cluster, dir }
     }
 
-    /// A task until its end. A bad agent may run for half a second, and is not asked again.
+    /// Runs one attempt of a task. Only the looping agent gets a short run timeout.
     async fn task(&self, capability: &str) -> TaskView {
+        let run_ms = if capability == "loop" { 500 } else { 30_000 };
         let spec = TaskSpec {
             capabilities: vec![capability.to_owned()],
-            timeouts: Timeouts { run_ms: Some(500), ..Timeouts::default() },
+            timeouts: Timeouts { run_ms: Some(run_ms), ..Timeouts::default() },
             retry: Retry { attempts_max: 1, ..Retry::default() },
             ..TaskSpec::default()
         };

@@ -14,7 +14,10 @@ use quorate_types::kv::Value;
 use quorate_types::plugin::LibraryChange;
 use quorate_types::{Digest, cbor};
 
-use crate::stage::{Program, WITHIN, client, comes, lay_out, quorate};
+use crate::stage::{
+    Program, WITHIN, advances, checks_timing, client, client_with_timeout, comes, lay_out, quorate,
+    scale,
+};
 
 pub(crate) const FAULTY: &str = env!("CARGO_BIN_EXE_quorate-faulty");
 /// Who have something to be decided at once.
@@ -30,14 +33,8 @@ struct Cast {
     quorum: usize,
 }
 
-/// Fewer decisions a second prove nothing, where the machine has nothing else to do.
+/// Minimum decisions per second in the timing suite.
 const RATE_MIN: f64 = 100.0;
-
-/// `QUORATE_COUNCIL_SECONDS`, for which the machine is to be quiet.
-fn asked() -> Option<Duration> {
-    let seconds = std::env::var("QUORATE_COUNCIL_SECONDS").ok()?;
-    Some(Duration::from_secs(seconds.parse().expect("a number of seconds")))
-}
 
 pub(crate) fn motion(client: u64, number: u64) -> Motion {
     let value = Value::from(format!("{client} wants {number}").as_str());
@@ -73,6 +70,7 @@ async fn four_decide_although_one_lies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn seven_decide_although_one_lies_and_another_is_killed() {
     decide(Cast { seats: 7, liar: 1, killed: Some(3), quorum: 5 }).await;
 }
@@ -93,7 +91,9 @@ async fn a_slot_takes_what_was_decided_and_no_forgery() {
     };
     let folder = dir.path().display();
     let by = format!("--genesis {folder}/node-1/council/genesis.toml --operator {folder}/operator");
-    let none = client.council_decisions(0, None, 1, u64::MAX).await.expect("an answer in time");
+    // This long poll lasts for most of the client's timeout.
+    let follower = client_with_timeout(cluster.urls(), cluster.token(), Duration::from_secs(10));
+    let none = follower.council_decisions(0, None, 1, u64::MAX).await.expect("an answer in time");
     assert_eq!(none.decisions, [], "nothing was decided, and who follows is told so");
     done("policy apply round-robin");
     done(&format!("bft slot balancer --takes least-used {by}"));
@@ -142,7 +142,7 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let honest: Vec<String> = [0, 2].map(|at: usize| urls[at].clone()).to_vec();
 
-    let span = asked().unwrap_or(Duration::from_secs(10));
+    let half = scale("QUORATE_COUNCIL_DECISIONS", 600).div_ceil(2);
     let (over, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let begun = Instant::now();
     let clients = (0..CLIENTS).map(|number| {
@@ -162,7 +162,7 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
         })
     });
     let clients: Vec<_> = clients.collect();
-    tokio::time::sleep(span / 2).await;
+    advances("decisions", &count, half).await;
     if let Some(killed) = killed {
         nodes[killed].signal("KILL");
         nodes[killed].end();
@@ -171,7 +171,13 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
     if let Some(killed) = killed {
         nodes[killed] = start(killed);
     }
-    tokio::time::sleep(span / 2).await;
+    advances("decisions in the second half", &count, half).await;
+    // The load continues until the honest members have evidence of the equivocation.
+    for url in &honest {
+        let client = client([url.clone()], &token);
+        let named = async || client.council().await.expect("a status").liars.pop();
+        comes("evidence against the Byzantine member", named).await;
+    }
     over.store(true, Ordering::Relaxed);
     let (mut wanted, mut last) = (BTreeMap::new(), 0);
     for (number, client) in (0..).zip(clients) {
@@ -185,7 +191,7 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
         "{seats} members: {all} decisions, {rate:.0} a second, {} of them in the second half",
         all - before
     );
-    assert!(asked().is_none() || rate >= RATE_MIN, "void: {rate:.0} decisions a second");
+    assert!(!checks_timing() || rate >= RATE_MIN, "only {rate:.0} decisions per second");
     assert!(all > before, "it goes on without the one that was killed");
 
     // All that was acknowledged is decided once, and everywhere the same.
@@ -205,12 +211,7 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
     // Who has lied is named everywhere, and nobody else.
     let mut standings = Vec::new();
     for url in &honest {
-        let client = client([url.clone()], &token);
-        let named = async || {
-            let standing = client.council().await.expect("it tells");
-            (!standing.liars.is_empty()).then_some(standing)
-        };
-        standings.push(comes("the liar's name", named).await);
+        standings.push(client([url.clone()], &token).council().await.expect("a status"));
     }
     let standing = &standings[0];
     for standing in &standings {

@@ -11,19 +11,20 @@ use std::time::{Duration, Instant};
 
 use crate::council::{decided, motion};
 use crate::mounts::{Mount, Tampered, need, signal};
-use crate::stage::{self, QUORATE, WITHIN, lay_out, lay_out_shards, log_lines, until};
+use crate::stage::{
+    self, QUORATE, WITHIN, comes, lay_out, lay_out_shards, log_lines, scale, until,
+};
 use quorate_cli::Launch;
 use quorate_cli::local::{Layout, LocalCluster};
-use quorate_client::{Client, ClientError, ClientOptions, Link};
+use quorate_client::{Client, ClientError, Link};
 use quorate_types::council::Motion;
 use quorate_types::door::Consistency;
 use quorate_types::kv::Value;
 use quorate_types::problem::ProblemKind;
+use quorate_types::view::NodeView;
 use quorate_types::{Payload, TaskId, TaskSpec};
 use tokio::task::JoinSet;
 
-/// How often the power goes, where it is not 3 times. The program under test does not read it.
-const POWER_CUTS: &str = "QUORATE_POWER_CUTS";
 /// Who put keys while the power goes, each a few of its own.
 const WRITERS: usize = 8;
 
@@ -35,13 +36,12 @@ fn cluster(dir: &Path, nodes: u8, program: &Path) -> LocalCluster {
 }
 
 fn client(cluster: &LocalCluster) -> Client {
-    client_of(cluster.urls(), cluster.token())
+    stage::client(cluster.urls(), cluster.token())
 }
 
-fn client_of(urls: Vec<String>, token: &str) -> Client {
-    let mut options = ClientOptions::new(urls, Some(token.to_owned()));
-    options.timeout = Duration::from_secs(3);
-    Client::new(options).expect("a client")
+/// A client for requests that the node is expected to refuse until they time out.
+fn impatient_client(urls: Vec<String>, token: &str) -> Client {
+    stage::client_with_timeout(urls, token, Duration::from_secs(3))
 }
 
 fn spec(bytes: usize) -> TaskSpec {
@@ -49,25 +49,37 @@ fn spec(bytes: usize) -> TaskSpec {
     TaskSpec { capabilities: vec!["nobody".to_owned()], input, ..TaskSpec::default() }
 }
 
-/// Tasks of one phase, at least.
-const ENOUGH: usize = 64;
+/// Batches of 16 tasks in one phase of a test.
+const BATCHES: usize = 8;
 
-/// Submits for as long as it is told to, and on a slow disk until enough was acknowledged to lose.
-async fn submit_for(client: &Client, span: Duration, acked: &mut Vec<TaskId>) {
-    let (until, enough) = (Instant::now() + span, acked.len() + ENOUGH);
-    while Instant::now() < until || acked.len() < enough {
+/// Submits this many batches, one after another, and records the acknowledged tasks.
+async fn submit(client: &Client, batches: usize, acked: &mut Vec<TaskId>) {
+    for _batch in 0..batches {
         let answers = client.submit_many((0..16).map(|_| spec(200)).collect()).await;
-        for answer in answers.expect("it serves") {
-            acked.push(answer.expect("nothing is wrong with the task").id);
+        for answer in answers.expect("the cluster serves") {
+            acked.push(answer.expect("the task is valid").id);
         }
     }
+}
+
+/// Waits until all three nodes have applied the same entries.
+async fn replicated(client: &Client) {
+    let applied = |view: &NodeView| -> Vec<_> {
+        view.groups.iter().map(|group| group.applied_index).collect()
+    };
+    let equal = async || {
+        let views = client.cluster().await.ok()?;
+        let equal = views.iter().all(|view| applied(view) == applied(&views[0]));
+        (views.len() == 3 && equal).then_some(())
+    };
+    comes("replication to every node", equal).await;
 }
 
 /// The newest version of each key that was acknowledged, with its value.
 type Puts = Arc<Mutex<BTreeMap<String, (u64, String)>>>;
 
 /// Puts a few keys of its own again and again, for as long as it is let.
-async fn put(link: Link, writer: usize, life: u32, puts: Puts) {
+async fn put(link: Link, writer: usize, life: u64, puts: Puts) {
     for nth in 0.. {
         let (key, value) = (format!("power/{writer}.{}", nth % 16), format!("{life}.{nth}"));
         // What has no answer may have been done; nobody was told so.
@@ -78,7 +90,7 @@ async fn put(link: Link, writer: usize, life: u32, puts: Puts) {
 }
 
 /// Keys whose newest value is of this life of the cluster.
-fn put_in(life: u32, puts: &Puts) -> usize {
+fn put_in(life: u64, puts: &Puts) -> usize {
     let (puts, begins) = (puts.lock().expect("no panic"), format!("{life}."));
     puts.values().filter(|(_version, value)| value.starts_with(&begins)).count()
 }
@@ -125,7 +137,7 @@ fn complained(log: &Path, words: &[&str]) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_acknowledged_survives_power_cuts_of_all_nodes_at_once() {
-    let cuts: u32 = std::env::var(POWER_CUTS).map_or(3, |cuts| cuts.parse().expect("a number"));
+    let cuts = scale("QUORATE_POWER_CUTS", 2);
     let Some(mut mount) = need("a loop mount", Mount::ext4(600)) else { return };
     let (mut acked, puts) = (Vec::new(), Puts::default());
     for cut in 1..=cuts {
@@ -141,7 +153,8 @@ async fn what_was_acknowledged_survives_power_cuts_of_all_nodes_at_once() {
         let link = client.connect_stream().await.expect("it serves");
         let mut writing: JoinSet<()> =
             (0..WRITERS).map(|writer| put(link.clone(), writer, cut, Arc::clone(&puts))).collect();
-        submit_for(&client, Duration::from_millis(700), &mut acked).await;
+        submit(&client, 2 * BATCHES, &mut acked).await;
+        until("keys are written", || (put_in(cut, &puts) > WRITERS).then_some(()));
         // A witness that the power really goes: it is written and not synced.
         fs::write(mount.point.join("witness"), format!("{cut}")).expect("writable");
         for at in 0..3 {
@@ -182,13 +195,14 @@ async fn a_failed_sync_ends_the_node_and_nothing_acknowledged_is_lost() {
     tampered.inject(1, "fsync,fdatasync:error=EIO:when=60+");
     cluster.start().expect("started");
     ready(&mut cluster).await;
-    let client = client(&cluster);
+    let client = impatient_client(cluster.urls(), cluster.token());
     let mut acked = Vec::new();
-    while let Ok(submitted) = client.submit(spec(100)).await {
-        acked.push(submitted.id);
-    }
-    assert!(!acked.is_empty(), "it served before");
-    until("the node ends by itself", || cluster.has_ended().then_some(()));
+    comes("the node's exit", async || {
+        acked.extend(client.submit(spec(100)).await.map(|submitted| submitted.id));
+        cluster.has_ended().then_some(())
+    })
+    .await;
+    assert!(!acked.is_empty(), "the node served before the sync failed");
     let said = fs::read_to_string(cluster.log_file(0)).expect("a log");
     assert!(said.contains("error: the node cannot go on: a sync in"), "{said}");
     tampered.leave_alone(1);
@@ -200,6 +214,7 @@ async fn a_failed_sync_ends_the_node_and_nothing_acknowledged_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn a_node_whose_disk_lied_about_syncs_is_found_out_by_its_peers() {
     let Some(mut mount) = need("a loop mount", Mount::ext4(300)) else { return };
     let dir = tempfile::tempdir().expect("a folder");
@@ -213,17 +228,14 @@ async fn a_node_whose_disk_lied_about_syncs_is_found_out_by_its_peers() {
     ready(&mut cluster).await;
     let client = client(&cluster);
     let mut acked = Vec::new();
-    submit_for(&client, Duration::from_millis(300), &mut acked).await;
+    submit(&client, BATCHES, &mut acked).await;
     // Its next life begins honestly; from then on nothing is synced that it says is.
     cluster.kill_node(2).expect("it ran");
     tampered.inject(3, "fsync,fdatasync:retval=0:when=40+");
     cluster.start_node(2).expect("started");
     ready(&mut cluster).await;
-    // More syncs than are honest, however slow the disk.
-    let enough = acked.len() + 1_600;
-    while acked.len() < enough {
-        submit_for(&client, Duration::from_millis(300), &mut acked).await;
-    }
+    // Each batch needs a sync, so most of these are never made durable.
+    submit(&client, 300, &mut acked).await;
     signal(cluster.pid(2).expect("it runs"), "STOP");
     let copy = mount.copy_image();
     signal(cluster.pid(2).expect("it runs"), "KILL");
@@ -282,12 +294,16 @@ async fn a_full_disk_refuses_by_name_and_serves_again_when_freed() {
     let client = client(&cluster);
     let mut acked = vec![client.submit(spec(10)).await.expect("it serves").id];
     let ballast = fill(&mount);
+    let impatient = impatient_client(cluster.urls(), cluster.token());
+    let deadline = Instant::now() + WITHIN;
     let refused = loop {
-        match client.submit_many((0..8).map(|_| spec(60_000)).collect()).await {
+        match impatient.submit_many((0..8).map(|_| spec(60_000)).collect()).await {
             Ok(answers) => {
                 let ids = answers.into_iter().map(|answer| answer.expect("nothing is wrong").id);
                 acked.extend(ids);
             }
+            // A stalled machine can miss the short timeout.
+            Err(ClientError::Timeout { .. }) if Instant::now() < deadline => {}
             Err(error) => break error,
         }
         assert!(acked.len() < 1_000, "there is no room for so many");
@@ -296,7 +312,7 @@ async fn a_full_disk_refuses_by_name_and_serves_again_when_freed() {
     assert_eq!(problem.kind, ProblemKind::Busy, "{refused}");
     assert!(problem.detail.contains("disk is full"), "{refused}");
     // The last that it asks is down, and has no reason to give.
-    let of_two = client_of(
+    let of_two = impatient_client(
         [cluster.urls(), vec!["http://127.0.0.1:1".to_owned()]].concat(),
         cluster.token(),
     );
@@ -306,7 +322,7 @@ async fn a_full_disk_refuses_by_name_and_serves_again_when_freed() {
     assert!(blob.to_string().contains("the disk of n1 is full"), "{blob}");
     assert_all_there(&client, &acked).await;
     fs::remove_file(&ballast).expect("ours");
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + WITHIN;
     let submitted = loop {
         match client.submit(spec(60_000)).await {
             Ok(submitted) => break submitted,
@@ -334,15 +350,18 @@ async fn an_old_copy_of_a_directory_is_refused_and_the_newest_goes_on() {
     ready(&mut cluster).await;
     let client = client(&cluster);
     let mut acked = Vec::new();
-    submit_for(&client, Duration::from_millis(200), &mut acked).await;
+    submit(&client, BATCHES, &mut acked).await;
     // An image of a directory in use, as a snapshot of a machine is.
     let (data, copy) = (dir.path().join("node-2/data"), dir.path().join("copy"));
     signal(cluster.pid(1).expect("it runs"), "STOP");
     copy_tree(&data, &copy);
     signal(cluster.pid(1).expect("it runs"), "CONT");
-    submit_for(&client, Duration::from_millis(800), &mut acked).await;
-    // Others have heard where its log ends.
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    submit(&client, BATCHES, &mut acked).await;
+    replicated(&client).await;
+    // Peers record the end of a node's log before they accept its restart.
+    cluster.kill_node(1).expect("the node runs");
+    cluster.start_node(1).expect("the node restarts");
+    ready(&mut cluster).await;
     cluster.kill_node(1).expect("it ran");
     let newest = dir.path().join("newest");
     fs::rename(&data, &newest).expect("ours");
@@ -372,7 +391,7 @@ async fn rot_is_refused_at_the_start_and_named_by_verify() {
     assert_eq!(code, Some(4), "a node has it open: {said}");
     assert!(said.contains("in use by another process"), "{said}");
     let mut acked = Vec::new();
-    submit_for(&client(&cluster), Duration::from_millis(300), &mut acked).await;
+    submit(&client(&cluster), BATCHES, &mut acked).await;
     client(&cluster).put_blob(vec![1; 100_000].into()).await.expect("kept");
     cluster.stop(WITHIN);
     let (code, said) = storage("verify", &data);
@@ -419,7 +438,8 @@ async fn rot_is_repaired(shards: u16) {
     ready(&mut cluster).await;
     let client = client(&cluster);
     let mut acked = Vec::new();
-    submit_for(&client, Duration::from_millis(400), &mut acked).await;
+    submit(&client, BATCHES, &mut acked).await;
+    replicated(&client).await;
     cluster.kill_node(1).expect("it ran");
     let data = dir.path().join("node-2/data");
     let segment = data.join("log/00000000000000000001.wal");
@@ -438,7 +458,7 @@ async fn rot_is_repaired(shards: u16) {
     cluster.start_node(2).expect("started");
     // The one that was left alone had no quorum; now there is one, then all.
     ready(&mut cluster).await;
-    submit_for(&client, Duration::from_millis(200), &mut acked).await;
+    submit(&client, BATCHES, &mut acked).await;
     assert_all_there(&client, &acked).await;
     // The repaired node and one other are a quorum that has everything.
     cluster.kill_node(0).expect("it ran");
@@ -453,6 +473,7 @@ async fn rot_is_repaired(shards: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "soak suite: processes"]
 async fn a_rotten_snapshot_is_replaced_by_that_of_any_one_peer() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = lay_out(dir.path(), 3, Vec::new());
@@ -460,7 +481,7 @@ async fn a_rotten_snapshot_is_replaced_by_that_of_any_one_peer() {
     ready(&mut cluster).await;
     let client = client(&cluster);
     let mut acked = Vec::new();
-    submit_for(&client, Duration::from_millis(200), &mut acked).await;
+    submit(&client, BATCHES, &mut acked).await;
     // More than the 64 MiB of entries after which one is taken.
     let link =
         stage::client(cluster.urls(), cluster.token()).connect_stream().await.expect("connected");

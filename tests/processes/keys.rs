@@ -9,8 +9,12 @@ use crate::history::caller::Caller;
 use crate::history::judge::{Judged, judge};
 use crate::history::meter::Meter;
 use crate::history::recorder::{Asker, Load, Recorder};
-use crate::stage::{Program, QUORATE, WITHIN, client, lay_out, until};
+use crate::mounts::signal;
+use crate::stage::{
+    Program, QUORATE, WITHIN, advances, checks_timing, client, comes, lay_out, until,
+};
 use quorate_cli::local::LocalCluster;
+use quorate_client::Client;
 use quorate_types::Time;
 use quorate_types::door::Consistency;
 use quorate_types::history::{Asked, End, History};
@@ -23,6 +27,15 @@ async fn started(dir: &std::path::Path) -> LocalCluster {
     cluster.start().expect("started");
     cluster.wait_all_ready(WITHIN).await.expect("ready");
     cluster
+}
+
+/// Waits until a node reports itself as leader, and returns its index in the cluster.
+async fn leader_index(client: &Client) -> usize {
+    let leader = comes("a leader", async || {
+        let views = client.cluster().await.ok()?;
+        views.iter().find_map(|view| view.groups.first()?.leader.filter(|id| *id == view.node))
+    });
+    usize::try_from(leader.await.0).expect("a small id") - 1
 }
 
 /// Runs `quorate` against a cluster.
@@ -84,10 +97,11 @@ async fn a_command_runs_under_a_lock_with_a_token_that_grows() {
     assert_eq!(code(&under("exit 7")), Some(7), "it ends as its command does");
     assert!(token() > first);
 
-    // The first holder is killed without a word while another waits.
+    // The holder is killed while another process waits. The TTL is far longer than the test's
+    // deadline, so only the connection reset can release the lock in time.
     let url = cluster.urls().join(",");
     let arguments =
-        ["--url", &url, "--token", cluster.token(), "lock", "app/lock", "--ttl", "60", "--"];
+        ["--url", &url, "--token", cluster.token(), "lock", "app/lock", "--ttl", "600", "--"];
     let script = |script| [&arguments[..], &["sh", "-c", script]].concat();
     let log = dir.path().join("holder");
     let mut holder = Program::start(&script("echo held; exec sleep 60"), log, &[]);
@@ -97,9 +111,9 @@ async fn a_command_runs_under_a_lock_with_a_token_that_grows() {
     until("the waiter waits", || one_waits(&cluster, "lock"));
     let killed = Instant::now();
     holder.signal("KILL");
-    assert_eq!(waiter.first_line(), "held\n");
-    assert!(killed.elapsed() < Duration::from_secs(20), "by its reset and not by its term");
     assert!(waiter.end().success());
+    assert_eq!(waiter.first_line(), "held\n");
+    assert!(!checks_timing() || killed.elapsed() < Duration::from_secs(20), "slow lock handover");
 }
 
 /// Starts `quorate` against a cluster, and gives the JSON that it prints, line by line.
@@ -148,8 +162,7 @@ async fn each_put_is_done_once_though_the_leader_is_killed() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = started(dir.path()).await;
     let client = client(cluster.urls(), cluster.token());
-    let leader = client.cluster().await.expect("told")[0].groups[0].leader.expect("elected");
-    let place = usize::try_from(leader.0).expect("small") - 1;
+    let leader = leader_index(&client).await;
     let link = client.connect_stream().await.expect("connected");
     let mut putting = tokio::task::JoinSet::new();
     for client in 0..4 {
@@ -166,25 +179,41 @@ async fn each_put_is_done_once_though_the_leader_is_killed() {
             loop {
                 let read = link.get(SPACE, "app/a", Consistency::Stale).await.expect("read").0;
                 if read.is_some_and(|record| record.version >= PUTS / 4) {
-                    break cluster.kill_node(place).expect("killed");
+                    break cluster.kill_node(leader).expect("killed");
                 }
             }
         },
         async { while putting.join_next().await.is_some_and(|one| one.is_ok()) {} }
     );
-    assert!(half.elapsed() < WITHIN);
+    assert!(!checks_timing() || half.elapsed() < WITHIN);
     let (found, _) = link.get(SPACE, "app/a", Consistency::Linearizable).await.expect("read");
     assert_eq!(found.expect("there").version, PUTS, "each once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_clients_were_told_has_one_order_though_leaders_die() {
+async fn history_is_linearizable_when_leaders_are_killed() {
+    check_history_under(LeaderFault::Kill).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_is_linearizable_when_leaders_are_paused() {
+    check_history_under(LeaderFault::Pause).await;
+}
+
+enum LeaderFault {
+    Kill,
+    Pause,
+}
+
+/// Records a history while two successive leaders suffer this fault, then checks the history.
+async fn check_history_under(fault: LeaderFault) {
+    /// Acknowledged puts before, during and after each fault.
+    const PUTS: u64 = 100;
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = started(dir.path()).await;
     let client = client(cluster.urls(), cluster.token());
-    let span = Duration::from_secs(6);
-    let recorder = Recorder::new(Arc::new(Meter::new(span)));
-    let load = Load { clients: 8, keys: 4, turn: span / 3, deletes: true, seed: 7 };
+    let recorder = Recorder::new(Arc::new(Meter::new(WITHIN)));
+    let load = Load { clients: 8, keys: 4, turn: Duration::from_secs(2), deletes: true, seed: 7 };
     let mut askers = Vec::new();
     for number in 0..4 {
         askers.push(Asker::Stream(client.connect_stream().await.expect("connected")));
@@ -192,18 +221,26 @@ async fn what_clients_were_told_has_one_order_though_leaders_die() {
         askers.push(Asker::Http(Caller::new(&cluster.urls(), cluster.token(), number, within)));
     }
     let running = recorder.start(askers, load);
-    for _kill in 0..2 {
-        tokio::time::sleep(span / 4).await;
-        let views = client.cluster().await.expect("told");
-        let leader = views.iter().flat_map(|view| &view.groups).find_map(|one| one.leader);
-        let place = usize::try_from(leader.expect("elected").0).expect("small") - 1;
-        cluster.kill_node(place).expect("killed");
-        cluster.start_node(place).expect("started again");
-        cluster.wait_ready(place, WITHIN).await.expect("ready");
+    for _round in 0..2 {
+        advances("puts before the fault", &recorder.puts, PUTS).await;
+        let leader = leader_index(&client).await;
+        let pid = cluster.pid(leader).expect("the leader runs");
+        match fault {
+            LeaderFault::Kill => {
+                cluster.kill_node(leader).expect("the leader runs");
+            }
+            LeaderFault::Pause => signal(pid, "STOP"),
+        }
+        advances("puts under a new leader", &recorder.puts, PUTS).await;
+        match fault {
+            LeaderFault::Kill => cluster.start_node(leader).expect("the node restarts"),
+            LeaderFault::Pause => signal(pid, "CONT"),
+        }
+        cluster.wait_ready(leader, WITHIN).await.expect("ready");
     }
-    tokio::time::sleep(span.saturating_sub(recorder.begun.elapsed())).await;
+    advances("puts after the faults", &recorder.puts, PUTS).await;
     let judged = judge(&recorder.stop(running).await);
-    assert!(judged.acknowledged > 100, "little was done: {judged:?}");
+    assert!(judged.acknowledged > 100, "too few writes were recorded: {judged:?}");
     assert!(judged.refuted.is_empty() && judged.given_up.is_empty(), "{judged:?}");
 }
 

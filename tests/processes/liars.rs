@@ -55,6 +55,7 @@ fn begin(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn no_liar_keeps_a_council_from_deciding() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = lay_out(dir.path(), 5, Vec::new());

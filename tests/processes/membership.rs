@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::stage::{self, Program, QUORATE, WITHIN, client, lay_out_shards, said, until};
+use crate::stage::{self, Program, QUORATE, WITHIN, advances, client, lay_out_shards, said, until};
 use quorate_cli::local::LocalCluster;
 use quorate_cli::ports;
 use quorate_client::Client;
@@ -163,7 +163,7 @@ impl Stage {
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,
-    acked: AtomicUsize,
+    acked: AtomicU64,
 }
 
 /// Submits until told to stop; the tasks that were acknowledged, and the longest wait for one.
@@ -175,7 +175,7 @@ async fn submit(client: Client, load: Arc<Load>) -> (Vec<TaskId>, Duration) {
         let spec = TaskSpec { idempotency_key: key, ..TaskSpec::default() };
         let since = Instant::now();
         acked.push(client.submit(spec).await.expect("some node serves").id);
-        load.acked.store(acked.len(), Ordering::Relaxed);
+        load.acked.fetch_add(1, Ordering::Relaxed);
         longest = longest.max(since.elapsed());
     }
     (acked, longest)
@@ -189,6 +189,7 @@ async fn kept(client: &Client, acked: &[TaskId]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn a_cluster_grows_to_seven_and_shrinks_to_three_under_load() {
     let mut stage = Stage::of(3).await;
     let load = Arc::new(Load::default());
@@ -204,6 +205,7 @@ async fn a_cluster_grows_to_seven_and_shrinks_to_three_under_load() {
         stage.done(&format!("cluster member remove {node}"));
     }
     stage.until_voters(&[1, 3, 5], &[1, 3, 5]).await;
+    advances("tasks on the remaining voters", &load.acked, 101).await;
     load.stop.store(true, Ordering::Relaxed);
     let (acked, longest) = submitting.await.expect("it submits");
     println!("{} tasks acknowledged, the longest wait {longest:?}", acked.len());
@@ -361,6 +363,7 @@ async fn led(client: &Client) -> Vec<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn leaders_of_several_groups_spread_over_the_nodes_by_themselves() {
     let mut stage = Stage::of_shards(3, 2).await;
     let load = Arc::new(Load::default());
@@ -380,6 +383,7 @@ async fn leaders_of_several_groups_spread_over_the_nodes_by_themselves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn members_come_and_go_where_shards_have_leaders_of_their_own() {
     let mut stage = Stage::of_shards(3, 2).await;
     // Each group is led by another node.
@@ -403,6 +407,7 @@ async fn members_come_and_go_where_shards_have_leaders_of_their_own() {
     stage.start(&new);
     stage.done(&format!("cluster member replace 3 {} --peer {}", new.place, new.peer));
     stage.until_voters(&[1, 4, 6], &[1, 4, 6]).await;
+    advances("tasks on the new voters", &load.acked, 51).await;
     load.stop.store(true, Ordering::Relaxed);
     let (acked, longest) = submitting.await.expect("it submits");
     println!("{} tasks acknowledged, the longest wait {longest:?}", acked.len());

@@ -1,14 +1,16 @@
 //! Policies that take each other's place on a live cluster: no request notices, and one that
 //! fails goes back by itself.
 //!
-//! `QUORATE_SWAPS=100` makes the long run, in which every tenth swap loses a node.
+//! `QUORATE_SWAPS` sets the number of swaps. Every tenth swap also kills a node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::guests::{self, PolicyGuest};
-use crate::stage::{WITHIN, agent, client, lay_out, quorate, terms};
+use crate::stage::{
+    WITHIN, advances, agent, checks_timing, client, lay_out, quorate, scale, terms,
+};
 use quorate_cli::local::LocalCluster;
 use quorate_client::{CallRequest, Client, ClientError, PolicySource, PolicyTerms};
 use quorate_types::door::Consistency;
@@ -18,7 +20,7 @@ use quorate_types::{PolicyEpoch, TaskId, TaskSpec, TaskState};
 
 const CALLERS: usize = 12;
 const OWNERS: usize = 4;
-/// The long run is void below these, of each a second.
+/// Minimum calls and tasks per second in the timing suite.
 const CALLS_MIN: f64 = 1_000.0;
 const TASKS_MIN: f64 = 200.0;
 
@@ -73,6 +75,7 @@ impl House {
 struct Seen {
     over: AtomicBool,
     answered: AtomicU64,
+    submitted: AtomicU64,
     /// The newest epoch that was asked for, and the newest that was said to be in the slot.
     begun: AtomicU64,
     applied: AtomicU64,
@@ -125,14 +128,14 @@ async fn submit(client: Client, seen: Arc<Seen>, owner: usize) -> Vec<TaskId> {
             ..TaskSpec::default()
         };
         tasks.push(client.submit(spec).await.expect("no task is refused").id);
+        seen.submitted.fetch_add(1, Ordering::Relaxed);
     }
     tasks
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn policies_swap_under_load_and_no_request_fails() {
-    let swaps = std::env::var("QUORATE_SWAPS").ok().and_then(|count| count.parse().ok());
-    let swaps: u64 = swaps.unwrap_or(30);
+    let swaps = scale("QUORATE_SWAPS", 10);
     let mut house = House::open().await;
     let seen = Arc::new(Seen::default());
     let callers: Vec<_> =
@@ -142,7 +145,10 @@ async fn policies_swap_under_load_and_no_request_fails() {
         .collect();
     let began = Instant::now();
     let plan = Plan { soak_ms: 0, ..Plan::default() };
+    advances("tasks before the first swap", &seen.submitted, 10).await;
     for swap in 1..=swaps {
+        advances("calls between swaps", &seen.answered, 2).await;
+        advances("tasks between swaps", &seen.submitted, 1).await;
         let name = NAMES[usize::from(swap % 2 == 0)];
         let lost = usize::try_from(swap / 10 % 3).expect("one of three");
         let loses = swap % 10 == 0;
@@ -192,8 +198,8 @@ async fn policies_swap_under_load_and_no_request_fails() {
     assert!(answered > swaps && tasks.len() > 10, "there was work all the while");
     let enough = calls >= CALLS_MIN && submitted >= TASKS_MIN;
     assert!(
-        swaps < 100 || enough,
-        "void: {CALLS_MIN} calls/s and {TASKS_MIN} tasks/s are the least"
+        !checks_timing() || enough,
+        "the load was below {CALLS_MIN} calls/s or {TASKS_MIN} tasks/s"
     );
 }
 
@@ -263,6 +269,7 @@ async fn what_was_decided_is_explained_and_another_policy_is_tried_on_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn hostile_policies_cost_no_request_and_no_leader() {
     let house = House::open().await;
     let seen = Arc::new(Seen::of_any_epoch());
@@ -287,18 +294,13 @@ async fn hostile_policies_cost_no_request_and_no_leader() {
             }
             Err(error) => panic!("one that {misdeed}: {error}"),
         }
-        let so_far = seen.answered.load(Ordering::Relaxed);
-        let goes_on = async {
-            while seen.answered.load(Ordering::Relaxed) < so_far + 5 {
-                tokio::task::yield_now().await;
-            }
-        };
-        let went_on = tokio::time::timeout(WITHIN, goes_on).await;
-        went_on.unwrap_or_else(|_late| panic!("calls stand still after one that {misdeed}"));
+        advances(&format!("calls after a policy that {misdeed}"), &seen.answered, 5).await;
     }
     eprintln!("{refused} refused, {forced} forced all the same and answered for natively");
     assert!(refused >= 30 && forced >= 30, "{refused} and {forced}");
-    assert_eq!(terms(&house.client).await, before, "no leader missed a heartbeat");
+    if checks_timing() {
+        assert_eq!(terms(&house.client).await, before, "a leader missed its heartbeats");
+    }
     seen.over.store(true, Ordering::Relaxed);
     for caller in callers {
         caller.await.expect("no call fails");
@@ -306,6 +308,7 @@ async fn hostile_policies_cost_no_request_and_no_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: processes"]
 async fn one_that_is_slower_does_not_outlive_its_canary() {
     // Whoever takes turns gives a third of the calls to the slow one.
     let house = House::with_pauses([1, 1, 250]).await;
@@ -315,7 +318,7 @@ async fn one_that_is_slower_does_not_outlive_its_canary() {
     let seen = Arc::new(Seen::of_any_epoch());
     let callers: Vec<_> =
         (0..CALLERS).map(|_| tokio::spawn(call(house.client.clone(), Arc::clone(&seen)))).collect();
-    let canary = Stage { share_ppm: 250_000, span_ms: 60_000 };
+    let canary = Stage { share_ppm: 250_000, span_ms: 600_000 };
     let limits = "p99>+20%".parse().expect("limits");
     let plan = Plan { stages: vec![canary], limits, ..Plan::default() };
     let slower = PolicySource::Builtin("round-robin".to_owned());

@@ -1,7 +1,7 @@
 //! A load on a few keys whose calls and returns are written down.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,8 @@ pub(crate) enum Asker {
 pub(crate) struct Recorder {
     history: Mutex<History>,
     pub(crate) begun: Instant,
+    /// Acknowledged puts so far.
+    pub(crate) puts: AtomicU64,
     meter: Arc<Meter>,
     stopped: AtomicBool,
 }
@@ -55,7 +57,7 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn new(meter: Arc<Meter>) -> Arc<Self> {
         let (history, stopped) = (Mutex::default(), AtomicBool::new(false));
-        Arc::new(Self { history, begun: Instant::now(), meter, stopped })
+        Arc::new(Self { history, begun: Instant::now(), puts: AtomicU64::new(0), meter, stopped })
     }
 
     /// Has these clients ask from now on.
@@ -119,6 +121,7 @@ async fn one_client(mut asker: Asker, recorder: Arc<Recorder>, load: Load, numbe
             }
             End::Put(version) => {
                 versions.insert(key, *version);
+                recorder.puts.fetch_add(1, Ordering::Relaxed);
             }
             // What it asked may be done later, beside what it asks next: that is another client.
             End::Unknown => name += load.clients,

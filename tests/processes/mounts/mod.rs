@@ -15,7 +15,7 @@ use tempfile::TempDir;
 /// Where tests may not be skipped. The program under test does not read it.
 const NO_SKIPS: &str = "QUORATE_CI";
 /// An unmount waits for processes that have just been killed.
-const UNMOUNT_WITHIN: Duration = Duration::from_secs(10);
+const UNMOUNT_WITHIN: Duration = Duration::from_secs(60);
 
 /// What a test needs, or nothing with the reason printed.
 pub(crate) fn need<T>(what: &str, found: Result<T, String>) -> Option<T> {

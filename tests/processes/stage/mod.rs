@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,18 @@ use serde_json::Value;
 
 /// Longer than anything here takes; only a test that has failed waits so long.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
+
+/// Whether to assert wall-clock speed, which needs an idle machine. `.ci/soak timing` sets the variable.
+pub(crate) fn checks_timing() -> bool {
+    std::env::var_os("QUORATE_SOAK_TIMING").is_some()
+}
+
+/// The size of a test: the number in this environment variable, or `default` if it is unset.
+pub(crate) fn scale(variable: &str, default: u64) -> u64 {
+    let parse =
+        |text: String| text.parse().unwrap_or_else(|_| panic!("{variable} is not a number"));
+    std::env::var(variable).map_or(default, parse)
+}
 
 /// The program under test.
 pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
@@ -57,9 +70,19 @@ pub(crate) fn agent(name: &str, plugin: &str, slots: u32) -> LocalAgent {
     LocalAgent { name: name.to_owned(), plugin: plugin.to_owned(), slots, http: Vec::new() }
 }
 
-/// A client of one of its nodes, or of all.
+/// A client of these nodes. Its timeout outlasts a stalled machine and leaves a poll time to retry.
 pub(crate) fn client(urls: impl IntoIterator<Item = String>, token: &str) -> Client {
-    Client::new(ClientOptions::new(urls, Some(token.to_owned()))).expect("sound addresses")
+    client_with_timeout(urls, token, WITHIN / 2)
+}
+
+/// A client for requests that are expected to use up their timeout.
+pub(crate) fn client_with_timeout(
+    urls: impl IntoIterator<Item = String>,
+    token: &str,
+    timeout: Duration,
+) -> Client {
+    let options = ClientOptions { timeout, ..ClientOptions::new(urls, Some(token.to_owned())) };
+    Client::new(options).expect("valid addresses")
 }
 
 /// Plain HTTP, for what our client would not say; never through a proxy.
@@ -179,6 +202,20 @@ pub(crate) async fn comes<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
     };
     let seen = tokio::time::timeout(WITHIN, seen).await;
     seen.unwrap_or_else(|_late| panic!("{what}: not within {WITHIN:?}"))
+}
+
+/// Waits until a background workload has raised `counter` by `more`. Fails only if the counter stalls.
+pub(crate) async fn advances(what: &str, counter: &AtomicU64, more: u64) {
+    let read = || counter.load(Ordering::Relaxed);
+    let (mut seen, mut deadline) = (read(), Instant::now() + WITHIN);
+    let target = seen + more;
+    while seen < target {
+        assert!(Instant::now() < deadline, "{what}: no progress for {WITHIN:?}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        if read() > seen {
+            (seen, deadline) = (read(), Instant::now() + WITHIN);
+        }
+    }
 }
 
 /// The lines of a node's log that are JSON.
