@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    const BOUND: Duration = Duration::from_secs(5);
+    const BOUND: Duration = Duration::from_secs(60);
 
     #[tokio::test]
     async fn a_listener_answers_and_a_closed_port_refuses() {

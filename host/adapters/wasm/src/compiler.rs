@@ -381,7 +381,7 @@ mod tests {
         let arguments = ["-c".into(), script.into(), folder.path().into()].to_vec();
         let disk = Arc::new(CompileCache::open(&at("cache")).expect("a cache"));
         let on_disk = Arc::clone(&disk);
-        let compiler = Compiler::new((&engine, metering), Duration::from_secs(5), Some(disk));
+        let compiler = Compiler::new((&engine, metering), Duration::from_secs(60), Some(disk));
         compiler.set_program(CompilerProgram { path: "/bin/sh".into(), arguments });
         let (shelf, digest) = (compiler.shelf(), Digest::of(&wasm));
         let kept = || on_disk.load(&engine, &shelf.key, digest).is_some();
@@ -398,7 +398,7 @@ mod tests {
         shelf.fill(&polished, None);
         assert!(shelf.made_well(digest).is_ok() && kept());
         let orders = fs::read_to_string(at("orders")).expect("it was asked");
-        assert_eq!(orders, "1001-5\n1000-5\n");
+        assert_eq!(orders, "1001-60\n1000-60\n");
     }
 
     #[test]

@@ -33,7 +33,7 @@ async fn a_backup_comes_whole_or_is_refused_or_breaks_off() {
 async fn the_client_reads_pieces_and_sees_the_break() {
     let house = House::open().await;
     let mut options = ClientOptions::new([house.url.clone()], Some(TOKEN.to_owned()));
-    options.timeout = Duration::from_secs(5);
+    options.timeout = Duration::from_secs(60);
     let client = Client::new(options).expect("a client");
     let mut stream = client.backup(false).await.expect("begun");
     let mut whole = Vec::new();

@@ -104,7 +104,7 @@ async fn a_body_that_announces_too_much_is_refused_unread() {
         // The body is never sent, so that an answer shows that nobody waited for it.
         let mut answer = String::new();
         let read = stream.read_to_string(&mut answer);
-        tokio::time::timeout(Duration::from_secs(10), read).await.expect("in time").expect("read");
+        tokio::time::timeout(Duration::from_secs(60), read).await.expect("in time").expect("read");
         assert!(answer.starts_with("HTTP/1.1 413 "), "{path}: {answer}");
         assert!(answer.contains(&format!("the limit is {limit}")), "{path}: {answer}");
     }

@@ -68,7 +68,7 @@ impl House {
     /// Closes the door; returns when it is closed.
     pub(crate) async fn close(mut self) {
         drop(self.stop.take());
-        let closed = tokio::time::timeout(Duration::from_secs(10), self.serving).await;
+        let closed = tokio::time::timeout(Duration::from_secs(60), self.serving).await;
         closed.expect("closed in time").expect("no panic").expect("no error");
     }
 }

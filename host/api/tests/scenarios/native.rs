@@ -19,11 +19,12 @@ use crate::house::{House, TOKEN};
 use crate::toy::{Toy, task};
 
 pub(crate) const SPACE: &str = "default";
-pub(crate) const TTL: Duration = Duration::from_secs(60);
+pub(crate) const TTL: Duration = Duration::from_secs(600);
 
 pub(crate) fn client(urls: &[&str]) -> Client {
     let urls = urls.iter().map(|url| (*url).to_owned());
-    Client::new(ClientOptions::new(urls, Some(TOKEN.to_owned()))).expect("sound addresses")
+    let options = ClientOptions::new(urls, Some(TOKEN.to_owned()));
+    Client::new(ClientOptions { timeout: Duration::from_secs(120), ..options }).expect("valid URLs")
 }
 
 pub(crate) async fn link(house: &House) -> Link {

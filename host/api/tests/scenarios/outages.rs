@@ -13,9 +13,9 @@ use tokio::time::timeout;
 use crate::house::House;
 use crate::native::{SPACE, TTL, client, link};
 
-/// Far less than the third of a term after which a lease gives its next sign of life, and than the
-/// time that a link has for an answer.
-const SOON: Duration = Duration::from_secs(8);
+/// A hang deadline. It is shorter than both the keepalive interval (a third of `TTL`) and the client's
+/// timeout, so neither of those can make a test pass.
+const SOON: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Line {

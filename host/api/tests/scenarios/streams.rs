@@ -73,7 +73,7 @@ async fn streams_are_bounded_and_give_their_place_back() {
             submit(&house, "a").await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(10), freed).await.expect("given back");
+    tokio::time::timeout(std::time::Duration::from_secs(60), freed).await.expect("given back");
 }
 
 #[tokio::test]

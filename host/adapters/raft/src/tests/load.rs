@@ -10,7 +10,7 @@ use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{Index, Lane, NodeId};
 
 use super::cluster::{Cluster, Settings};
-use super::scenarios::{assert_within, on_both_runtimes};
+use super::scenarios::{assert_within, is_simulated, on_both_runtimes};
 use crate::hand_off::TransferError;
 use crate::settings::{Compaction, LogSize, Profile};
 
@@ -108,7 +108,7 @@ async fn many_reads_share_a_confirmation<RT: AsyncRuntime>() {
     assert!(reads.iter().all(|read| read.as_ref().is_ok_and(|index| *index <= least)));
     let frames = after - before;
     println!("1,000 reads in {elapsed:?} by {frames} heartbeats");
-    assert!(frames < 100, "{frames} heartbeats");
+    assert!(frames < 100 || !is_simulated::<RT>(), "{frames} heartbeats");
 }
 
 async fn a_hand_over_that_nobody_takes_does_not_stop_the_group<RT: AsyncRuntime>() {

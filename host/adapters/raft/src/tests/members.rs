@@ -251,25 +251,17 @@ async fn what_a_group_may_not_become_is_refused_by_name<RT: AsyncRuntime>() {
     let behind = voters(&[1, 2, 3, 4, 5]).await;
     assert!(matches!(behind, Err(MembersError::Behind { entries: 1_100.., .. })), "{behind:?}");
     // While one change waits, another is told so.
-    let waiting = RT::spawn(raft.clone().changed(&[1, 2, 3, 4, 5]));
-    RT::sleep(Duration::from_millis(20)).await;
+    let mut waiting = Box::pin(voters(&[1, 2, 3, 4, 5]));
+    RT::timeout(Duration::from_millis(20), &mut waiting).await.expect_err("the learners lag");
     assert_eq!(voters(&[1, 2, 3]).await, Err(MembersError::UnderWay));
     let waited = waiting.await;
-    assert!(matches!(waited, Ok(Err(MembersError::Behind { .. }))));
+    assert!(matches!(waited, Err(MembersError::Behind { .. })));
     cluster.isolate(leader);
     let alone = voters(&[leader.0]).await;
     assert!(
         matches!(alone, Err(MembersError::NoQuorum | MembersError::NotLeader { .. })),
         "{alone:?}"
     );
-}
-
-impl<RT: AsyncRuntime> crate::Raft<RT, super::slow_disk::SlowDisk<RT>> {
-    /// A future that owns what it needs.
-    fn changed(self, ids: &[u64]) -> impl Future<Output = Result<(), MembersError>> + use<RT> {
-        let voters = set(ids);
-        async move { self.change_voters(voters).await }
-    }
 }
 
 async fn a_voter_that_the_list_does_not_name_is_taken_by_nobody<RT: AsyncRuntime>() {

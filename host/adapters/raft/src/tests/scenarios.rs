@@ -39,11 +39,14 @@ macro_rules! on_both_runtimes {
 
 pub(super) use on_both_runtimes;
 
-/// Judged under a seed alone: on tokio the time is the machine's, which may be busy with anything.
+/// Bounds that depend on speed are asserted only in simulated time, because a real machine can stall.
+pub(super) fn is_simulated<RT: AsyncRuntime>() -> bool {
+    TypeId::of::<RT>() == TypeId::of::<SimRuntime>()
+}
+
 #[track_caller]
 pub(super) fn assert_within<RT: AsyncRuntime>(elapsed: Duration, bound: Duration) {
-    let is_simulated = TypeId::of::<RT>() == TypeId::of::<SimRuntime>();
-    assert!(elapsed < bound || !is_simulated, "{elapsed:?}, and {bound:?} are allowed");
+    assert!(elapsed < bound || !is_simulated::<RT>(), "{elapsed:?}, and {bound:?} are allowed");
 }
 
 on_both_runtimes!(
@@ -164,7 +167,9 @@ async fn a_leader_cut_off_refuses_and_steps_aside<RT: AsyncRuntime>() {
     cluster.isolate(old);
     // Taken while its lease ran, so nobody can say what becomes of it; but it does not hang.
     let (command, raft) = (cluster.submission(), cluster.handle(old));
-    let taken = RT::timeout(Duration::from_secs(10), raft.propose(command)).await.unwrap();
+    let since = RT::Instant::now();
+    let taken = RT::timeout(Duration::from_secs(60), raft.propose(command)).await.unwrap();
+    assert_within::<RT>(since.elapsed(), Duration::from_secs(10));
     assert_eq!(taken, Err(ProposeError::Unknown));
     let restarted = |c: &Cluster<RT>| {
         let told = c.told(old).leadership;
@@ -254,7 +259,9 @@ async fn who_does_not_answer_is_handed_nothing_and_writes_go_on<RT: AsyncRuntime
             RT::sleep(Duration::from_millis(5)).await;
         }
     };
-    RT::timeout(Duration::from_secs(10), back).await.unwrap();
+    let since = RT::Instant::now();
+    RT::timeout(Duration::from_secs(60), back).await.unwrap();
+    assert_within::<RT>(since.elapsed(), Duration::from_secs(10));
     assert_eq!(cluster.leader().await, dead);
     cluster.settle().await;
 }

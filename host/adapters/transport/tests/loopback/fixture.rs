@@ -53,7 +53,7 @@ impl Cluster {
         let mut options = self.options(node);
         options.ping = PingLimits {
             interval: Duration::from_millis(50),
-            timeout: Duration::from_millis(200),
+            timeout: Duration::from_secs(1),
             failures_max: 2,
         };
         options

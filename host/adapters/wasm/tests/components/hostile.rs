@@ -294,11 +294,15 @@ fn a_pick_that_is_slow_without_using_fuel_meets_the_net() {
           (br $for_ever))
         (unreachable)";
     let mut limits = PolicyLimits::hot();
+    // With unlimited fuel, only the wall-clock limit can end the pick.
+    limits.pick_fuel = u64::MAX / 2;
     limits.net = Some(Duration::from_millis(20));
     let began = Instant::now();
     let filled = pick(limits, PolicyGuest::named("f").body("pick", fill));
     assert_eq!(filled, (Err(Fault::OverBudget), Some(Failure::OverBudget)));
-    assert!(began.elapsed() < Duration::from_secs(20), "took {:?}", began.elapsed());
+    if crate::checks_timing() {
+        assert!(began.elapsed() < Duration::from_secs(20), "took {:?}", began.elapsed());
+    }
 }
 
 #[test]

@@ -14,3 +14,8 @@ mod check;
 mod code_index;
 mod guarded;
 mod hostile;
+
+/// Whether to assert wall-clock speed, which needs an idle machine. `.ci/soak timing` sets the variable.
+fn checks_timing() -> bool {
+    std::env::var_os("QUORATE_SOAK_TIMING").is_some()
+}

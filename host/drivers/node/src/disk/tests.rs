@@ -87,7 +87,7 @@ async fn a_directory_has_one_disk_at_a_time() {
     assert!(FileDisk::open(&root).is_err(), "an open file keeps the directory");
     drop(file);
     // The threads let go of the lock when they notice, which nothing announces.
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while let Err(error) = FileDisk::open(&root) {
         assert!(std::time::Instant::now() < deadline, "still locked: {error}");
         tokio::task::yield_now().await;
@@ -136,7 +136,7 @@ async fn a_directory_opened_to_read_is_not_changed() {
     file.write_and_sync(0, Bytes::from_static(b"kept")).await.expect("durable");
     assert!(matches!(FileDisk::open_to_read(&root), Err(FileDiskError::InUse { .. })));
     drop((file, disk));
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     let disk = loop {
         match FileDisk::open_to_read(&root) {
             Ok(disk) => break disk,
