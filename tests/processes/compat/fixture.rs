@@ -1,0 +1,174 @@
+//! An unpacked fixture: its files, its nodes, and the responses of the version that wrote it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_cli::Launch;
+use quorate_cli::local::{Layout, LocalCluster};
+use quorate_client::Client;
+use quorate_node::NodeConfig;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::stage::{QUORATE, WITHIN, client, comes, http, quorate};
+
+/// Next to the peer port in the fixtures' config files.
+const LOCK_PORT: u16 = 17430;
+
+/// Response fields that describe the running processes and not the stored data.
+const VOLATILE_FIELDS: [&str; 6] = ["as_of", "waits", "nodes", "node", "seat", "adopted"];
+
+/// The path of a file in `tests/fixtures/v1`.
+pub(super) fn path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/v1").join(name)
+}
+
+/// The fields drop in this order: the nodes stop before their addresses are released.
+pub(super) struct Fixture {
+    pub(super) cluster: LocalCluster,
+    _addresses: TcpListener,
+    dir: TempDir,
+}
+
+impl Fixture {
+    /// Unpacks an archive into a temporary directory and moves the API to free ports.
+    pub(super) fn unpack(archive: &str, nodes: u8) -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        untar(archive, dir.path());
+        let config = NodeConfig::read(&dir.path().join("node-1/node.toml")).expect("a config file");
+        let addresses = reserve(config.node.listen.ip());
+        for node in 1..=nodes {
+            let file = dir.path().join(format!("node-{node}/node.toml"));
+            let recorded = NodeConfig::read(&file).expect("a config file").api.listen.to_string();
+            let free = quorate_cli::ports::free().expect("a port").to_string();
+            let text = fs::read_to_string(&file).expect("readable");
+            fs::write(&file, text.replace(&recorded, &free)).expect("writable");
+        }
+        let layout = Layout {
+            nodes,
+            shards: config.cluster.shards,
+            dir: Some(dir.path().to_owned()),
+            first_api_port: None,
+            agents: Vec::new(),
+            signed: true,
+        };
+        let cluster = LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("a cluster");
+        Self { cluster, _addresses: addresses, dir }
+    }
+
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Starts the nodes that do not run yet.
+    pub(super) async fn start(&mut self) -> Client {
+        for node in 0..self.cluster.urls().len() {
+            if self.cluster.pid(node).is_none() {
+                self.cluster.start_node(node).expect("the node starts");
+            }
+        }
+        self.cluster.wait_all_ready(WITHIN).await.expect("the nodes are ready");
+        client(self.cluster.urls(), self.cluster.token())
+    }
+
+    /// Runs a command that must succeed, and parses its JSON output. `DIR` is the directory.
+    #[track_caller]
+    pub(super) fn run(&self, command: &str) -> Value {
+        let command = command.replace("DIR", &self.dir.path().display().to_string());
+        run_json(&command, &self.cluster.urls(), self.cluster.token())
+    }
+
+    /// The released version's response to a `GET` of each route.
+    pub(super) fn responses(&self) -> BTreeMap<String, Value> {
+        let file = fs::read(self.file("responses.json")).expect("the archive has them");
+        serde_json::from_slice(&file).expect("JSON")
+    }
+
+    /// Asserts that every node's response to `route` contains the expected one.
+    pub(super) async fn assert_served(&self, http: &reqwest::Client, route: &str, want: &Value) {
+        for url in self.cluster.urls() {
+            assert_contains(&self.get(http, &url, route).await, want, &format!("{url}{route}"));
+        }
+    }
+
+    /// Retries while the node is unavailable, for example during an election.
+    pub(super) async fn get(&self, http: &reqwest::Client, url: &str, route: &str) -> Value {
+        let request = async || {
+            let request = http.get(format!("{url}{route}")).bearer_auth(self.cluster.token());
+            let response = request.send().await.ok();
+            response.filter(|response| !response.status().is_server_error())
+        };
+        comes(route, request).await.json().await.expect("JSON")
+    }
+
+    /// Asserts that every node serves the recorded response of each of these routes.
+    pub(super) async fn assert_routes(&self, routes: &[&str]) {
+        let (http, responses) = (http(), self.responses());
+        for route in routes {
+            self.assert_served(&http, route, &responses[*route]).await;
+        }
+    }
+}
+
+/// The plugin of each world, by its signed name.
+pub(super) const PLUGINS: [(&str, &str); 3] =
+    [("q-learning", "balancer"), ("dev-echo", "agent"), ("adaptive-retry", "failure")];
+
+pub(super) fn untar(archive: &str, into: &Path) {
+    let tar = Command::new("tar").arg("-xzf").arg(path(archive)).current_dir(into).status();
+    assert!(tar.expect("`tar` is installed").success(), "cannot unpack {archive}");
+}
+
+/// Runs a command that must succeed, and parses its JSON output.
+#[track_caller]
+pub(super) fn run_json(command: &str, urls: &[String], token: &str) -> Value {
+    let (code, output) = quorate(&format!("{command} -o json"), urls, token);
+    assert_eq!(code, Some(0), "{command}: {output}");
+    // Standard error follows the JSON.
+    let first = serde_json::Deserializer::from_str(&output).into_iter().next();
+    first.and_then(Result::ok).unwrap_or_else(|| panic!("{command} printed no JSON: {output}"))
+}
+
+/// The stored member list fixes the peer addresses, so the users of one fixture take turns, also
+/// across processes. The lock is a listening socket, which the system frees when its holder dies.
+fn reserve(address: IpAddr) -> TcpListener {
+    // The wait covers whole tests of other processes.
+    let deadline = Instant::now() + 10 * WITHIN;
+    loop {
+        match TcpListener::bind((address, LOCK_PORT)) {
+            Ok(lock) => return lock,
+            Err(error) => assert!(
+                error.kind() == ErrorKind::AddrInUse && Instant::now() < deadline,
+                "cannot reserve {address}:{LOCK_PORT}: {error}"
+            ),
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Asserts equality, except that objects may have gained fields.
+pub(super) fn assert_contains(actual: &Value, expected: &Value, at: &str) {
+    match (actual, expected) {
+        (Value::Object(fields), Value::Object(expected)) => {
+            for (name, expected) in expected {
+                if !VOLATILE_FIELDS.contains(&name.as_str()) {
+                    let field = fields.get(name);
+                    let field = field.unwrap_or_else(|| panic!("{at}: no `{name}` in {actual}"));
+                    assert_contains(field, expected, &format!("{at}.{name}"));
+                }
+            }
+        }
+        (Value::Array(items), Value::Array(expected)) => {
+            assert_eq!(items.len(), expected.len(), "{at}: {actual}");
+            for (index, (item, expected)) in items.iter().zip(expected).enumerate() {
+                assert_contains(item, expected, &format!("{at}[{index}]"));
+            }
+        }
+        _scalars => assert_eq!(actual, expected, "{at}"),
+    }
+}

@@ -1,0 +1,13 @@
+//! The current code opens what the released version wrote. See `tests/fixtures/README.md`.
+
+#[path = "../../fixtures/samples.rs"]
+mod samples;
+#[path = "../../fixtures/values.rs"]
+mod values;
+
+mod council;
+mod data;
+mod fixture;
+mod plugins;
+mod rolling_upgrade;
+mod stream;

@@ -1,0 +1,257 @@
+//! Replaces the released binary with the current one, node by node, under load.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use quorate_client::{CallRequest, Client};
+use quorate_ledger::FEATURE_LEVEL_KNOWN;
+use quorate_types::door::Consistency::Linearizable;
+use quorate_types::http::Register;
+use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
+
+use crate::stage::{
+    Program, QUORATE, WITHIN, advances, agent, client, comes, lay_out_shards, scale,
+};
+
+const NAMESPACE: &str = "default";
+/// The pause after a failed request.
+const BACKOFF: Duration = Duration::from_millis(20);
+
+/// The load that enters at one node, so that each binary forwards requests to the other.
+#[derive(Default)]
+struct Load {
+    is_stopped: AtomicBool,
+    writes: AtomicU64,
+    completions: AtomicU64,
+    calls: AtomicU64,
+}
+
+/// The partition key varies, so the keys fall on both shards.
+fn key(node: usize, number: u64) -> String {
+    format!("part-{}/{node}-{number}", number % 8)
+}
+
+/// The value of a key is its name. Returns the acknowledged keys.
+async fn write_keys(client: Client, load: Arc<Load>, node: usize) -> Vec<String> {
+    let (mut acknowledged, mut number) = (Vec::new(), 0);
+    while !load.is_stopped.load(Relaxed) {
+        let Ok(link) = client.connect_stream().await else { continue };
+        while !load.is_stopped.load(Relaxed) {
+            number += 1;
+            let key = key(node, number);
+            if link.put(NAMESPACE, &key, key.as_str().into()).await.is_err() {
+                tokio::time::sleep(BACKOFF).await;
+                break;
+            }
+            acknowledged.push(key);
+            load.writes.fetch_add(1, Relaxed);
+        }
+    }
+    acknowledged
+}
+
+async fn make_calls(client: Client, load: Arc<Load>) {
+    while !load.is_stopped.load(Relaxed) {
+        let body = load.calls.load(Relaxed).to_string();
+        match client.call(&CallRequest::new("echo", body.clone())).await {
+            Ok(reply) => {
+                assert_eq!(reply.body, body);
+                load.calls.fetch_add(1, Relaxed);
+            }
+            Err(_unavailable) => tokio::time::sleep(BACKOFF).await,
+        }
+    }
+}
+
+/// Submits two tasks at a time, one for a hosted agent and one for an external worker, and waits
+/// for both, which bounds the backlog. Returns the acknowledged tasks.
+async fn submit_tasks(client: Client, load: Arc<Load>) -> Vec<TaskId> {
+    let mut acknowledged = Vec::new();
+    while !load.is_stopped.load(Relaxed) {
+        let first = acknowledged.len();
+        for capability in ["echo", "work"] {
+            let (capabilities, input) = (vec![capability.into()], Payload::Inline("input".into()));
+            match client.submit(TaskSpec { capabilities, input, ..TaskSpec::default() }).await {
+                Ok(submitted) => acknowledged.push(submitted.id),
+                Err(_unavailable) => tokio::time::sleep(BACKOFF).await,
+            }
+        }
+        for task in &acknowledged[first..] {
+            wait_completed(&client, *task).await;
+            load.completions.fetch_add(1, Relaxed);
+        }
+    }
+    acknowledged
+}
+
+async fn wait_completed(client: &Client, id: TaskId) {
+    let deadline = Instant::now() + WITHIN;
+    loop {
+        let state = client.task(id, Linearizable).await.map(|found| found.task.state);
+        if matches!(state, Ok(TaskState::Completed)) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "task {id} does not complete: {state:?}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// The result names the lease, so the stored result shows which completion was applied.
+fn result_of(token: Token) -> Payload {
+    Payload::Inline(token.to_string().into())
+}
+
+/// An external worker, which registers again after an error. Returns its acknowledged completions.
+async fn work(client: Client, is_stopped: Arc<AtomicBool>, node: usize) -> Vec<(TaskId, Token)> {
+    let (name, capabilities) = (format!("worker-{node}"), vec!["work".to_owned()]);
+    let registration = Register { namespace: NAMESPACE.into(), name, capabilities, slots: 2 };
+    let (mut acknowledged, wait) = (Vec::new(), Duration::from_millis(200));
+    while !is_stopped.load(Relaxed) {
+        let Ok(worker) = client.register(&registration).await else { continue };
+        while !is_stopped.load(Relaxed)
+            && let Ok(grants) = client.take(worker.id, worker.incarnation, &[], 2, wait).await
+        {
+            for lease in grants.into_iter().map(|grant| grant.lease) {
+                if client.complete(lease.task, lease.token, result_of(lease.token)).await.is_ok() {
+                    acknowledged.push((lease.task, lease.token));
+                }
+            }
+        }
+    }
+    acknowledged
+}
+
+/// Waits for more acknowledged operations of each kind through each node.
+async fn assert_progress(state: &str, loads: &[Arc<Load>]) {
+    let operations = scale("QUORATE_UPGRADE_OPERATIONS", 50);
+    let mut waits = Vec::new();
+    for (node, load) in (1..).zip(loads) {
+        let Load { writes, completions, calls, .. } = &**load;
+        for (kind, counter) in [("writes", writes), ("tasks", completions), ("calls", calls)] {
+            let what = format!("{state}: {kind} at node {node}");
+            waits.push(async move { advances(&what, counter, operations).await });
+        }
+    }
+    let started = Instant::now();
+    futures::future::join_all(waits).await;
+    eprintln!("{state}: every load advanced by {operations} in {:.1?}", started.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "soak suite: upgrade"]
+async fn rolling_upgrade_from_released_binary_loses_nothing() {
+    let released = std::env::var("QUORATE_RELEASED_BINARY")
+        .expect("set QUORATE_RELEASED_BINARY to the path of the released `quorate`");
+    let dir = tempfile::tempdir().expect("a directory");
+    let agents = (1..=3).map(|node| vec![agent(&format!("echo-{node}"), "dev-echo", 4)]).collect();
+    let mut cluster = lay_out_shards(dir.path(), 3, 2, agents);
+    let start = |binary: &str, node: usize| {
+        let folder = dir.path().join(format!("node-{}", node + 1));
+        let config = folder.join("node.toml").display().to_string();
+        let log = folder.join("log.jsonl");
+        Program::start_program(binary, &["node", "run", "-f", &config], log, &[])
+    };
+    let mut nodes: Vec<Program> = (0..3).map(|node| start(&released, node)).collect();
+    cluster.wait_all_ready(WITHIN).await.expect("the released nodes are ready");
+    let (urls, token) = (cluster.urls(), cluster.token().to_owned());
+    let run = |binary: &str, command: &str| {
+        let output = Command::new(binary)
+            .args(command.split_whitespace())
+            .args(["--timeout", "60", "--url", &urls.join(","), "--token", &token])
+            .output()
+            .expect("the binary starts");
+        assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).expect("UTF-8")
+    };
+    run(&released, "policy apply load-aware --soak 0");
+
+    let loads: Vec<Arc<Load>> = (0..3).map(|_node| Arc::default()).collect();
+    let stop_workers = Arc::new(AtomicBool::new(false));
+    let (mut clients, mut workers) = (Vec::new(), Vec::new());
+    for (node, load) in loads.iter().enumerate() {
+        let client = client([urls[node].clone()], &token);
+        clients.push((
+            tokio::spawn(write_keys(client.clone(), Arc::clone(load), node)),
+            tokio::spawn(submit_tasks(client.clone(), Arc::clone(load))),
+            tokio::spawn(make_calls(client.clone(), Arc::clone(load))),
+        ));
+        workers.push(tokio::spawn(work(client, Arc::clone(&stop_workers), node)));
+    }
+    assert_progress("all nodes released", &loads).await;
+
+    let client = client(urls.clone(), &token);
+    for (node, process) in nodes.iter_mut().enumerate() {
+        process.signal("TERM");
+        assert!(process.end().success(), "node {} shuts down cleanly", node + 1);
+        *process = start(QUORATE, node);
+        cluster.wait_ready(node, WITHIN).await.expect("the upgraded node is ready");
+        // In a mixed cluster, each binary leads every group once. Node 3 is upgraded last.
+        for leader in [1, 3] {
+            for group in 0..3 {
+                let (group, to) = (GroupId(group), NodeId(leader));
+                let transfer = async || client.move_leader(group, Some(to)).await.ok();
+                comes("the leader moves", transfer).await;
+            }
+            assert_progress(&format!("{} upgraded, node {leader} leads", node + 1), &loads).await;
+        }
+    }
+    let raise = async || client.raise_feature_level(None).await.ok();
+    comes("the feature level is raised", raise).await;
+    assert_progress("feature level raised", &loads).await;
+
+    loads.iter().for_each(|load| load.is_stopped.store(true, Relaxed));
+    let (mut keys, mut tasks) = (Vec::new(), Vec::new());
+    for (writer, submitter, caller) in clients {
+        keys.extend(writer.await.expect("the writer ends"));
+        tasks.extend(submitter.await.expect("every acknowledged task completes"));
+        caller.await.expect("every reply is correct");
+    }
+    stop_workers.store(true, Relaxed);
+    let mut completions = BTreeMap::new();
+    for worker in workers {
+        for (task, token) in worker.await.expect("the worker ends") {
+            let first = *completions.entry(task).or_insert(token);
+            assert_eq!(first, token, "task {task} was completed under two leases");
+        }
+    }
+
+    let link = client.connect_stream().await.expect("a stream");
+    for key in &keys {
+        let (record, _as_of) = link.get(NAMESPACE, key, Linearizable).await.expect("a read");
+        let record = record.unwrap_or_else(|| panic!("the acknowledged key {key} is lost"));
+        assert_eq!((record.value, record.version), (key.as_str().into(), 1));
+    }
+    for id in &tasks {
+        let task = client.task(*id, Linearizable).await.expect("an acknowledged task").task;
+        assert_eq!(task.state, TaskState::Completed, "task {id}");
+        if task.spec.capabilities == ["echo"] {
+            assert_eq!(task.result, Some(task.spec.input), "task {id}");
+        } else if let Some(token) = completions.get(id) {
+            assert_eq!(task.result, Some(result_of(*token)), "task {id}");
+        }
+    }
+    let converged = async || {
+        let nodes = client.cluster().await.ok().filter(|nodes| nodes.len() == 3)?;
+        let digests = |node: usize| nodes[node].groups.iter().map(|group| group.state_digest);
+        let is_raised = nodes.iter().all(|node| node.feature_level == FEATURE_LEVEL_KNOWN);
+        (is_raised && digests(0).eq(digests(1)) && digests(0).eq(digests(2))).then_some(())
+    };
+    comes("all replicas are equal and at the newest feature level", converged).await;
+
+    assert_eq!(run(&released, &format!("kv get {}", keys[0])).trim(), keys[0]);
+    for (command, expected) in [
+        (format!("task get {}", tasks[0]).as_str(), "completed"),
+        ("call echo --input hello", "hello"),
+        ("policy ls", "load-aware"),
+        ("agent ls", "echo-3"),
+        ("member ls", "node-3"),
+    ] {
+        let output = run(&released, command);
+        assert!(output.contains(expected), "{command}: {output}");
+    }
+    let calls: u64 = loads.iter().map(|load| load.calls.load(Relaxed)).sum();
+    eprintln!("verified {} writes, {} tasks and {calls} calls", keys.len(), tasks.len());
+}

@@ -1,0 +1,73 @@
+//! Every frame of the client stream keeps the encoding of its frozen sample.
+
+use std::fmt::Debug;
+
+use bytes::BytesMut;
+use quorate_types::cbor;
+use quorate_types::door::Consistency;
+use quorate_types::kv::{Change, Changes, KvWatch, SeatKind, Subject, What};
+use quorate_types::link::{Asked, BEAT, PATH, PROTOCOL, Said, put_frame, take_frame};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::samples::{Samples, all, check, check_bytes, variants, wrap};
+use super::values::*;
+
+fn check_frames<T: Debug + Serialize + DeserializeOwned>(file: &str, frames: &Samples<T>) {
+    let encode = |frame: &T| {
+        let mut bytes = BytesMut::new();
+        put_frame(&mut bytes, frame).expect("a small frame");
+        bytes
+    };
+    check(file, frames, encode, |bytes| {
+        let body = take_frame(&mut bytes.into()).expect("a length").expect("a whole frame");
+        cbor::decode(&body, body.len()).expect("a frame")
+    });
+}
+
+#[test]
+fn stream_requests_match_frozen_samples() {
+    let ask = (11, 500);
+    let watch = |subject| KvWatch { namespace: "team".into(), subject, after: Some(REVISION) };
+    let mut frames = variants!(Asked;
+        "kv" => Kv { ask, request: kv_request() },
+        "read" => Read { ask, reads: kv_reads(), consistency: Consistency::Stale },
+        "keepalive" => Keep { ask, lease: lease() },
+        "bind" => Bind { namespace: "team".into(), lease: lease() },
+        "unbind" => Unbind { lease: lease() },
+        "submit" => Submit { ask, specs: vec![task_spec()] },
+        "watch" => Watch {
+            id: 12, watch: KvWatch { after: None, ..watch(Subject::Key("app/key".into())) },
+        },
+        "unwatch" => Unwatch { id: 12 },
+    );
+    let subjects = variants!(Subject;
+        "key" => Key("app/key".into()),
+        "prefix" => Prefix("app/".into()),
+        "election" => Seat(SeatKind::Election, "app/leader".into()),
+    );
+    frames.extend(wrap("watch", subjects, |on| Asked::Watch { id: 12, watch: watch(on) }));
+    check_frames("stream-requests", &frames);
+
+    let constants = [("path", PATH.as_bytes()), ("upgrade", PROTOCOL.as_bytes()), ("ping", BEAT)];
+    check_bytes("stream-constants", &constants);
+}
+
+#[test]
+fn stream_responses_match_frozen_samples() {
+    let events = variants!(What;
+        "put" => Put(record()),
+        "deleted" => Deleted { key: "app/key".into(), expired: true },
+        "lock" => Seat { kind: SeatKind::Lock, name: "app/lock".into(), holder: Some(holder()) },
+    );
+    let changes = all(events).into_iter().map(|what| Change { revision: REVISION, what }).collect();
+    let frames = variants!(Said;
+        "kv" => Kv(11, Ok(kv_answer())),
+        "error" => Kv(11, Err(error())),
+        "found" => Found(11, Ok((kv_found(), true))),
+        "keepalive" => Kept(11, Ok(10_000)),
+        "submitted" => Submitted(11, Ok(submitted())),
+        "changed" => Changed(12, Ok(Changes { changes, seen: REVISION })),
+    );
+    check_frames("stream-responses", &frames);
+}
