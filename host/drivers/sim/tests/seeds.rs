@@ -217,7 +217,7 @@ const CLUSTERS: [(u64, u64, u64); 3] = [(3, 0, 40), (5, 1, 12), (7, 2, 8)];
 /// For how long puts stand still in the seeds of these clusters: the median, and the longest.
 fn gaps(tier: Tier, exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) -> [Duration; 2] {
     let scenes = clusters.iter().flat_map(|&(nodes, down, seeds)| {
-        (1..=tier.pick(seeds / 8, seeds)).map(move |seed| Failover {
+        (1..=tier.pick(seeds / 4, seeds)).map(move |seed| Failover {
             exit,
             nodes,
             down,
