@@ -1,4 +1,4 @@
-//! A backup of the whole cluster, as it comes.
+//! Streaming download of a cluster backup.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::Response;
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::HttpRequest;
 
-/// A node that gives nothing for so long is lost. It writes a group's state out between two pieces.
-const PIECE_WITHIN: Duration = Duration::from_secs(60);
+/// Timeout for one chunk. The node may serialise a group's whole state between two chunks.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The pieces of one file, in order. Only one that has ended without an error may be whole; its
-/// reader knows.
+/// The chunks of a backup file, in order. After an error the file is incomplete. Otherwise, reading
+/// the file verifies that it is complete.
 pub struct BackupStream {
     response: Response,
     url: String,
@@ -27,23 +27,23 @@ impl fmt::Debug for BackupStream {
 }
 
 impl Client {
-    /// A backup of the cluster as it is when this returns, with the blobs that records refer to or
-    /// without.
+    /// Starts a backup of the cluster's state at the time this returns. With `blobs`, the backup
+    /// includes the blobs that records refer to.
     pub async fn backup(&self, blobs: bool) -> Result<BackupStream, ClientError> {
-        let ask = Ask::get(&["v1", "cluster", "backup"]).query("blobs", blobs);
-        let answer = self.ask_head(ask).await?;
-        Ok(BackupStream { response: answer.response, url: answer.url.to_string() })
+        let request = HttpRequest::get(&["v1", "cluster", "backup"]).query("blobs", blobs);
+        let opened = self.send_for_headers(request).await?;
+        Ok(BackupStream { response: opened.response, url: opened.url.to_string() })
     }
 }
 
 impl BackupStream {
-    /// The next piece; none at the end.
+    /// The next chunk, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
-        match tokio::time::timeout(PIECE_WITHIN, self.response.chunk()).await {
-            Ok(Ok(piece)) => Ok(piece),
+        match tokio::time::timeout(CHUNK_TIMEOUT, self.response.chunk()).await {
+            Ok(Ok(chunk)) => Ok(chunk),
             Ok(Err(source)) => Err(ClientError::Unreachable { url: self.url.clone(), source }),
             Err(_elapsed) => {
-                Err(ClientError::Timeout { url: self.url.clone(), after: PIECE_WITHIN })
+                Err(ClientError::Timeout { url: self.url.clone(), after: CHUNK_TIMEOUT })
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Calls: a reply whole, or as it comes.
+//! Calls to agents, with a buffered or a streamed reply.
 
 use std::time::Duration;
 
@@ -9,31 +9,31 @@ use quorate_types::{AgentId, PolicyEpoch, TraceId};
 use reqwest::Response;
 use reqwest::header::HeaderMap;
 
-use crate::ask::{Answer, Ask, Repeat};
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::{HttpRequest, OpenResponse, RetryMode};
 
-/// A call.
+/// A call to an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallRequest {
-    /// Whose it is.
+    /// The call's namespace.
     pub namespace: String,
-    /// All of these its agent must have; at least one.
+    /// The capabilities that the agent must have; at least one.
     pub capabilities: Vec<String>,
     /// Media type of the body.
     pub content_type: String,
     /// At most `CALL_BYTES_MAX`.
     pub body: Bytes,
-    /// Within this span there is a reply or a typed error, over all nodes and repeats.
+    /// The total timeout, across all nodes and retries.
     pub deadline: Duration,
-    /// Whether it may run twice.
+    /// Whether the call may safely run twice.
     pub idempotent: bool,
-    /// Calls of one key go to one agent, where the balancing policy keeps them together.
+    /// The affinity key. A policy that supports affinity sends calls with equal keys to one agent.
     pub key: Option<String>,
 }
 
 impl CallRequest {
-    /// To an agent with this capability; 10 s; runs at most once.
+    /// Creates a call that needs this capability, times out after 10 s and runs at most once.
     pub fn new(capability: impl Into<String>, body: impl Into<Bytes>) -> Self {
         Self {
             namespace: NAMESPACE_DEFAULT.to_owned(),
@@ -47,14 +47,14 @@ impl CallRequest {
     }
 }
 
-/// A reply.
+/// An agent's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallReply {
-    /// What the agent answered.
+    /// The reply body.
     pub body: Bytes,
     /// The agent.
     pub agent: AgentId,
-    /// The policy epoch that chose it.
+    /// The policy epoch that chose the agent.
     pub policy_epoch: PolicyEpoch,
     /// Attempts that the node made, from 1.
     pub attempts: u32,
@@ -62,7 +62,7 @@ pub struct CallReply {
     pub trace: TraceId,
 }
 
-/// A reply as it comes. One that breaks off ends in an error, never in silence.
+/// A streamed reply. A truncated reply always ends with an error.
 #[derive(Debug)]
 pub struct CallStream {
     response: Response,
@@ -72,17 +72,24 @@ pub struct CallStream {
 }
 
 impl CallStream {
-    /// The next part; none at the end.
+    /// The next chunk, or `None` at the end.
     pub async fn next(&mut self) -> Option<Result<Bytes, ClientError>> {
-        let part = self.response.chunk().await.transpose()?;
-        Some(part.map_err(|source| ClientError::Unreachable { url: self.url.clone(), source }))
+        let chunk = self.response.chunk().await.transpose()?;
+        Some(chunk.map_err(|source| ClientError::Unreachable { url: self.url.clone(), source }))
     }
 }
 
 impl Client {
-    /// Calls an agent; the reply whole.
+    /// Calls an agent and returns its whole reply.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// let reply = client.call(&quorate_client::CallRequest::new("echo", "hello")).await?;
+    /// println!("{} replied {:?}", reply.agent, reply.body);
+    /// # Ok(()) }
+    /// ```
     pub async fn call(&self, call: &CallRequest) -> Result<CallReply, ClientError> {
-        let (headers, body, url) = self.ask_whole(ask(call, false)).await?;
+        let (headers, body, url) = self.send_for_parts(call_request(call, false)).await?;
         let reply = (|| {
             Some(CallReply {
                 body,
@@ -92,43 +99,52 @@ impl Client {
                 trace: header(&headers, HEADER_TRACE)?,
             })
         })();
-        reply.ok_or_else(|| unsigned(&url))
+        reply.ok_or_else(|| missing_header(&url))
     }
 
-    /// Calls an agent; the reply as it comes.
+    /// Calls an agent and streams its reply.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// let call = quorate_client::CallRequest::new("chat", "hello");
+    /// let mut reply = client.call_stream(&call).await?;
+    /// while let Some(chunk) = reply.next().await {
+    ///     println!("{:?}", chunk?);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn call_stream(&self, call: &CallRequest) -> Result<CallStream, ClientError> {
-        let Answer { response, url } = self.ask_head(ask(call, true)).await?;
-        let trace = header(response.headers(), HEADER_TRACE).ok_or_else(|| unsigned(&url))?;
+        let OpenResponse { response, url } =
+            self.send_for_headers(call_request(call, true)).await?;
+        let trace = header(response.headers(), HEADER_TRACE).ok_or_else(|| missing_header(&url))?;
         Ok(CallStream { response, url: url.to_string(), trace })
     }
 }
 
-fn ask(call: &CallRequest, stream: bool) -> Ask {
+fn call_request(call: &CallRequest, stream: bool) -> HttpRequest {
     let (first, more) = call
         .capabilities
         .split_first()
         .map_or(("", &[][..]), |(first, more)| (first.as_str(), more));
-    let ask = Ask::post(&["v1", "call", first])
+    let request = HttpRequest::post(&["v1", "call", first])
         .query("namespace", &call.namespace)
         .query("idempotent", call.idempotent)
         .query("stream", stream)
         .body(&call.content_type, call.body.clone())
         .timeout(call.deadline);
-    let ask = call.key.iter().fold(ask, |ask, key| ask.query("key", key));
-    more.iter().fold(ask, |ask, name| ask.query("capability", name)).repeat(if call.idempotent {
-        Repeat::Safe
-    } else {
-        Repeat::IfNotTaken
-    })
+    let request = call.key.iter().fold(request, |request, key| request.query("key", key));
+    more.iter()
+        .fold(request, |request, name| request.query("capability", name))
+        .retry(if call.idempotent { RetryMode::Always } else { RetryMode::IfNotAccepted })
 }
 
 fn header<T: std::str::FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
-fn unsigned(url: &reqwest::Url) -> ClientError {
+fn missing_header(url: &reqwest::Url) -> ClientError {
     ClientError::Garbled {
         url: url.to_string(),
-        what: "the reply does not say which agent gave it".to_owned(),
+        what: "the reply has no agent or trace header".to_owned(),
     }
 }

@@ -1,4 +1,4 @@
-//! The client itself: nodes, token, and numbers that are never used twice.
+//! The [`Client`] type: its nodes and token, and the generation of idempotency keys and trace ids.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,31 +10,31 @@ use reqwest::Url;
 
 use crate::error::ClientError;
 
-/// A node closes a connection that idles for 30 s; a request must not meet that.
+/// Nodes close a connection after 30 idle seconds, so the pool drops it well before that.
 const IDLE_MAX: Duration = Duration::from_secs(15);
 
-/// On one network a connection stands in milliseconds; a lost first packet is sent again after 1 s.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// Connecting takes milliseconds on a LAN, and a lost SYN is resent after 1 s.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where the cluster is, and how long to wait for it.
+/// The settings of a [`Client`].
 #[derive(Clone)]
 pub struct ClientOptions {
-    /// The HTTP doors of its nodes, `http://HOST:PORT`; at least one.
+    /// The nodes' API URLs, `http://HOST:PORT`; at least one.
     pub urls: Vec<String>,
     /// The bearer token.
     pub token: Option<String>,
-    /// The whole time given to a request, over all nodes and repeats.
+    /// The total timeout of a request, across all nodes and retries.
     pub timeout: Duration,
 }
 
 impl ClientOptions {
-    /// With these nodes and this token, 10 s.
+    /// Creates options with a timeout of 10 s.
     pub fn new(urls: impl IntoIterator<Item = String>, token: Option<String>) -> Self {
         Self { urls: urls.into_iter().collect(), token, timeout: Duration::from_secs(10) }
     }
 }
 
-/// A client of one cluster; cheap to clone, all clones share connections.
+/// A client of one cluster. Clones are cheap and share their connections.
 #[derive(Clone)]
 pub struct Client(pub(crate) Arc<Shared>);
 
@@ -43,9 +43,9 @@ pub(crate) struct Shared {
     pub(crate) nodes: Vec<Url>,
     pub(crate) token: Option<String>,
     pub(crate) timeout: Duration,
-    /// The node that answered last; asked first.
+    /// The index of the node that answered last, which is tried first.
     preferred: AtomicUsize,
-    /// Drawn once; no other client has it.
+    /// A random value that is unique to this client.
     origin: u128,
     count: AtomicU64,
 }
@@ -58,16 +58,26 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// A client; connects when it is first used.
+    /// Creates a client, which connects on first use.
+    ///
+    /// ```no_run
+    /// # async fn run() -> Result<(), quorate_client::ClientError> {
+    /// use quorate_client::{Client, ClientOptions};
+    /// let urls = ["http://127.0.0.1:7400".to_owned()];
+    /// let client = Client::new(ClientOptions::new(urls, std::env::var("QUORATE_TOKEN").ok()))?;
+    /// client.ready().await?;
+    /// # Ok(()) }
+    /// ```
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
-        let nodes = options.urls.iter().map(|text| address(text)).collect::<Result<Vec<_>, _>>()?;
+        let nodes =
+            options.urls.iter().map(|text| parse_node_url(text)).collect::<Result<Vec<_>, _>>()?;
         if nodes.is_empty() {
             return Err(ClientError::Address(String::new()));
         }
         let http = reqwest::Client::builder()
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT_WITHIN)
+            .connect_timeout(CONNECT_TIMEOUT)
             .pool_idle_timeout(IDLE_MAX)
             .build()
             .map_err(|error| ClientError::Setup(Box::new(error)))?;
@@ -85,34 +95,32 @@ impl Client {
         })))
     }
 
-    /// The nodes it knows.
+    /// The configured node URLs.
     pub fn nodes(&self) -> &[Url] {
         &self.0.nodes
     }
 
-    /// The node to ask first.
     pub(crate) fn preferred(&self) -> usize {
         self.0.preferred.load(Ordering::Relaxed)
     }
 
-    /// Asks `node` first from now on.
     pub(crate) fn prefer(&self, node: usize) {
         self.0.preferred.store(node % self.0.nodes.len(), Ordering::Relaxed);
     }
 
-    /// An idempotency key that no client has used.
-    pub(crate) fn fresh_key(&self) -> String {
+    /// Generates a globally unique idempotency key.
+    pub(crate) fn new_idempotency_key(&self) -> String {
         format!("{:032x}-{}", self.0.origin, self.0.count.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// A trace that no request has had.
-    pub(crate) fn fresh_trace(&self) -> TraceId {
+    /// Generates a globally unique trace id.
+    pub(crate) fn new_trace_id(&self) -> TraceId {
         let count = self.0.count.fetch_add(1, Ordering::Relaxed);
         TraceId(self.0.origin.wrapping_add(u128::from(count) << 64).max(1))
     }
 }
 
-fn address(text: &str) -> Result<Url, ClientError> {
+fn parse_node_url(text: &str) -> Result<Url, ClientError> {
     let bad = || ClientError::Address(text.to_owned());
     let url = Url::parse(text.trim_end_matches('/')).map_err(|_source| bad())?;
     let plain = url.scheme() == "http" && url.has_host() && url.path() == "/";
@@ -124,12 +132,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_plain_addresses_are_nodes() {
+    fn node_url_must_be_plain_http_without_a_path() {
         let client = |url: &str| Client::new(ClientOptions::new([url.to_owned()], None));
         assert!(client("http://127.0.0.1:7400/").is_ok());
         for other in ["127.0.0.1:7400", "https://node:1", "http://node/v1", "node"] {
-            let refused = client(other).expect_err("refused");
-            assert!(matches!(&refused, ClientError::Address(text) if text == other), "{refused}");
+            let error = client(other).expect_err("invalid URL");
+            assert!(matches!(&error, ClientError::Address(text) if text == other), "{error}");
         }
     }
 }

@@ -1,49 +1,50 @@
-//! Blobs, members, groups, policies, and whether a node serves.
+//! Client methods for blobs, cluster status, policies, readiness and metrics.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::door::{Consistency, Steer};
 use quorate_types::http::{
     ApplyPolicy, Cluster, DEADLINE_MS_MAX, Decisions, Members, Policies, Stored, Trial,
 };
 use quorate_types::replay::Recorded;
 use quorate_types::rollout::Plan;
+use quorate_types::service::{Consistency, Steer};
 use quorate_types::view::{MemberView, NodeView, PolicyView};
 use quorate_types::{Digest, PolicyEpoch};
 use reqwest::Method;
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
-/// Blobs are fsynced on two nodes.
-const HEAVY: Duration = Duration::from_secs(60);
+/// Minimum timeout of a blob transfer. A blob is fsynced on two nodes.
+const BLOB_TIMEOUT: Duration = Duration::from_secs(60);
 
 const COMPONENT: &str = "application/wasm";
 
-/// A policy to be applied.
+/// The source of a policy to apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PolicySource {
-    /// One that ships with the node.
+    /// A built-in policy, by name.
     Builtin(String),
-    /// A component that the cluster holds as a blob, and what to call it.
+    /// A component that the cluster stores as a blob, and its display name.
     Blob(Digest, String),
-    /// A component, and what to call it.
+    /// A component to upload, and its display name.
     Component(Bytes, String),
 }
 
-/// How it is applied.
+/// Options for applying a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME: PolicyOptions
 pub struct PolicyTerms {
-    /// Although a live member is not ready, which then runs the native fallback.
+    /// Apply even if a live member is not ready. That member runs the native fallback.
     pub force: bool,
-    /// Although it carries a language's engine and is slow.
+    /// Apply even if the component embeds a language runtime and is slow.
     pub allow_slow: bool,
-    /// Its way into the slot.
+    /// The rollout plan.
     pub plan: Plan,
-    /// What it is opened with: JSON, empty for none.
+    /// The policy's configuration: JSON, or empty for none.
     pub config: String,
 }
 
@@ -54,59 +55,76 @@ impl From<Plan> for PolicyTerms {
 }
 
 impl Client {
-    /// Stores a blob durably; its name is its content, so that a repeat does nothing new.
+    /// Stores a blob durably. Blobs are content-addressed, so the call is idempotent.
     ///
-    /// The transfer may take a minute, or the client's timeout where that is longer. Nodes that
-    /// refuse it as `Busy`, as with a full disk, are asked again for the timeout alone.
+    /// The transfer may take a minute, or the client's timeout if that is longer. A `Busy`
+    /// response, as from a full disk, is retried only for the client's timeout.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// let stored = client.put_blob("content".into()).await?;
+    /// assert_eq!(client.get_blob(stored.sha256).await?, "content");
+    /// # Ok(()) }
+    /// ```
     pub async fn put_blob(&self, content: Bytes) -> Result<Stored, ClientError> {
-        let ask = Ask::new(Method::PUT, &["v1", "blobs"]).timeout(self.0.timeout.max(HEAVY));
-        let ask = ask.try_min(HEAVY / 4).busy_max(self.0.timeout);
-        self.ask(ask.body("application/octet-stream", content)).await
+        let request = HttpRequest::new(Method::PUT, &["v1", "blobs"])
+            .timeout(self.0.timeout.max(BLOB_TIMEOUT));
+        let request = request.attempt_timeout_min(BLOB_TIMEOUT / 4).busy_max(self.0.timeout);
+        self.send(request.body("application/octet-stream", content)).await
     }
 
-    /// A blob, checked against its name.
+    /// Fetches a blob and verifies its digest.
     pub async fn get_blob(&self, digest: Digest) -> Result<Bytes, ClientError> {
-        let ask = Ask::get(&["v1", "blobs", &digest.to_string()]);
-        let (content, url) = self.ask_bytes(ask.timeout(self.0.timeout.max(HEAVY))).await?;
+        let request = HttpRequest::get(&["v1", "blobs", &digest.to_string()]);
+        let (content, url) =
+            self.send_for_bytes(request.timeout(self.0.timeout.max(BLOB_TIMEOUT))).await?;
         if Digest::of(&content) != digest {
             return Err(ClientError::Garbled {
                 url: url.to_string(),
-                what: format!("the blob that came is not {digest}"),
+                what: format!("the received blob does not have digest {digest}"),
             });
         }
         Ok(content)
     }
 
-    /// Members, as the answering node sees them.
+    /// Lists the members as the responding node sees them.
     pub async fn members(&self) -> Result<Vec<MemberView>, ClientError> {
-        Ok(self.ask::<Members>(Ask::get(&["v1", "members"])).await?.members)
+        Ok(self.send::<Members>(HttpRequest::get(&["v1", "members"])).await?.members)
     }
 
-    /// Groups of every reachable node.
+    /// Returns the status of every reachable node.
     pub async fn cluster(&self) -> Result<Vec<NodeView>, ClientError> {
-        Ok(self.ask::<Cluster>(Ask::get(&["v1", "cluster"])).await?.nodes)
+        Ok(self.send::<Cluster>(HttpRequest::get(&["v1", "cluster"])).await?.nodes)
     }
 
-    /// Slots and what is in them.
+    /// Lists the slots and their policies.
     pub async fn policies(&self, consistency: Consistency) -> Result<Policies, ClientError> {
-        let ask = Ask::get(&["v1", "policies"]);
-        self.ask(ask.query("consistency", consistency_name(consistency))).await
+        let request = HttpRequest::get(&["v1", "policies"]);
+        self.send(request.query("consistency", consistency_name(consistency))).await
     }
 
-    /// Applies a policy; returns when it is committed and adopted, or on trial. Applied again, the same policy
-    /// may open another epoch, so this is repeated only if it was surely not taken.
+    /// Applies a policy, and returns when it is committed and adopted or its canary has started. A
+    /// repeat could open another epoch, so the request is retried only if it was not accepted.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// let source = quorate_client::PolicySource::Builtin("round-robin".to_owned());
+    /// client.apply_policy("balancer", source, quorate_types::rollout::Plan::default()).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn apply_policy(
         &self,
         slot: &str,
         source: PolicySource,
-        terms: impl Into<PolicyTerms>,
+        options: impl Into<PolicyTerms>,
     ) -> Result<PolicyView, ClientError> {
-        let PolicyTerms { force, allow_slow, plan, config } = terms.into();
-        let ask = Ask::post(&["v1", "policies", slot])
+        let PolicyTerms { force, allow_slow, plan, config } = options.into();
+        let request = HttpRequest::post(&["v1", "policies", slot])
             .timeout(Duration::from_millis(DEADLINE_MS_MAX))
-            .repeat(crate::ask::Repeat::IfNotTaken);
-        let way = serde_json::to_string(&plan).map_err(|error| ClientError::Setup(error.into()))?;
-        let named = |builtin, digest, name| ApplyPolicy {
+            .retry(crate::retry::RetryMode::IfNotAccepted);
+        let plan_json =
+            serde_json::to_string(&plan).map_err(|error| ClientError::Setup(error.into()))?;
+        let body = |builtin, digest, name| ApplyPolicy {
             builtin,
             digest,
             name,
@@ -115,54 +133,63 @@ impl Client {
             plan: plan.clone(),
             config: config.clone(),
         };
-        let ask = match source {
-            PolicySource::Builtin(name) => ask.json(&named(Some(name), None, None))?,
-            PolicySource::Blob(digest, name) => ask.json(&named(None, Some(digest), Some(name)))?,
+        let request = match source {
+            PolicySource::Builtin(name) => request.json(&body(Some(name), None, None))?,
+            PolicySource::Blob(digest, name) => {
+                request.json(&body(None, Some(digest), Some(name)))?
+            }
             PolicySource::Component(content, name) => {
-                let ask = ask.query("name", name).query("force", force);
-                let ask = ask.query("allow_slow", allow_slow).query("plan", way);
-                // Older nodes do not know of any.
-                let ask = if config.is_empty() { ask } else { ask.query("config", &config) };
-                ask.body(COMPONENT, content)
+                let request = request.query("name", name).query("force", force);
+                let request = request.query("allow_slow", allow_slow).query("plan", plan_json);
+                // Older nodes reject the `config` parameter.
+                let request =
+                    if config.is_empty() { request } else { request.query("config", &config) };
+                request.body(COMPONENT, content)
             }
         };
-        self.ask(ask).await
+        self.send(request).await
     }
 
-    /// Sends a version of a slot's policy further or back. Said again it means the same one.
+    /// Promotes, keeps or rolls back the policy version with this epoch. Idempotent.
+    // RENAME: control_rollout
     pub async fn steer_policy(
         &self,
         slot: &str,
         epoch: PolicyEpoch,
-        steer: Steer,
+        action: Steer,
     ) -> Result<(), ClientError> {
-        let word = match steer {
+        let verb = match action {
             Steer::Promote => "promote",
             Steer::Keep => "keep",
             Steer::RollBack => "rollback",
         };
-        self.ask_done(Ask::post(&["v1", "policies", slot, word]).query("epoch", epoch)).await
+        self.send_discarding(
+            HttpRequest::post(&["v1", "policies", slot, verb]).query("epoch", epoch),
+        )
+        .await
     }
 
-    /// How the calls of each version of a slot's policy went, over all nodes.
+    /// Returns the call statistics of each version of a slot's policy, over all nodes.
+    // RENAME: canary_report
     pub async fn policy_trial(&self, slot: &str) -> Result<Trial, ClientError> {
-        self.ask(Ask::get(&["v1", "policies", slot, "trial"])).await
+        self.send(HttpRequest::get(&["v1", "policies", slot, "trial"])).await
     }
 
-    /// The newest decisions that the answering node took, as many at most and the oldest of them first.
-    pub async fn decisions(&self, slot: &str, most: u32) -> Result<Vec<Recorded>, ClientError> {
-        let ask = Ask::get(&["v1", "policies", slot, "decisions"]).query("limit", most);
-        Ok(self.ask::<Decisions>(ask).await?.decisions)
+    /// Lists up to `limit` of the responding node's latest routing decisions, oldest first.
+    pub async fn decisions(&self, slot: &str, limit: u32) -> Result<Vec<Recorded>, ClientError> {
+        let request =
+            HttpRequest::get(&["v1", "policies", slot, "decisions"]).query("limit", limit);
+        Ok(self.send::<Decisions>(request).await?.decisions)
     }
 
-    /// Whether some node is ready; the problem says why not.
+    /// Succeeds if any node is ready. Otherwise, the error gives the reason.
     pub async fn ready(&self) -> Result<(), ClientError> {
-        self.ask_done(Ask::get(&["readyz"])).await
+        self.send_discarding(HttpRequest::get(&["readyz"])).await
     }
 
-    /// Metrics of the answering node, Prometheus text format.
+    /// Returns the responding node's metrics in the Prometheus text format.
     pub async fn metrics(&self) -> Result<String, ClientError> {
-        let (bytes, url) = self.ask_bytes(Ask::get(&["metrics"])).await?;
+        let (bytes, url) = self.send_for_bytes(HttpRequest::get(&["metrics"])).await?;
         String::from_utf8(bytes.into())
             .map_err(|error| ClientError::Garbled { url: url.to_string(), what: error.to_string() })
     }

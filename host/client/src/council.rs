@@ -1,20 +1,20 @@
-//! What a council has decided, and how it stands.
+//! Client methods for the BFT council: proposals, decisions, proofs and reconfiguration.
 
 use bytes::Bytes;
 use quorate_types::council::{Amend, Decided, Decisions, Motion, Standing};
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::HttpRequest;
 
 impl Client {
-    /// Has something decided, and waits for that. Said again it is decided once.
-    pub async fn decide(&self, motion: &Motion) -> Result<Decided, ClientError> {
-        self.ask(Ask::post(&["v1", "decisions"]).json(motion)?).await
+    /// Submits a proposal and waits for its decision. A repeated proposal is decided once.
+    pub async fn decide(&self, proposal: &Motion) -> Result<Decided, ClientError> {
+        self.send(HttpRequest::post(&["v1", "decisions"]).json(proposal)?).await
     }
 
-    /// What was decided after a height, of this topic where one is named; where there is none yet, waits so
-    /// long for the first, milliseconds.
+    /// Lists decisions above a height, optionally of one topic. Waits up to `wait_ms` for the
+    /// first.
     pub async fn council_decisions(
         &self,
         after: u64,
@@ -22,29 +22,32 @@ impl Client {
         limit: u32,
         wait_ms: u64,
     ) -> Result<Decisions, ClientError> {
-        let ask = Ask::get(&["v1", "decisions"]).query("after", after).query("limit", limit);
-        let ask = ask.query("wait_ms", wait_ms);
-        self.ask(topic.into_iter().fold(ask, |ask, topic| ask.query("topic", topic))).await
+        let request =
+            HttpRequest::get(&["v1", "decisions"]).query("after", after).query("limit", limit);
+        let request = request.query("wait_ms", wait_ms);
+        self.send(topic.into_iter().fold(request, |request, topic| request.query("topic", topic)))
+            .await
     }
 
-    /// What was decided at a height with its certificate, in CBOR.
+    /// Fetches the decision at a height with its certificate, in CBOR.
     pub async fn decision_proof(&self, height: u64) -> Result<Bytes, ClientError> {
         let height = height.to_string();
-        Ok(self.ask_bytes(Ask::get(&["v1", "decisions", &height])).await?.0)
+        Ok(self.send_for_bytes(HttpRequest::get(&["v1", "decisions", &height])).await?.0)
     }
 
-    /// The decisions that changed the members, one after the other in CBOR.
+    /// Fetches the decisions that reconfigured the council, as a CBOR sequence.
     pub async fn council_chain(&self) -> Result<Bytes, ClientError> {
-        Ok(self.ask_bytes(Ask::get(&["v1", "council", "chain"])).await?.0)
+        Ok(self.send_for_bytes(HttpRequest::get(&["v1", "council", "chain"])).await?.0)
     }
 
-    /// How the council stands, as the answering node knows.
+    /// Returns the council's status as the responding node sees it.
     pub async fn council(&self) -> Result<Standing, ClientError> {
-        self.ask(Ask::get(&["v1", "council"])).await
+        self.send(HttpRequest::get(&["v1", "council"])).await
     }
 
-    /// Has the members changed, and gives the council as it stands then.
-    pub async fn amend_council(&self, amend: &Amend) -> Result<Standing, ClientError> {
-        self.ask(Ask::post(&["v1", "council", "members"]).json(amend)?).await
+    /// Reconfigures the council and returns its new status.
+    // RENAME: reconfigure_council
+    pub async fn amend_council(&self, change: &Amend) -> Result<Standing, ClientError> {
+        self.send(HttpRequest::post(&["v1", "council", "members"]).json(change)?).await
     }
 }

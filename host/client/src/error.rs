@@ -1,21 +1,21 @@
-//! Why a client has no answer.
+//! The client's error type.
 
 use std::time::Duration;
 
 use quorate_types::problem::{Problem, ProblemKind};
 
-/// Why a request has no answer. Branch on the variant and on the kind of a problem.
+/// The reason why a request failed. Branch on the variant and on [`ClientError::kind`].
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// A node refused, and said why.
+    /// A node rejected the request.
     #[error("{}", .0.detail)]
     Refused(Box<Problem>),
-    /// No node could be reached, or the connection broke where a repeat could do harm.
+    /// No node was reachable, or the connection broke during a request that is unsafe to retry.
     #[error("cannot reach {url}")]
     Unreachable {
-        /// The node asked last.
+        /// The last node tried.
         url: String,
-        /// What became of the connection.
+        /// The connection error.
         #[source]
         source: reqwest::Error,
     },
@@ -24,33 +24,33 @@ pub enum ClientError {
     Broken {
         /// The node.
         url: String,
-        /// What became of the connection.
+        /// The connection error.
         #[source]
         source: std::io::Error,
     },
     /// Nodes were reached, and none answered in time.
     #[error("{url} did not answer within {after:?}")]
     Timeout {
-        /// The node asked last.
+        /// The last node tried.
         url: String,
-        /// The whole time given.
+        /// The timeout that elapsed.
         after: Duration,
     },
-    /// Not the address of a node.
-    #[error("`{0}` is not the http URL of a node")]
+    /// A node URL is invalid.
+    #[error("invalid node URL `{0}`; use http://HOST:PORT")]
     Address(String),
-    /// Something answered, but not as a quorate node does.
-    #[error("{url} does not answer as a quorate node: {what}")]
+    /// The server's response does not follow the Quorate protocol.
+    #[error("unexpected response from {url}: {what}; check that this is a quorate node")]
     Garbled {
-        /// Who answered.
+        /// The server.
         url: String,
-        /// What is wrong with it.
+        /// The defect in the response.
         what: String,
     },
-    /// The client could not be made.
-    #[error("cannot make an HTTP client")]
+    /// Creating the client or encoding a request failed.
+    #[error("cannot create the HTTP client")]
     Setup(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The connection broke before the first event: what happened meanwhile cannot be asked for.
+    /// The event stream broke before its first event, so there is no revision to resume from.
     #[error("the event stream of {url} broke before its first event; events may have been missed")]
     Gap {
         /// The node that was read.
@@ -59,7 +59,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// The kind of problem, where a node refused.
+    /// The problem's kind, if a node rejected the request.
     pub fn kind(&self) -> Option<ProblemKind> {
         match self {
             Self::Refused(problem) => Some(problem.kind),

@@ -1,50 +1,60 @@
-//! The event stream: in the order of the log, without a gap, over whatever node answers.
+//! The cluster's event stream, delivered in log order and resumed on any node without gaps.
 
 use quorate_types::EventKind;
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::reader::Reader;
+use crate::reconnect::ReconnectingReader;
+use crate::retry::HttpRequest;
 
 /// An event with its revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: StreamEvent
 pub struct Seen {
-    /// Opaque; ask for what comes after it.
+    /// An opaque position, from which [`Client::events`] can resume.
     pub revision: String,
-    /// What happened.
+    /// The event.
     pub kind: EventKind,
 }
 
-/// Events, in order. It reconnects by itself after the last event it gave out; what it cannot ask
-/// for again it reports: [`ClientError::Gap`], or a problem of kind `Compacted`.
+/// An ordered stream of events that reconnects and resumes after the last delivered event. If it
+/// cannot resume, it reports [`ClientError::Gap`] or a problem of kind `Compacted`.
 #[derive(Debug)]
 pub struct EventStream {
-    reader: Reader,
+    reader: ReconnectingReader,
     after: Option<String>,
     ended: bool,
 }
 
 impl Client {
-    /// Events after this revision, or from now on. It is connected when this returns, so that
-    /// what is done afterwards is seen.
+    /// Streams events after a revision, or from now on. The stream is connected when this returns,
+    /// so it sees every later event.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// let mut events = client.events(None).await?;
+    /// while let Some(event) = events.next().await {
+    ///     println!("{:?}", event?.kind);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn events(&self, after: Option<String>) -> Result<EventStream, ClientError> {
-        let ask = match &after {
+        let request = match &after {
             Some(after) => events_after(after),
             None => events(),
         };
-        let reader = Reader::open(self, ask).await?;
+        let reader = ReconnectingReader::open(self, request).await?;
         Ok(EventStream { reader, after, ended: false })
     }
 }
 
 impl EventStream {
-    /// The revision of the last event, to go on from later.
+    /// The revision of the last event, from which a new stream can resume.
     pub fn revision(&self) -> Option<&str> {
         self.after.as_deref()
     }
 
-    /// The next event; none after an error, which is always the last item.
+    /// The next event. An error is always the last item.
     pub async fn next(&mut self) -> Option<Result<Seen, ClientError>> {
         if self.ended {
             return None;
@@ -63,10 +73,10 @@ impl EventStream {
     }
 }
 
-fn events() -> Ask {
-    Ask::get(&["v1", "events"]).endless()
+fn events() -> HttpRequest {
+    HttpRequest::get(&["v1", "events"]).streaming()
 }
 
-fn events_after(revision: &str) -> Ask {
+fn events_after(revision: &str) -> HttpRequest {
     events().header("last-event-id", revision)
 }

@@ -1,15 +1,13 @@
-//! A typed client of the HTTP door `/v1`. It knows several nodes and asks another
-//! when one does not answer, cannot be reached, or has no leader, until a deadline.
+//! A typed client of the Quorate HTTP API `/v1`. Start with [`Client::new`]. If a node is
+//! unreachable, silent or leaderless, the client fails over to another until the deadline.
 //!
-//! Nothing is repeated that could do harm: what the door calls idempotent is, a
-//! submission carries an idempotency key (one is made where the owner gave none), and
-//! a call is repeated only if its owner says that it may run twice, or if it was
-//! surely never taken. An event stream resumes at the revision it last saw, at
-//! whatever node answers, and says so where it cannot.
+//! Retries are always safe. Idempotent requests are retried freely. A submission carries an
+//! idempotency key, generated if the caller gave none. A call is retried only if it is marked
+//! idempotent or was definitely not accepted. An event stream resumes at its last revision on any
+//! node, and reports an error if it cannot.
 
 #![forbid(unsafe_code)]
 
-mod ask;
 mod backup;
 mod calls;
 mod client;
@@ -17,14 +15,15 @@ mod cluster;
 mod council;
 mod error;
 mod events;
-mod library;
-mod link;
 mod membership;
-mod reader;
+mod plugins;
+mod reconnect;
+mod retry;
 mod sse;
+mod stream;
 mod tasks;
 mod watch;
-mod work;
+mod worker;
 
 pub use backup::BackupStream;
 pub use calls::{CallReply, CallRequest, CallStream};
@@ -32,5 +31,5 @@ pub use client::{Client, ClientOptions};
 pub use cluster::{PolicySource, PolicyTerms};
 pub use error::ClientError;
 pub use events::{EventStream, Seen};
-pub use link::{Campaign, Hold, KvStream, Link, LinkLease, LockGuard, Observed};
+pub use stream::{Campaign, Hold, KvStream, Link, LinkLease, LockGuard, Observed};
 pub use watch::TaskStream;

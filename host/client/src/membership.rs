@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, who votes, who leads.
+//! Client methods that change the cluster's members, voters, leaders and feature level.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,56 +9,59 @@ use quorate_types::view::{GroupView, NodeView};
 use quorate_types::{GroupId, NodeId, Refusal};
 use reqwest::Method;
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::HttpRequest;
 
-/// New voters catch up before they vote.
-const CHANGE: Duration = Duration::from_secs(40);
+/// Minimum timeout of a voter change, in which new voters must first catch up.
+const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// How often one looks whether a new member follows.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Interval for polling the cluster's status.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Admits a node to the cluster: from then on it may connect, and follows without a vote.
-    /// Repeated with another address, the member has moved.
+    /// Admits a node, which may then connect as a learner. For an existing member, updates its
+    /// address.
     pub async fn add_member(&self, member: &NewMember) -> Result<(), ClientError> {
-        self.ask_done(Ask::post(&["v1", "cluster", "members"]).json(member)?).await
+        self.send_discarding(HttpRequest::post(&["v1", "cluster", "members"]).json(member)?).await
     }
 
-    /// Removes a node that votes nowhere. Its id is never given again.
+    /// Removes a node that votes in no group. Its id is never reused.
     pub async fn remove_member(&self, node: NodeId) -> Result<(), ClientError> {
         let id = node.0.to_string();
-        self.ask_done(Ask::new(Method::DELETE, &["v1", "cluster", "members", &id])).await
+        self.send_discarding(HttpRequest::new(Method::DELETE, &["v1", "cluster", "members", &id]))
+            .await
     }
 
-    /// Changes one group's voters in one joint step; returns when the new ones alone decide.
+    /// Changes a group's voters by joint consensus, and returns when only the new set is in effect.
     pub async fn set_voters(
         &self,
         group: GroupId,
         voters: BTreeSet<NodeId>,
     ) -> Result<(), ClientError> {
-        let ask = Ask::new(Method::PUT, &["v1", "cluster", "voters"]);
-        let ask = ask.timeout(self.0.timeout.max(CHANGE)).try_min(CHANGE / 4);
-        self.ask_done(ask.json(&NewVoters { group, voters })?).await
+        let request = HttpRequest::new(Method::PUT, &["v1", "cluster", "voters"]);
+        let request = request
+            .timeout(self.0.timeout.max(VOTER_CHANGE_TIMEOUT))
+            .attempt_timeout_min(VOTER_CHANGE_TIMEOUT / 4);
+        self.send_discarding(request.json(&NewVoters { group, voters })?).await
     }
 
-    /// Hands a group's leadership to a voter, or to the one that has most of its log.
+    /// Transfers a group's leadership to this voter, or to the most up-to-date one.
     pub async fn move_leader(&self, group: GroupId, to: Option<NodeId>) -> Result<(), ClientError> {
-        let ask = Ask::post(&["v1", "cluster", "leader"]);
-        self.ask_done(ask.json(&NewLeader { group, to })?).await
+        let request = HttpRequest::post(&["v1", "cluster", "leader"]);
+        self.send_discarding(request.json(&NewLeader { group, to })?).await
     }
 
-    /// Raises the feature level, to the highest that every member knows where none is named.
+    /// Raises the feature level to `to`, or to the highest level that every member supports.
     pub async fn raise_feature_level(&self, to: Option<u32>) -> Result<(), ClientError> {
-        let ask = Ask::post(&["v1", "cluster", "feature-level"]);
-        self.ask_done(ask.json(&NewLevel { to })?).await
+        let request = HttpRequest::post(&["v1", "cluster", "feature-level"]);
+        self.send_discarding(request.json(&NewLevel { to })?).await
     }
 
-    /// Every group and its voters, as its leader has them. One that has none now is waited for: what is
-    /// done to all groups must not pass one over.
+    /// Returns every group's voters as its leader reports them. Waits for leaderless groups, so
+    /// that a caller that changes all groups cannot skip one.
     pub async fn voters(&self) -> Result<BTreeMap<GroupId, BTreeSet<NodeId>>, ClientError> {
-        let until = Instant::now() + self.0.timeout;
+        let deadline = Instant::now() + self.0.timeout;
         loop {
             let nodes = self.cluster().await?;
             let groups: BTreeSet<GroupId> =
@@ -70,23 +73,22 @@ impl Client {
             let led: BTreeMap<_, _> = led.collect();
             match groups.into_iter().find(|group| !led.contains_key(group)) {
                 None => return Ok(led),
-                Some(group) if Instant::now() > until => {
-                    let why = format!("no leader of group {group} answers");
-                    return Err(Problem::from(Refusal::Unavailable(why)).into());
+                Some(group) if Instant::now() > deadline => {
+                    let message = format!("the leader of group {group} did not respond");
+                    return Err(Problem::from(Refusal::Unavailable(message)).into());
                 }
-                Some(_waits) => tokio::time::sleep(LOOK_EVERY).await,
+                Some(_waits) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
-    /// Puts a new member in the place of an old one: admits it, waits until it follows, lets it
-    /// vote wherever the old one does, and removes the old one. Each step that was made is passed
-    /// over when this is called again.
+    /// Replaces a member: admits the new node, waits until it replicates, gives it the old node's
+    /// votes, and removes the old node. A repeated call skips the steps that are already done.
     pub async fn replace_member(&self, old: NodeId, new: &NewMember) -> Result<(), ClientError> {
         self.add_member(new).await?;
         self.follows(new.id).await?;
         for (group, mut voters) in self.voters().await? {
-            // Set again where it votes already: an earlier try may have ended before all of it was noted.
+            // Repeat the change if the new node already votes: an earlier attempt may be half done.
             if voters.remove(&old) || voters.contains(&new.id) {
                 voters.insert(new.id);
                 self.set_voters(group, voters).await?;
@@ -95,27 +97,27 @@ impl Client {
         self.remove_member(old).await
     }
 
-    /// Waits until a member says of itself that it follows every group that there is.
+    /// Waits until a member reports that it replicates every group. Also returns `Ok` on timeout.
     pub async fn follows(&self, node: NodeId) -> Result<(), ClientError> {
-        let until = Instant::now() + self.0.timeout.max(CHANGE);
+        let deadline = Instant::now() + self.0.timeout.max(VOTER_CHANGE_TIMEOUT);
         loop {
             let nodes = self.cluster().await?;
-            let its = nodes.iter().find(|view| view.node == node);
-            let follows = its.is_some_and(|view| {
+            let status = nodes.iter().find(|view| view.node == node);
+            let follows = status.is_some_and(|view| {
                 view.groups
                     .iter()
                     .all(|group| group.learners.contains(&node) || group.voters.contains(&node))
             });
-            if follows || Instant::now() > until {
-                // Where it does not, the voters' change says why.
+            if follows || Instant::now() > deadline {
+                // After a timeout, the voter change that follows reports the cause.
                 return Ok(());
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// A group as its newest leader among these nodes has it.
+/// A group as seen by the leader with the highest term among these nodes.
 fn leader_of(nodes: &[NodeView], group: GroupId) -> Option<&GroupView> {
     let leads =
         |node: &NodeView, view: &&GroupView| view.group == group && view.leader == Some(node.node);

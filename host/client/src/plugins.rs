@@ -1,34 +1,38 @@
-//! Whose plugins the cluster takes, which it holds, and the audit.
+//! Client methods for the plugin registry and the audit log.
 
-use quorate_types::door::Consistency;
 use quorate_types::http::Audit;
 use quorate_types::plugin::{AuditEntry, Library, LibraryChange};
+use quorate_types::service::Consistency;
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
 impl Client {
-    /// Publishers and plugins.
+    /// Reads the trusted publishers and stored plugins.
+    // RENAME: registry
     pub async fn library(&self) -> Result<Library, ClientError> {
         self.library_as(Consistency::Linearizable).await
     }
 
-    /// The same, as fresh as this says.
+    /// Reads the plugin registry at this consistency level.
+    // RENAME: registry_with
     pub async fn library_as(&self, consistency: Consistency) -> Result<Library, ClientError> {
-        let ask = Ask::get(&["v1", "plugins"]);
-        self.ask(ask.query("consistency", consistency_name(consistency))).await
+        let request = HttpRequest::get(&["v1", "plugins"]);
+        self.send(request.query("consistency", consistency_name(consistency))).await
     }
 
-    /// Changes them. Said again it changes nothing more.
+    /// Changes the plugin registry. Idempotent.
+    // RENAME: change_registry
     pub async fn change_library(&self, change: &LibraryChange) -> Result<(), ClientError> {
-        self.ask_done(Ask::post(&["v1", "plugins"]).json(change)?).await
+        self.send_discarding(HttpRequest::post(&["v1", "plugins"]).json(change)?).await
     }
 
-    /// The newest entries of the audit, as many at most, the newest first.
-    pub async fn audit(&self, most: u32) -> Result<Vec<AuditEntry>, ClientError> {
-        let audit: Audit = self.ask(Ask::get(&["v1", "audit"]).query("limit", most)).await?;
+    /// Lists up to `limit` of the latest audit entries, newest first.
+    pub async fn audit(&self, limit: u32) -> Result<Vec<AuditEntry>, ClientError> {
+        let audit: Audit =
+            self.send(HttpRequest::get(&["v1", "audit"]).query("limit", limit)).await?;
         Ok(audit.entries)
     }
 }

@@ -1,48 +1,48 @@
-//! A stream that outlives its connection: where one breaks, the next is made, at
-//! another node first.
+//! A server-sent event stream that reconnects when its connection breaks, trying another node
+//! first.
 
 use quorate_types::problem::Problem;
 use serde::de::DeserializeOwned;
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::sse::{Broken, Frame, Frames};
+use crate::retry::HttpRequest;
+use crate::sse::{Frame, Frames, SseError};
 
-/// Frames over whatever node answers.
+/// Reads frames from whichever node is reachable.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub(crate) struct ReconnectingReader {
     client: Client,
-    reading: Option<Frames>,
-    /// Who answered last.
+    frames: Option<Frames>,
+    /// The URL of the latest connection.
     url: String,
 }
 
-impl Reader {
-    /// Connected when this returns, so that what is done afterwards is seen.
-    pub(crate) async fn open(client: &Client, ask: Ask) -> Result<Self, ClientError> {
-        let mut reader = Self { client: client.clone(), reading: None, url: String::new() };
-        reader.connect(ask).await?;
+impl ReconnectingReader {
+    /// Connects before returning, so that the stream sees every later event.
+    pub(crate) async fn open(client: &Client, request: HttpRequest) -> Result<Self, ClientError> {
+        let mut reader = Self { client: client.clone(), frames: None, url: String::new() };
+        reader.connect(request).await?;
         Ok(reader)
     }
 
-    async fn connect(&mut self, ask: Ask) -> Result<&mut Frames, ClientError> {
-        let answer = self.client.ask_head(ask).await?;
-        self.url = answer.url.to_string();
-        Ok(self.reading.insert(Frames::of(answer.response)))
+    async fn connect(&mut self, request: HttpRequest) -> Result<&mut Frames, ClientError> {
+        let opened = self.client.send_for_headers(request).await?;
+        self.url = opened.url.to_string();
+        Ok(self.frames.insert(Frames::of(opened.response)))
     }
 
-    /// The next frame. After a lost connection `again` says what to ask for; none where what was
-    /// missed cannot be asked for.
+    /// The next frame. After a lost connection, `resume` supplies the request to reconnect with, or
+    /// `None` if the stream cannot resume without a gap.
     pub(crate) async fn next(
         &mut self,
-        again: impl Fn() -> Option<Ask>,
+        resume: impl Fn() -> Option<HttpRequest>,
     ) -> Result<Frame, ClientError> {
         loop {
-            let frames = match &mut self.reading {
+            let frames = match &mut self.frames {
                 Some(frames) => frames,
-                None => match again() {
-                    Some(ask) => self.connect(ask).await?,
+                None => match resume() {
+                    Some(request) => self.connect(request).await?,
                     None => return Err(ClientError::Gap { url: self.url.clone() }),
                 },
             };
@@ -51,23 +51,23 @@ impl Reader {
                     return Err(self.json::<Problem>(&frame)?.into());
                 }
                 Ok(frame) => return Ok(frame),
-                Err(Broken::Garbled(what)) => return Err(self.garbled(what)),
-                Err(Broken::Lost) => {
-                    self.reading = None;
-                    if again().is_some() {
-                        self.client.move_on().await;
+                Err(SseError::Garbled(what)) => return Err(self.malformed(what)),
+                Err(SseError::Lost) => {
+                    self.frames = None;
+                    if resume().is_some() {
+                        self.client.fail_over().await;
                     }
                 }
             }
         }
     }
 
-    /// What a frame carries.
+    /// Decodes a frame's JSON data.
     pub(crate) fn json<T: DeserializeOwned>(&self, frame: &Frame) -> Result<T, ClientError> {
-        serde_json::from_str(&frame.data).map_err(|error| self.garbled(&error.to_string()))
+        serde_json::from_str(&frame.data).map_err(|error| self.malformed(&error.to_string()))
     }
 
-    fn garbled(&self, what: &str) -> ClientError {
+    fn malformed(&self, what: &str) -> ClientError {
         ClientError::Garbled { url: self.url.clone(), what: what.to_owned() }
     }
 }

@@ -1,4 +1,5 @@
-//! One question, put to one node after another until there is an answer or no time.
+//! HTTP requests with retries. A request fails over from node to node until it succeeds, fails
+//! permanently, or reaches its deadline.
 
 use std::time::{Duration, Instant};
 
@@ -14,45 +15,44 @@ use serde::de::DeserializeOwned;
 use crate::client::Client;
 use crate::error::ClientError;
 
-/// A node that keeps its deadline answers with a typed error; it gets this long to do so before
-/// the client decides that it does not.
+/// Extra time after a deadline for the node's own timeout error to arrive.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
-/// A node that has a quorum answers a question about a key far sooner.
-const PROBE_WITHIN: Duration = Duration::from_secs(1);
+/// Timeout of a quorum probe. A node with a quorum answers a key read far sooner.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Between two rounds over all nodes where no node said when to come again.
+/// Pause after trying every node, unless a node sent a retry delay.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
-/// The shortest try, so that a short rest of a deadline is not cut into slivers.
-const TRY_MIN: Duration = Duration::from_secs(1);
+/// Minimum timeout of one attempt, so that a short deadline is not split into useless slices.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// When a question may be put again.
+/// The condition under which a request may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Repeat {
-    /// Whatever became of it: it does the same once or twice.
-    Safe,
-    /// Only if it was surely not taken.
-    IfNotTaken,
+pub(crate) enum RetryMode {
+    /// Always, because the request is idempotent.
+    Always,
+    /// Only if the node definitely did not accept the request.
+    IfNotAccepted,
 }
 
-/// A question.
+/// An HTTP request with its retry settings.
 #[derive(Clone, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct HttpRequest {
     method: Method,
     path: Vec<String>,
     query: Vec<(&'static str, String)>,
     headers: Vec<(&'static str, String)>,
     body: Option<(String, Bytes)>,
-    repeat: Repeat,
+    retry: RetryMode,
     trace: Option<TraceId>,
     timeout: Option<Duration>,
     busy_max: Duration,
-    try_min: Duration,
-    patient: bool,
+    attempt_timeout_min: Duration,
+    streaming: bool,
 }
 
-impl Ask {
-    /// Of this route; each segment is encoded by itself.
+impl HttpRequest {
+    /// Creates a request. Each path segment is percent-encoded separately.
     pub(crate) fn new(method: Method, path: &[&str]) -> Self {
         Self {
             method,
@@ -60,12 +60,12 @@ impl Ask {
             query: Vec::new(),
             headers: Vec::new(),
             body: None,
-            repeat: Repeat::Safe,
+            retry: RetryMode::Always,
             trace: None,
             timeout: None,
             busy_max: Duration::MAX,
-            try_min: TRY_MIN,
-            patient: false,
+            attempt_timeout_min: ATTEMPT_TIMEOUT_MIN,
+            streaming: false,
         }
     }
 
@@ -97,8 +97,8 @@ impl Ask {
         self
     }
 
-    pub(crate) fn repeat(mut self, repeat: Repeat) -> Self {
-        self.repeat = repeat;
+    pub(crate) fn retry(mut self, retry: RetryMode) -> Self {
+        self.retry = retry;
         self
     }
 
@@ -107,228 +107,255 @@ impl Ask {
         self
     }
 
-    /// The whole time given, in place of the client's own.
+    /// Overrides the client's total timeout.
     pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// A node that says `Busy` so long after the first did ends the question, once all were asked:
-    /// the rest of the time is for a transfer, not for asking again.
+    /// Stops retrying once nodes have answered `Busy` for this long and every node was tried. The
+    /// rest of the timeout is reserved for the transfer itself.
     pub(crate) fn busy_max(mut self, busy_max: Duration) -> Self {
         self.busy_max = busy_max;
         self
     }
 
-    /// No try is shorter: a long poll, which is silent by design.
-    pub(crate) fn try_min(mut self, try_min: Duration) -> Self {
-        self.try_min = try_min;
+    /// Sets the minimum timeout of one attempt, e.g. for a long poll, which is silent by design.
+    pub(crate) fn attempt_timeout_min(mut self, attempt_timeout_min: Duration) -> Self {
+        self.attempt_timeout_min = attempt_timeout_min;
         self
     }
 
-    /// An answer without an end: the deadline is the client's business, not the node's.
-    pub(crate) fn endless(mut self) -> Self {
-        self.patient = true;
+    /// Marks the response as an endless stream, so that no deadline is sent to the node.
+    pub(crate) fn streaming(mut self) -> Self {
+        self.streaming = true;
         self
     }
 }
 
-/// The head of an answer, and who gave it.
-pub(crate) struct Answer {
+/// A response whose body is still unread, and the URL that it came from.
+pub(crate) struct OpenResponse {
     pub(crate) response: Response,
     pub(crate) url: Url,
 }
 
-/// What became of one try.
-enum Tried {
-    Answered(Response),
-    /// Not now; perhaps later, or elsewhere.
-    Later {
+/// The outcome of one attempt.
+enum Attempt {
+    Succeeded(Response),
+    /// A retry may succeed, later or on another node.
+    Retryable {
         error: ClientError,
         after: Option<Duration>,
     },
-    Never(ClientError),
+    Fatal(ClientError),
 }
 
 impl Client {
-    /// The answer in JSON.
-    pub(crate) async fn ask<T: DeserializeOwned>(&self, ask: Ask) -> Result<T, ClientError> {
-        let (bytes, url) = self.ask_bytes(ask).await?;
+    /// Sends the request and decodes its JSON response.
+    pub(crate) async fn send<T: DeserializeOwned>(
+        &self,
+        request: HttpRequest,
+    ) -> Result<T, ClientError> {
+        let (bytes, url) = self.send_for_bytes(request).await?;
         serde_json::from_slice(&bytes)
             .map_err(|error| ClientError::Garbled { url: url.to_string(), what: error.to_string() })
     }
 
-    /// That it was done.
-    pub(crate) async fn ask_done(&self, ask: Ask) -> Result<(), ClientError> {
-        self.ask_bytes(ask).await.map(|_nothing| ())
+    /// Sends the request and discards the response body.
+    pub(crate) async fn send_discarding(&self, request: HttpRequest) -> Result<(), ClientError> {
+        self.send_for_bytes(request).await.map(|_nothing| ())
     }
 
-    /// The answer whole. A body that breaks off is asked for again where that is safe.
-    pub(crate) async fn ask_bytes(&self, ask: Ask) -> Result<(Bytes, Url), ClientError> {
-        self.ask_whole(ask).await.map(|(_headers, bytes, url)| (bytes, url))
+    /// Sends the request and reads the whole body.
+    pub(crate) async fn send_for_bytes(
+        &self,
+        request: HttpRequest,
+    ) -> Result<(Bytes, Url), ClientError> {
+        self.send_for_parts(request).await.map(|(_headers, bytes, url)| (bytes, url))
     }
 
-    /// The answer whole, and its headers.
-    pub(crate) async fn ask_whole(&self, ask: Ask) -> Result<(HeaderMap, Bytes, Url), ClientError> {
+    /// Sends the request and reads the headers and body. Retries after a broken body if that is
+    /// safe.
+    pub(crate) async fn send_for_parts(
+        &self,
+        request: HttpRequest,
+    ) -> Result<(HeaderMap, Bytes, Url), ClientError> {
         let started = Instant::now();
-        let whole = ask.timeout.unwrap_or(self.0.timeout);
+        let total = request.timeout.unwrap_or(self.0.timeout);
         loop {
-            let left = whole.saturating_sub(started.elapsed());
-            let Answer { mut response, url } = self.ask_head(ask.clone().timeout(left)).await?;
+            let remaining = total.saturating_sub(started.elapsed());
+            let OpenResponse { mut response, url } =
+                self.send_for_headers(request.clone().timeout(remaining)).await?;
             let headers = std::mem::take(response.headers_mut());
-            let rest = whole.saturating_sub(started.elapsed()) + GRACE;
+            let rest = total.saturating_sub(started.elapsed()) + GRACE;
             match tokio::time::timeout(rest, response.bytes()).await {
                 Ok(Ok(bytes)) => return Ok((headers, bytes, url)),
-                Ok(Err(_broken)) if ask.repeat == Repeat::Safe && started.elapsed() < whole => {
+                Ok(Err(_broken))
+                    if request.retry == RetryMode::Always && started.elapsed() < total =>
+                {
                     self.prefer(self.preferred() + 1);
                 }
                 Ok(Err(source)) => {
                     return Err(ClientError::Unreachable { url: url.to_string(), source });
                 }
                 Err(_elapsed) => {
-                    return Err(ClientError::Timeout { url: url.to_string(), after: whole });
+                    return Err(ClientError::Timeout { url: url.to_string(), after: total });
                 }
             }
         }
     }
 
-    /// The head of the answer; its body is still to be read.
-    pub(crate) async fn ask_head(&self, ask: Ask) -> Result<Answer, ClientError> {
+    /// Sends the request and returns once the response headers have arrived.
+    pub(crate) async fn send_for_headers(
+        &self,
+        request: HttpRequest,
+    ) -> Result<OpenResponse, ClientError> {
         let started = Instant::now();
-        let whole = ask.timeout.unwrap_or(self.0.timeout);
-        let trace = ask.trace.unwrap_or_else(|| self.fresh_trace());
+        let total = request.timeout.unwrap_or(self.0.timeout);
+        let trace = request.trace.unwrap_or_else(|| self.new_trace_id());
         let nodes = self.0.nodes.len();
         let (mut tried, mut busy_since) = (0, None);
         loop {
             let node = self.preferred() % nodes;
-            let url = self.url(node, &ask);
-            let left = whole.saturating_sub(started.elapsed());
-            let (error, after) = match self.try_once(&ask, &url, left, trace).await {
-                Tried::Answered(response) => return Ok(Answer { response, url }),
-                Tried::Never(error) => return Err(error),
-                Tried::Later { error, after } => (error, after),
+            let url = self.url(node, &request);
+            let remaining = total.saturating_sub(started.elapsed());
+            let (error, after) = match self.try_once(&request, &url, remaining, trace).await {
+                Attempt::Succeeded(response) => return Ok(OpenResponse { response, url }),
+                Attempt::Fatal(error) => return Err(error),
+                Attempt::Retryable { error, after } => (error, after),
             };
             tried += 1;
-            // Only if no one else has moved on meanwhile, or two would step past a good node.
+            // Advance only if no concurrent request has, or the two would skip a healthy node.
             if self.preferred() % nodes == node {
                 self.prefer(node + 1);
             }
             if error.kind() == Some(ProblemKind::Busy)
-                && busy_since.get_or_insert_with(Instant::now).elapsed() >= ask.busy_max
+                && busy_since.get_or_insert_with(Instant::now).elapsed() >= request.busy_max
                 && tried >= nodes
             {
                 return Err(error);
             }
             let pause =
                 if tried % nodes == 0 { after.unwrap_or(ROUND_PAUSE) } else { Duration::ZERO };
-            if started.elapsed() + pause >= whole {
+            if started.elapsed() + pause >= total {
                 return Err(error);
             }
             tokio::time::sleep(pause).await;
         }
     }
 
-    /// After a stream broke: another node first, and not at once, or a node that ends every stream
-    /// as it stops would be asked without pause.
-    pub(crate) async fn move_on(&self) {
+    /// Prefers the next node after a broken stream, and pauses. Without the pause, the client would
+    /// spin on a node that closes every stream while it shuts down.
+    pub(crate) async fn fail_over(&self) {
         self.prefer(self.preferred() + 1);
         tokio::time::sleep(ROUND_PAUSE).await;
     }
 
-    /// Where this node does not answer what only a quorum can: the first of the others that does.
-    pub(crate) async fn better_than(&self, node: usize) -> Option<usize> {
-        if self.serves(node).await {
+    /// If `node` cannot serve a linearizable read, returns the first other node that can.
+    pub(crate) async fn find_node_with_quorum(&self, node: usize) -> Option<usize> {
+        if self.has_quorum(node).await {
             return None;
         }
         let nodes = self.0.nodes.len();
         for other in (1..nodes).map(|step| (node + step) % nodes) {
-            if self.serves(other).await {
+            if self.has_quorum(other).await {
                 return Some(other);
             }
         }
         None
     }
 
-    async fn serves(&self, node: usize) -> bool {
-        // Whether there is such a key does not matter.
-        let ask = Ask::get(&["v1", "kv", "quorate"]).try_min(PROBE_WITHIN);
-        let url = self.url(node, &ask);
-        match self.try_once(&ask, &url, PROBE_WITHIN, self.fresh_trace()).await {
-            Tried::Answered(_found) => true,
-            Tried::Never(error) => error.kind() == Some(ProblemKind::NotFound),
-            Tried::Later { .. } => false,
+    async fn has_quorum(&self, node: usize) -> bool {
+        // The key does not have to exist.
+        let request = HttpRequest::get(&["v1", "kv", "quorate"]).attempt_timeout_min(PROBE_TIMEOUT);
+        let url = self.url(node, &request);
+        match self.try_once(&request, &url, PROBE_TIMEOUT, self.new_trace_id()).await {
+            Attempt::Succeeded(_found) => true,
+            Attempt::Fatal(error) => error.kind() == Some(ProblemKind::NotFound),
+            Attempt::Retryable { .. } => false,
         }
     }
 
-    fn url(&self, node: usize, ask: &Ask) -> Url {
+    fn url(&self, node: usize, request: &HttpRequest) -> Url {
         let mut url = self.0.nodes[node].clone();
         if let Ok(mut segments) = url.path_segments_mut() {
-            segments.clear().extend(&ask.path);
+            segments.clear().extend(&request.path);
         }
-        if !ask.query.is_empty() {
-            url.query_pairs_mut().extend_pairs(&ask.query);
+        if !request.query.is_empty() {
+            url.query_pairs_mut().extend_pairs(&request.query);
         }
         url
     }
 
-    async fn try_once(&self, ask: &Ask, url: &Url, left: Duration, trace: TraceId) -> Tried {
-        // While others can be asked, a silent node gets half of what is left.
-        let others = self.0.nodes.len() > 1 && ask.repeat == Repeat::Safe;
-        let patience = if others { (left / 2).max(ask.try_min).min(left) } else { left };
-        let sent = self.request(ask, url, patience, trace).send();
-        let answered = match tokio::time::timeout(patience + GRACE, sent).await {
+    async fn try_once(
+        &self,
+        request: &HttpRequest,
+        url: &Url,
+        remaining: Duration,
+        trace: TraceId,
+    ) -> Attempt {
+        // If other nodes can be tried, this one gets half of the remaining time.
+        let can_fail_over = self.0.nodes.len() > 1 && request.retry == RetryMode::Always;
+        let attempt_timeout = if can_fail_over {
+            (remaining / 2).max(request.attempt_timeout_min).min(remaining)
+        } else {
+            remaining
+        };
+        let sent = self.build_request(request, url, attempt_timeout, trace).send();
+        let answered = match tokio::time::timeout(attempt_timeout + GRACE, sent).await {
             Ok(answered) => answered,
             Err(_elapsed) => {
-                let error = ClientError::Timeout { url: url.to_string(), after: patience };
-                return later_if(ask.repeat == Repeat::Safe, error, None);
+                let error = ClientError::Timeout { url: url.to_string(), after: attempt_timeout };
+                return retry_if(request.retry == RetryMode::Always, error, None);
             }
         };
         match answered {
-            Ok(response) if response.status().is_success() => Tried::Answered(response),
-            Ok(response) => refused(ask, url, response).await,
+            Ok(response) if response.status().is_success() => Attempt::Succeeded(response),
+            Ok(response) => classify_error(request, url, response).await,
             Err(source) => {
-                // A connection that never stood carried nothing.
-                let untaken = source.is_connect();
+                // A connection that was never established carried no request.
+                let not_sent = source.is_connect();
                 let error = ClientError::Unreachable { url: url.to_string(), source };
-                later_if(untaken || ask.repeat == Repeat::Safe, error, None)
+                retry_if(not_sent || request.retry == RetryMode::Always, error, None)
             }
         }
     }
 
-    fn request(
+    fn build_request(
         &self,
-        ask: &Ask,
+        request: &HttpRequest,
         url: &Url,
-        patience: Duration,
+        attempt_timeout: Duration,
         trace: TraceId,
     ) -> reqwest::RequestBuilder {
         let span = u64::try_from(trace.0 >> 64).unwrap_or(1).max(1);
-        let mut request = self
+        let mut builder = self
             .0
             .http
-            .request(ask.method.clone(), url.clone())
+            .request(request.method.clone(), url.clone())
             .header("traceparent", traceparent(trace, span));
-        if !ask.patient {
-            request = request.header(HEADER_DEADLINE_MS, patience.as_millis().max(1).to_string());
+        if !request.streaming {
+            builder =
+                builder.header(HEADER_DEADLINE_MS, attempt_timeout.as_millis().max(1).to_string());
         }
         if let Some(token) = &self.0.token {
-            request = request.bearer_auth(token);
+            builder = builder.bearer_auth(token);
         }
-        for (name, value) in &ask.headers {
-            request = request.header(*name, value);
+        for (name, value) in &request.headers {
+            builder = builder.header(*name, value);
         }
-        if let Some((content_type, body)) = &ask.body {
-            request = request.header(CONTENT_TYPE, content_type).body(body.clone());
+        if let Some((content_type, body)) = &request.body {
+            builder = builder.header(CONTENT_TYPE, content_type).body(body.clone());
         }
-        request
+        builder
     }
 }
 
-fn later_if(again: bool, error: ClientError, after: Option<Duration>) -> Tried {
-    if again { Tried::Later { error, after } } else { Tried::Never(error) }
+fn retry_if(retryable: bool, error: ClientError, after: Option<Duration>) -> Attempt {
+    if retryable { Attempt::Retryable { error, after } } else { Attempt::Fatal(error) }
 }
 
-async fn refused(ask: &Ask, url: &Url, response: Response) -> Tried {
+async fn classify_error(request: &HttpRequest, url: &Url, response: Response) -> Attempt {
     let status = response.status();
     let body = tokio::time::timeout(GRACE, response.bytes()).await;
     let problem = match &body {
@@ -336,16 +363,16 @@ async fn refused(ask: &Ask, url: &Url, response: Response) -> Tried {
         Ok(Err(_)) | Err(_) => None,
     };
     let Some(problem) = problem else {
-        return Tried::Never(ClientError::Garbled {
+        return Attempt::Fatal(ClientError::Garbled {
             url: url.to_string(),
-            what: format!("status {status} without a problem"),
+            what: format!("HTTP status {status} without a problem body"),
         });
     };
-    let again = match problem.kind {
-        // Nothing was taken.
+    let retryable = match problem.kind {
+        // The request was not accepted.
         ProblemKind::Busy => true,
-        // Nothing is known to have been done, which is not the same.
-        ProblemKind::Unavailable | ProblemKind::Timeout => ask.repeat == Repeat::Safe,
+        // The request may still have taken effect.
+        ProblemKind::Unavailable | ProblemKind::Timeout => request.retry == RetryMode::Always,
         ProblemKind::Invalid
         | ProblemKind::Unauthorized
         | ProblemKind::Forbidden
@@ -361,5 +388,5 @@ async fn refused(ask: &Ask, url: &Url, response: Response) -> Tried {
         | ProblemKind::Agent => false,
     };
     let after = problem.retry_after_ms.map(Duration::from_millis);
-    later_if(again, problem.into(), after)
+    retry_if(retryable, problem.into(), after)
 }

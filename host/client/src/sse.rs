@@ -1,15 +1,15 @@
-//! Server-sent events (WHATWG HTML, section 9.2), as far as our own door uses them:
+//! A parser for the subset of server-sent events (WHATWG HTML, section 9.2) that nodes send: the
 //! fields `id`, `event` and `data`, comments, and lines that end in LF or CRLF.
 
 use std::time::Duration;
 
 use reqwest::Response;
 
-/// A door comments every 10 s; three missed, and it is taken for gone.
+/// Nodes send a comment every 10 s. After three missed ones, the connection counts as lost.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The largest frame, bytes: a task with 64 KiB of input, 64 KiB of result, both as base64, and
-/// labels fit several times over.
+/// Maximum frame, bytes. A task with 64 KiB each of input and result in base64, plus labels, fits
+/// several times over.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 
 /// One event.
@@ -20,37 +20,37 @@ pub(crate) struct Frame {
     pub(crate) data: String,
 }
 
-/// Why a stream gives no more.
+/// The reason why a stream ended.
 #[derive(Debug)]
-pub(crate) enum Broken {
-    /// It ended, broke, or fell silent: read on elsewhere.
+pub(crate) enum SseError {
+    /// The connection closed, broke or timed out. The caller can reconnect.
     Lost,
-    /// It is not what was asked for.
+    /// The response is not a valid event stream.
     Garbled(&'static str),
 }
 
-/// Frames from bytes.
+/// An incremental parser from bytes to frames.
 #[derive(Debug, Default)]
-pub(crate) struct Lines {
+pub(crate) struct Parser {
     buffer: Vec<u8>,
     frame: Frame,
     has_data: bool,
 }
 
-impl Lines {
-    /// More bytes; the frames that they complete are appended to `out`.
-    pub(crate) fn push(&mut self, bytes: &[u8], out: &mut Vec<Frame>) -> Result<(), Broken> {
+impl Parser {
+    /// Parses more bytes and appends each completed frame to `out`.
+    pub(crate) fn push(&mut self, bytes: &[u8], out: &mut Vec<Frame>) -> Result<(), SseError> {
         self.buffer.extend_from_slice(bytes);
-        let mut begin = 0;
-        while let Some(length) = self.buffer[begin..].iter().position(|byte| *byte == b'\n') {
-            let line = self.buffer[begin..begin + length].to_vec();
-            begin += length + 1;
-            let line = String::from_utf8(line).map_err(|_bad| Broken::Garbled("not UTF-8"))?;
+        let mut start = 0;
+        while let Some(length) = self.buffer[start..].iter().position(|byte| *byte == b'\n') {
+            let line = self.buffer[start..start + length].to_vec();
+            start += length + 1;
+            let line = String::from_utf8(line).map_err(|_bad| SseError::Garbled("not UTF-8"))?;
             self.line(line.trim_end_matches('\r'), out);
         }
-        self.buffer.drain(..begin);
+        self.buffer.drain(..start);
         if self.buffer.len() + self.frame.data.len() > FRAME_BYTES_MAX {
-            return Err(Broken::Garbled("an event is too large"));
+            return Err(SseError::Garbled("an event is too large"));
         }
         Ok(())
     }
@@ -74,35 +74,35 @@ impl Lines {
                 }
                 self.frame.data.push_str(value);
             }
-            // A comment has no name; other fields are for browsers.
+            // Ignore comments, which have an empty name, and fields meant for browsers.
             _other => {}
         }
     }
 }
 
-/// Frames from a response.
+/// The frames of an HTTP response.
 #[derive(Debug)]
 pub(crate) struct Frames {
     response: Response,
-    lines: Lines,
+    parser: Parser,
     ready: std::collections::VecDeque<Frame>,
 }
 
 impl Frames {
     pub(crate) fn of(response: Response) -> Self {
-        Self { response, lines: Lines::default(), ready: std::collections::VecDeque::new() }
+        Self { response, parser: Parser::default(), ready: std::collections::VecDeque::new() }
     }
 
-    /// The next frame. Loses nothing if it is dropped while it waits.
-    pub(crate) async fn next(&mut self) -> Result<Frame, Broken> {
+    /// The next frame. Cancellation safe.
+    pub(crate) async fn next(&mut self) -> Result<Frame, SseError> {
         loop {
             if let Some(frame) = self.ready.pop_front() {
                 return Ok(frame);
             }
             let chunk = tokio::time::timeout(SILENCE_MAX, self.response.chunk()).await;
-            let Ok(Ok(Some(bytes))) = chunk else { return Err(Broken::Lost) };
+            let Ok(Ok(Some(bytes))) = chunk else { return Err(SseError::Lost) };
             let mut frames = Vec::new();
-            self.lines.push(&bytes, &mut frames)?;
+            self.parser.push(&bytes, &mut frames)?;
             self.ready.extend(frames);
         }
     }
@@ -113,29 +113,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_survive_any_cut_of_their_bytes() {
+    fn frames_parse_when_split_at_any_byte() {
         let text = ": alive\n\nid: 7\r\nevent: task\r\ndata: {\"a\":\r\ndata: \"é\"}\r\n\r\nretry: 5\n\ndata\n\n";
         let expected = [
             Frame { id: "7".into(), event: "task".into(), data: "{\"a\":\n\"é\"}".into() },
             Frame::default(),
         ];
         for size in 1..text.len() {
-            let mut lines = Lines::default();
+            let mut parser = Parser::default();
             let mut frames = Vec::new();
             for chunk in text.as_bytes().chunks(size) {
-                lines.push(chunk, &mut frames).expect("sound text");
+                parser.push(chunk, &mut frames).expect("valid stream");
             }
             assert_eq!(frames, expected, "cut into {size}");
         }
     }
 
     #[test]
-    fn a_frame_without_end_is_refused() {
-        let mut lines = Lines::default();
+    fn oversized_frame_is_rejected() {
+        let mut parser = Parser::default();
         let chunk = vec![b'x'; FRAME_BYTES_MAX / 2];
-        assert!(lines.push(&chunk, &mut Vec::new()).is_ok());
-        assert!(lines.push(&chunk, &mut Vec::new()).is_ok());
-        let refused = lines.push(b"x", &mut Vec::new());
-        assert!(matches!(refused, Err(Broken::Garbled(_))), "{refused:?}");
+        assert!(parser.push(&chunk, &mut Vec::new()).is_ok());
+        assert!(parser.push(&chunk, &mut Vec::new()).is_ok());
+        let result = parser.push(b"x", &mut Vec::new());
+        assert!(matches!(result, Err(SseError::Garbled(_))), "{result:?}");
     }
 }

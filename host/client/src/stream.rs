@@ -1,16 +1,15 @@
-//! The native stream: many requests under way at once over one connection, each
-//! answered as soon as it is done. What waits to be sent goes out together.
+//! The native stream: many concurrent requests over one connection, written in batches and answered
+//! in any order.
 //!
-//! A [`Link`] outlives its connections. When one breaks, the next node is connected
-//! and what was not answered is asked again; acts on keys carry numbers, so that they
-//! are done once. Watches go on after the last revision that they saw. Leases bound
-//! to the stream end with the connection, and whoever holds one is told at once. A node
-//! that has no quorum for what it is asked is left for one that has; who only watches
-//! asks nothing, and waits with it.
+//! A [`StreamSession`] outlives its connections. When one breaks, the session connects to the next
+//! node and resends unanswered requests. Key-value operations carry request ids, so they run once.
+//! Watches resume after their last revision. Leases bound to the stream end with the connection,
+//! and their holders are notified at once. The session leaves a node without a quorum for one that
+//! has it; a session that only watches sends no request, so it waits on its node.
 
-mod acts;
 mod dial;
-mod guard;
+mod lease;
+mod operations;
 mod session;
 
 use std::collections::VecDeque;
@@ -22,157 +21,184 @@ use quorate_types::Refusal;
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{Change, Changes, KvWatch, Revision};
 use quorate_types::limits::KV_OPEN_MAX;
-use quorate_types::link::{Asked, Said};
 use quorate_types::problem::Problem;
+use quorate_types::stream_protocol::{Asked, Said};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use crate::ask::GRACE;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::GRACE;
 
-pub use guard::{Campaign, Hold, LinkLease, LockGuard, Observed};
-use session::{Command, Session};
+pub use lease::{Campaign, Hold, LinkLease, LockGuard, Observed};
+use session::{Command, SessionTask};
 
-/// Requests that wait to be sent; who has one more waits.
+/// Maximum requests waiting to be sent. Further callers wait.
 const COMMANDS_MAX: usize = 4096;
-/// Acts that wait for their answers at once; who has one more waits. Half of what the log remembers
-/// of one client, so that a client stays the same one while some are slower than others.
-const ACTS_MAX: usize = 2048;
-const _: () = assert!(2 * ACTS_MAX as u64 == KV_OPEN_MAX, "the rest is for those that overtake");
-/// Changes that a watch holds for a slow reader.
+/// Maximum key-value requests in flight. Further callers wait. This is half of the ledger's limit
+/// per client, so that the client id can stay the same while some requests are slow.
+const KV_IN_FLIGHT_MAX: usize = 2048;
+const _: () = assert!(
+    2 * KV_IN_FLIGHT_MAX as u64 == KV_OPEN_MAX,
+    "the other half is for requests that overtake"
+);
+/// Change batches that a watch buffers for a slow reader.
 const CHANGES_MAX: usize = 1024;
 
-/// A native stream to a cluster; clones share it. It ends with the last of them.
+/// A native stream session with a cluster. Clones share the session, which ends with the last one.
+///
+/// A request fails if it is invalid, the node rejects it, or no response arrives in time.
 #[derive(Clone, Debug)]
-pub struct Link(Arc<Shared>);
+// RENAME: StreamSession
+pub struct Link(Arc<SessionShared>);
 
 #[derive(Debug)]
-struct Shared {
+struct SessionShared {
     commands: mpsc::Sender<Command>,
-    acts: Semaphore,
+    kv_permits: Semaphore,
     next: AtomicU64,
-    /// Changes with the end of each connection.
-    broken: watch::Receiver<()>,
-    /// No longer than a node waits: the log remembers for twice as long what must not be repeated.
+    /// Notified whenever a connection ends.
+    disconnected: watch::Receiver<()>,
+    /// Capped at a node's longest deadline. The ledger deduplicates requests for twice that long.
     timeout: Duration,
     client: Client,
-    /// Whom errors name.
+    /// The URL named in errors.
     url: String,
 }
 
 impl Client {
-    /// A native stream to one of the nodes. It stands when this returns.
+    /// Opens a native stream to one of the nodes. Fails if no node is reachable in time or the
+    /// upgrade is rejected.
     ///
-    /// # Errors
-    /// When no node can be reached in time, or the one that answers refuses.
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// let session = client.connect_stream().await?;
+    /// session.put("default", "app/colour", "blue".into()).await?;
+    /// let (record, _revision) = session.get("default", "app/colour", Default::default()).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn connect_stream(&self) -> Result<Link, ClientError> {
         let (socket, url) = self.dial_any(self.0.timeout).await?;
         let (commands, waiting) = mpsc::channel(COMMANDS_MAX);
-        let (broke, broken) = watch::channel(());
-        let session = Session::new(self.clone(), waiting, broke);
+        let (disconnects, disconnected) = watch::channel(());
+        let session = SessionTask::new(self.clone(), waiting, disconnects);
         tokio::spawn(session.run(socket));
         let timeout = self.0.timeout.min(Duration::from_millis(DEADLINE_MS_MAX));
-        let (acts, next) = (Semaphore::new(ACTS_MAX), AtomicU64::new(1));
+        let (kv_permits, next) = (Semaphore::new(KV_IN_FLIGHT_MAX), AtomicU64::new(1));
         let client = self.clone();
-        Ok(Link(Arc::new(Shared { commands, acts, next, broken, timeout, client, url })))
+        Ok(Link(Arc::new(SessionShared {
+            commands,
+            kv_permits,
+            next,
+            disconnected,
+            timeout,
+            client,
+            url,
+        })))
     }
 }
 
 impl Link {
-    fn number(&self) -> u64 {
+    fn next_id(&self) -> u64 {
         self.0.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Asks, and waits for the answer until the deadline.
-    async fn ask(&self, make: impl FnOnce((u64, u64)) -> Asked) -> Result<Said, ClientError> {
-        self.ask_within(self.0.timeout, make).await
+    /// Sends a request and waits for its response until the session's timeout.
+    async fn send(&self, make: impl FnOnce((u64, u64)) -> Asked) -> Result<Said, ClientError> {
+        self.send_with_timeout(self.0.timeout, make).await
     }
 
-    async fn ask_within(
+    async fn send_with_timeout(
         &self,
-        within: Duration,
+        timeout: Duration,
         make: impl FnOnce((u64, u64)) -> Asked,
     ) -> Result<Said, ClientError> {
-        let id = self.number();
+        let id = self.next_id();
         let (sender, receiver) = oneshot::channel();
-        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX).max(1);
-        let asked = make((id, within_ms));
-        let answered = async {
-            let acts = matches!(asked, Asked::Kv { .. });
-            let _place = if acts { Some(self.0.acts.acquire().await.ok()?) } else { None };
-            self.0.commands.send(Command::Ask { id, asked, answer: sender }).await.ok()?;
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
+        let frame = make((id, timeout_ms));
+        let responded = async {
+            let is_kv = matches!(frame, Asked::Kv { .. });
+            let _permit = if is_kv { Some(self.0.kv_permits.acquire().await.ok()?) } else { None };
+            self.0.commands.send(Command::Request { id, frame, reply: sender }).await.ok()?;
             receiver.await.ok()
         };
-        // The node waits as long, and says more than its silence does.
-        match tokio::time::timeout(within + GRACE, answered).await {
-            Ok(Some(said)) => said.map_err(|refusal| Problem::from(refusal).into()),
-            Ok(None) => Err(self.silent()),
+        // The node has the same deadline, and its error is more informative than a local timeout.
+        match tokio::time::timeout(timeout + GRACE, responded).await {
+            Ok(Some(response)) => response.map_err(|error| Problem::from(error).into()),
+            Ok(None) => Err(self.timeout_error()),
             Err(_elapsed) => {
-                // Where the queue is full the session will find out by itself.
+                // If the queue is full, the task notices the closed receiver by itself.
                 self.0.commands.try_send(Command::Forget(id)).ok();
-                Err(self.silent())
+                Err(self.timeout_error())
             }
         }
     }
 
-    /// Tells what has no answer.
-    async fn tell(&self, asked: Asked) {
-        // An error means that the session is gone, which the next question will say.
-        self.0.commands.send(Command::Tell(asked)).await.ok();
+    /// Sends a frame that has no response.
+    async fn notify(&self, frame: Asked) {
+        // An error means that the task has ended, which the next request reports.
+        self.0.commands.send(Command::Notify(frame)).await.ok();
     }
 
-    fn silent(&self) -> ClientError {
+    fn timeout_error(&self) -> ClientError {
         ClientError::Timeout { url: self.0.url.clone(), after: self.0.timeout }
     }
 
-    /// Changes to keys or a seat, without a gap over all connections. From now on means from when
-    /// this returns at the latest: whatever is written then is seen.
+    /// Watches keys or a lock, without gaps across reconnections. A watch without a start revision
+    /// sees every write made after this returns, and fails here if it cannot start in time.
     ///
-    /// # Errors
-    /// For a watch from now on, when it does not begin in time, or is refused.
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_types::kv::{KvWatch, Subject};
+    /// let subject = Subject::Prefix("app/".to_owned());
+    /// let watch = KvWatch { namespace: "default".to_owned(), subject, after: None };
+    /// let mut changes = client.connect_stream().await?.watch(watch).await?;
+    /// println!("{:?}", changes.next().await.transpose()?);
+    /// # Ok(()) }
+    /// ```
     pub async fn watch(&self, watch: KvWatch) -> Result<KvStream, ClientError> {
-        let id = self.number();
+        let id = self.next_id();
         let (sender, changes) = mpsc::channel(CHANGES_MAX);
         let after = watch.after;
         self.0.commands.send(Command::Watch { id, watch, changes: sender }).await.ok();
         let ready = VecDeque::new();
-        let mut stream = KvStream { id, changes, ready, after, link: self.clone() };
+        let mut stream = KvStream { id, changes, ready, after, session: self.clone() };
         if after.is_none() {
-            // A node begins by saying from where; another one can go on only from there.
-            let begun = tokio::time::timeout(self.0.timeout, stream.hear()).await;
-            begun.ok().flatten().unwrap_or_else(|| Err(self.silent()))?;
+            // The first batch carries the start revision, which another node needs to resume.
+            let started = tokio::time::timeout(self.0.timeout, stream.receive()).await;
+            started.ok().flatten().unwrap_or_else(|| Err(self.timeout_error()))?;
         }
         Ok(stream)
     }
 }
 
-/// Changes as they come.
+/// The changes reported by a watch.
 #[derive(Debug)]
 pub struct KvStream {
     id: u64,
     changes: mpsc::Receiver<Result<Changes, Refusal>>,
     ready: VecDeque<Change>,
     after: Option<Revision>,
-    link: Link,
+    session: Link,
 }
 
 impl KvStream {
-    /// The next change. None when the link has ended; an error is the last item.
+    /// The next change, or `None` once the session has ended. An error is the last item.
     pub async fn next(&mut self) -> Option<Result<Change, ClientError>> {
         loop {
             if let Some(change) = self.ready.pop_front() {
                 self.after = Some(change.revision);
                 return Some(Ok(change));
             }
-            if let Err(error) = self.hear().await? {
+            if let Err(error) = self.receive().await? {
                 return Some(Err(error));
             }
         }
     }
 
-    async fn hear(&mut self) -> Option<Result<(), ClientError>> {
-        let heard = self.changes.recv().await?;
-        Some(heard.map_err(|refusal| Problem::from(refusal).into()).map(|changes| {
+    async fn receive(&mut self) -> Option<Result<(), ClientError>> {
+        let received = self.changes.recv().await?;
+        Some(received.map_err(|error| Problem::from(error).into()).map(|changes| {
             self.ready.extend(changes.changes);
             if self.ready.is_empty() {
                 self.after = Some(changes.seen);
@@ -180,7 +206,7 @@ impl KvStream {
         }))
     }
 
-    /// Where to go on from later.
+    /// The revision from which a new watch can resume.
     pub const fn revision(&self) -> Option<Revision> {
         self.after
     }
@@ -188,6 +214,6 @@ impl KvStream {
 
 impl Drop for KvStream {
     fn drop(&mut self) {
-        self.link.0.commands.try_send(Command::Unwatch(self.id)).ok();
+        self.session.0.commands.try_send(Command::Unwatch(self.id)).ok();
     }
 }

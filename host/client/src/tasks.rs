@@ -1,21 +1,21 @@
-//! Tasks: submit, read, cancel.
+//! Client methods to submit, read and cancel tasks.
 
 use std::time::Instant;
 
-use quorate_types::door::{Consistency, TaskFilter};
 use quorate_types::http::{
     ProgressAnswer, SubmitMany, SubmitOutcome, SubmittedMany, TaskAnswer, WhyAnswer,
 };
 use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::progress::Progress;
+use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::view::{Submitted, TaskPage};
-use quorate_types::word::Progress;
 use quorate_types::{TaskId, TaskSpec, TraceId};
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::HttpRequest;
 
-/// The query value of a consistency.
+/// The query parameter value for a consistency level.
 pub(crate) const fn consistency_name(consistency: Consistency) -> &'static str {
     match consistency {
         Consistency::Linearizable => "linearizable",
@@ -24,34 +24,46 @@ pub(crate) const fn consistency_name(consistency: Consistency) -> &'static str {
 }
 
 impl Client {
-    /// Submits a task; returns when a quorum has it on disk. Whatever breaks meanwhile, it is
-    /// submitted once: a spec without an idempotency key gets one.
+    /// Submits a task and returns when a quorum has persisted it. A spec without an idempotency key
+    /// gets one, so retries never submit the task twice.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_types::TaskSpec;
+    /// let spec = TaskSpec { capabilities: vec!["echo".to_owned()], ..TaskSpec::default() };
+    /// let id = client.submit(spec).await?.id;
+    /// println!("{:?}", client.wait(id).await?.result);
+    /// # Ok(()) }
+    /// ```
     pub async fn submit(&self, spec: TaskSpec) -> Result<Submitted, ClientError> {
-        let spec = self.completed(spec);
-        self.ask(Ask::post(&["v1", "tasks"]).trace(spec.trace).json(&spec)?).await
+        let spec = self.with_ids(spec);
+        self.send(HttpRequest::post(&["v1", "tasks"]).trace(spec.trace).json(&spec)?).await
     }
 
-    /// Submits several tasks, at most `SUBMIT_BATCH_MAX`, each by itself and each once; answers in
-    /// their order. Those that met a full queue or a lost leader are sent again until the deadline.
+    /// Submits up to `SUBMIT_BATCH_MAX` independent tasks, each once, and returns their results in
+    /// order. Tasks that hit a full queue or a leader change are retried until the deadline.
     pub async fn submit_many(
         &self,
         specs: Vec<TaskSpec>,
     ) -> Result<Vec<Result<Submitted, Box<Problem>>>, ClientError> {
         let started = Instant::now();
-        let specs: Vec<TaskSpec> = specs.into_iter().map(|spec| self.completed(spec)).collect();
+        let specs: Vec<TaskSpec> = specs.into_iter().map(|spec| self.with_ids(spec)).collect();
         let mut outcomes: Vec<Option<Result<Submitted, Box<Problem>>>> = vec![None; specs.len()];
         loop {
-            let open: Vec<usize> = (0..specs.len()).filter(|at| is_open(&outcomes[*at])).collect();
-            if open.is_empty() {
+            let pending: Vec<usize> =
+                (0..specs.len()).filter(|index| needs_retry(&outcomes[*index])).collect();
+            if pending.is_empty() {
                 break;
             }
-            let tasks = open.iter().map(|at| specs[*at].clone()).collect();
-            let left = self.0.timeout.saturating_sub(started.elapsed());
-            let ask = Ask::post(&["v1", "tasks"]).timeout(left).json(&SubmitMany { tasks })?;
-            let answer: SubmittedMany = self.ask(ask).await?;
+            let tasks = pending.iter().map(|index| specs[*index].clone()).collect();
+            let remaining = self.0.timeout.saturating_sub(started.elapsed());
+            let request = HttpRequest::post(&["v1", "tasks"])
+                .timeout(remaining)
+                .json(&SubmitMany { tasks })?;
+            let response: SubmittedMany = self.send(request).await?;
             let mut pause_ms = 0;
-            for (at, outcome) in open.into_iter().zip(answer.tasks) {
-                outcomes[at] = Some(match outcome {
+            for (index, outcome) in pending.into_iter().zip(response.tasks) {
+                outcomes[index] = Some(match outcome {
                     SubmitOutcome::Submitted(submitted) => Ok(submitted),
                     SubmitOutcome::Problem(problem) => {
                         pause_ms = pause_ms.max(problem.retry_after_ms.unwrap_or(0));
@@ -67,77 +79,77 @@ impl Client {
         }
         Ok(outcomes
             .into_iter()
-            .map(|outcome| outcome.unwrap_or_else(|| Err(unanswered())))
+            .map(|outcome| outcome.unwrap_or_else(|| Err(missing_result())))
             .collect())
     }
 
-    /// Sent twice, a spec must be the same twice: its key and its trace are fixed here.
-    fn completed(&self, mut spec: TaskSpec) -> TaskSpec {
+    /// Fills in the idempotency key and trace id, so that every retry sends an identical spec.
+    fn with_ids(&self, mut spec: TaskSpec) -> TaskSpec {
         if spec.idempotency_key.is_none() {
-            spec.idempotency_key = Some(self.fresh_key());
+            spec.idempotency_key = Some(self.new_idempotency_key());
         }
         if spec.trace == TraceId::default() {
-            spec.trace = self.fresh_trace();
+            spec.trace = self.new_trace_id();
         }
         spec
     }
 
-    /// One task.
+    /// Reads a task.
     pub async fn task(
         &self,
         id: TaskId,
         consistency: Consistency,
     ) -> Result<TaskAnswer, ClientError> {
-        let ask = Ask::get(&["v1", "tasks", &id.to_string()]);
-        self.ask(ask.query("consistency", consistency_name(consistency))).await
+        let request = HttpRequest::get(&["v1", "tasks", &id.to_string()]);
+        self.send(request.query("consistency", consistency_name(consistency))).await
     }
 
-    /// Some tasks; go on with the page's cursor.
+    /// Reads a page of tasks. Pass the page's cursor in the filter to continue.
     pub async fn tasks(
         &self,
         filter: &TaskFilter,
         consistency: Consistency,
     ) -> Result<TaskPage, ClientError> {
-        let mut ask = Ask::get(&["v1", "tasks"])
+        let mut request = HttpRequest::get(&["v1", "tasks"])
             .query("namespace", &filter.namespace)
             .query("limit", filter.limit)
             .query("consistency", consistency_name(consistency));
         if let Some(state) = filter.state {
-            ask = ask.query("state", state);
+            request = request.query("state", state);
         }
         if let Some(queue) = &filter.queue {
-            ask = ask.query("queue", queue);
+            request = request.query("queue", queue);
         }
         if let Some(cursor) = &filter.cursor {
-            ask = ask.query("cursor", cursor);
+            request = request.query("cursor", cursor);
         }
-        self.ask(ask).await
+        self.send(request).await
     }
 
-    /// A task's routing history.
+    /// Reads a task's routing history.
     pub async fn why(
         &self,
         id: TaskId,
         consistency: Consistency,
     ) -> Result<WhyAnswer, ClientError> {
-        let ask = Ask::get(&["v1", "tasks", &id.to_string(), "why"]);
-        self.ask(ask.query("consistency", consistency_name(consistency))).await
+        let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "why"]);
+        self.send(request.query("consistency", consistency_name(consistency))).await
     }
 
-    /// How far a task is; none where its agent says nothing of it.
+    /// Reads the progress that a task's agent last reported, if any.
     pub async fn progress(&self, id: TaskId) -> Result<Option<Progress>, ClientError> {
-        let ask = Ask::get(&["v1", "tasks", &id.to_string(), "progress"]);
-        Ok(self.ask::<ProgressAnswer>(ask).await?.progress)
+        let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "progress"]);
+        Ok(self.send::<ProgressAnswer>(request).await?.progress)
     }
 
     /// Cancels a task.
     pub async fn cancel(&self, id: TaskId) -> Result<(), ClientError> {
-        self.ask_done(Ask::post(&["v1", "tasks", &id.to_string(), "cancel"])).await
+        self.send_discarding(HttpRequest::post(&["v1", "tasks", &id.to_string(), "cancel"])).await
     }
 }
 
-/// Whether a task must still be sent: not answered, or refused for a passing reason.
-fn is_open(outcome: &Option<Result<Submitted, Box<Problem>>>) -> bool {
+/// Whether a task has no result yet, or failed with a transient error.
+fn needs_retry(outcome: &Option<Result<Submitted, Box<Problem>>>) -> bool {
     match outcome {
         None => true,
         Some(Ok(_)) => false,
@@ -148,7 +160,7 @@ fn is_open(outcome: &Option<Result<Submitted, Box<Problem>>>) -> bool {
     }
 }
 
-fn unanswered() -> Box<Problem> {
-    let detail = "the node left this task out of its answer";
-    Box::new(Problem::new(ProblemKind::Internal, detail, "report it"))
+fn missing_result() -> Box<Problem> {
+    let detail = "the node's response has no result for this task";
+    Box::new(Problem::new(ProblemKind::Internal, detail, "report this as a bug"))
 }

@@ -1,19 +1,19 @@
-//! A task until its end.
+//! Watching a task's state until it finishes.
 
 use quorate_types::TaskId;
 use quorate_types::http::TaskAnswer;
 use quorate_types::view::TaskView;
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::reader::Reader;
+use crate::reconnect::ReconnectingReader;
+use crate::retry::HttpRequest;
 
-/// The states of a task: as it stands, then after each change, until it ends. A lost connection is
-/// made again, and costs nothing: the first frame is again the state as it stands.
+/// A task's current state, then its state after each change until it finishes. The stream
+/// reconnects by itself, and each connection starts with the current state.
 #[derive(Debug)]
 pub struct TaskStream {
-    reader: Reader,
+    reader: ReconnectingReader,
     id: TaskId,
     last: Option<TaskView>,
     ended: bool,
@@ -22,17 +22,17 @@ pub struct TaskStream {
 impl Client {
     /// Watches a task.
     pub async fn watch(&self, id: TaskId) -> Result<TaskStream, ClientError> {
-        let reader = Reader::open(self, states(id)).await?;
+        let reader = ReconnectingReader::open(self, watch_request(id)).await?;
         Ok(TaskStream { reader, id, last: None, ended: false })
     }
 
-    /// Waits until a task ends.
+    /// Waits until a task reaches a final state.
     pub async fn wait(&self, id: TaskId) -> Result<TaskView, ClientError> {
         let mut stream = self.watch(id).await?;
         loop {
             match stream.next().await {
                 Some(Ok(task)) if task.state.is_final() => return Ok(task),
-                Some(Ok(_on_its_way)) => {}
+                Some(Ok(_unfinished)) => {}
                 Some(Err(error)) => return Err(error),
                 None => stream = self.watch(id).await?,
             }
@@ -41,7 +41,7 @@ impl Client {
 }
 
 impl TaskStream {
-    /// The next state; none after the last one or after an error.
+    /// The next state, or `None` after a final state or an error.
     pub async fn next(&mut self) -> Option<Result<TaskView, ClientError>> {
         if self.ended {
             return None;
@@ -54,9 +54,9 @@ impl TaskStream {
     async fn advance(&mut self) -> Result<TaskView, ClientError> {
         let id = self.id;
         loop {
-            let frame = self.reader.next(|| Some(states(id))).await?;
+            let frame = self.reader.next(|| Some(watch_request(id))).await?;
             let task = self.reader.json::<TaskAnswer>(&frame)?.task;
-            // The first state after a lost connection may be the one that was seen last.
+            // After a reconnection, the first state may repeat the last one delivered.
             if self.last.as_ref() != Some(&task) {
                 self.last = Some(task.clone());
                 return Ok(task);
@@ -65,6 +65,6 @@ impl TaskStream {
     }
 }
 
-fn states(id: TaskId) -> Ask {
-    Ask::get(&["v1", "tasks", &id.to_string(), "watch"])
+fn watch_request(id: TaskId) -> HttpRequest {
+    HttpRequest::get(&["v1", "tasks", &id.to_string(), "watch"])
 }

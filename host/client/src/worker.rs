@@ -1,36 +1,49 @@
-//! An outside worker's side: present oneself, live on, take work, report it.
+//! Client methods for external workers: register, send heartbeats, take tasks and report results.
 
 use std::time::Duration;
 
-use quorate_types::door::Consistency;
 use quorate_types::http::{
     Agents, Beat, Complete, Fail, Leases, Register, Registered, Renew, Renewed, Take,
 };
+use quorate_types::service::Consistency;
 use quorate_types::view::{AgentView, LeaseGrant};
 use quorate_types::{AgentId, Incarnation, LoadReading, Payload, TaskId, Token};
 use reqwest::Method;
 
-use crate::ask::Ask;
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
 impl Client {
-    /// Registers an agent, or a new life of it. Use what the last registration answered: an
-    /// earlier one, whose answer was lost, is fenced by it.
+    /// Registers an agent, or a new incarnation of it. Use the latest response, because each
+    /// registration fences the earlier ones, including any whose response was lost.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_types::http::Register;
+    /// let (namespace, capabilities) = ("default".to_owned(), vec!["echo".to_owned()]);
+    /// let worker = Register { namespace, name: "echo-1".to_owned(), capabilities, slots: 1 };
+    /// let agent = client.register(&worker).await?;
+    /// let wait = std::time::Duration::from_secs(5);
+    /// for task in client.take(agent.id, agent.incarnation, &[], 1, wait).await? {
+    ///     client.complete(task.lease.task, task.lease.token, task.spec.input).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn register(&self, agent: &Register) -> Result<Registered, ClientError> {
-        self.ask(Ask::post(&["v1", "agents"]).json(agent)?).await
+        self.send(HttpRequest::post(&["v1", "agents"]).json(agent)?).await
     }
 
-    /// A sign of life; renews every lease that the agent holds.
+    /// Sends a heartbeat, which renews every lease that the agent holds.
     pub async fn heartbeat(
         &self,
         agent: AgentId,
         incarnation: Incarnation,
-        reading: Option<LoadReading>,
+        load_sample: Option<LoadReading>,
     ) -> Result<(), ClientError> {
-        let ask = Ask::post(&["v1", "agents", &agent.to_string(), "heartbeat"]);
-        self.ask_done(ask.json(&Beat { incarnation, reading })?).await
+        let request = HttpRequest::post(&["v1", "agents", &agent.to_string(), "heartbeat"]);
+        self.send_discarding(request.json(&Beat { incarnation, reading: load_sample })?).await
     }
 
     /// Retires an agent.
@@ -39,26 +52,28 @@ impl Client {
         agent: AgentId,
         incarnation: Incarnation,
     ) -> Result<(), ClientError> {
-        let ask = Ask::new(Method::DELETE, &["v1", "agents", &agent.to_string()]);
-        self.ask_done(ask.query("incarnation", incarnation.0)).await
+        let request = HttpRequest::new(Method::DELETE, &["v1", "agents", &agent.to_string()]);
+        self.send_discarding(request.query("incarnation", incarnation.0)).await
     }
 
-    /// Agents that have all these capabilities.
+    /// Lists the agents that have all these capabilities.
     pub async fn agents(
         &self,
         capabilities: &[String],
         consistency: Consistency,
     ) -> Result<Vec<AgentView>, ClientError> {
-        let ask = Ask::get(&["v1", "agents"]).query("consistency", consistency_name(consistency));
-        let ask = capabilities.iter().fold(ask, |ask, name| ask.query("capability", name));
-        Ok(self.ask::<Agents>(ask).await?.agents)
+        let request =
+            HttpRequest::get(&["v1", "agents"]).query("consistency", consistency_name(consistency));
+        let request =
+            capabilities.iter().fold(request, |request, name| request.query("capability", name));
+        Ok(self.send::<Agents>(request).await?.agents)
     }
 
-    /// Takes up to `max` leases, waiting up to `wait` for the first; empty when the wait ended.
+    /// Takes up to `max` leases, waiting up to `wait` for the first. Returns none on timeout.
     ///
-    /// `holding` names every lease that the worker knows to hold. One that it was given and does not
-    /// name, since the answer was lost on the way, is told again a moment later. Who polls several
-    /// times at once may so be told of a lease twice, and knows it by its token.
+    /// `holding` lists every lease that the worker knows about. The node resends any other lease of
+    /// the worker shortly after, which recovers from a lost response. Concurrent polls may
+    /// therefore return one lease twice; deduplicate by token.
     pub async fn take(
         &self,
         agent: AgentId,
@@ -68,32 +83,32 @@ impl Client {
         wait: Duration,
     ) -> Result<Vec<LeaseGrant>, ClientError> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-        let ask = Ask::post(&["v1", "agents", &agent.to_string(), "leases"])
+        let request = HttpRequest::post(&["v1", "agents", &agent.to_string(), "leases"])
             .timeout(wait + self.0.timeout)
-            .try_min(wait + Duration::from_secs(1))
+            .attempt_timeout_min(wait + Duration::from_secs(1))
             .json(&Take { incarnation, max, wait_ms, holding: Some(holding.to_vec()) })?;
-        Ok(self.ask::<Leases>(ask).await?.leases)
+        Ok(self.send::<Leases>(request).await?.leases)
     }
 
-    /// Renews one lease; answers the term that begins now.
+    /// Renews one lease and returns its TTL from now.
     pub async fn renew(&self, task: TaskId, token: Token) -> Result<Duration, ClientError> {
-        let ask = Ask::post(&["v1", "tasks", &task.to_string(), "renew"]);
-        let renewed: Renewed = self.ask(ask.json(&Renew { token })?).await?;
+        let request = HttpRequest::post(&["v1", "tasks", &task.to_string(), "renew"]);
+        let renewed: Renewed = self.send(request.json(&Renew { token })?).await?;
         Ok(Duration::from_millis(renewed.term_ms))
     }
 
-    /// Finishes a task. `Ok` means that a quorum has the completion on disk.
+    /// Completes a task. `Ok` means that a quorum has persisted the completion.
     pub async fn complete(
         &self,
         task: TaskId,
         token: Token,
         result: Payload,
     ) -> Result<(), ClientError> {
-        let ask = Ask::post(&["v1", "tasks", &task.to_string(), "complete"]);
-        self.ask_done(ask.json(&Complete { token, result })?).await
+        let request = HttpRequest::post(&["v1", "tasks", &task.to_string(), "complete"]);
+        self.send_discarding(request.json(&Complete { token, result })?).await
     }
 
-    /// Reports a failed attempt; `retry` asks for another.
+    /// Reports a failed attempt. `retry` requests another attempt.
     pub async fn fail(
         &self,
         task: TaskId,
@@ -101,7 +116,7 @@ impl Client {
         reason: &str,
         retry: bool,
     ) -> Result<(), ClientError> {
-        let ask = Ask::post(&["v1", "tasks", &task.to_string(), "fail"]);
-        self.ask_done(ask.json(&Fail { token, reason: reason.to_owned(), retry })?).await
+        let request = HttpRequest::post(&["v1", "tasks", &task.to_string(), "fail"]);
+        self.send_discarding(request.json(&Fail { token, reason: reason.to_owned(), retry })?).await
     }
 }

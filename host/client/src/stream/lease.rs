@@ -1,5 +1,5 @@
-//! What is held while somebody lives: a lease with signs of life, a lock, a
-//! leadership. Each is given up when it is dropped, and when the connection ends.
+//! Guards for leases, locks and election leadership. A background task sends the keepalives. Each
+//! guard is released on drop and, by default, when the connection ends.
 
 use std::time::Duration;
 
@@ -16,11 +16,12 @@ use tokio::time::Instant;
 use super::{KvStream, Link};
 use crate::error::ClientError;
 
-/// Signs of life within one term.
-const SIGNS: u32 = 3;
+/// Keepalives per TTL.
+const KEEPALIVES_PER_TTL: u32 = 3;
 
-/// How long what is held outlives its holder's silence, and whether its connection's end.
+/// A lease's TTL, whether it ends with the connection, and how long to wait for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: LeaseOptions
 pub struct Hold {
     ttl: Duration,
     bound: bool,
@@ -28,153 +29,168 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// For so long after the last sign of life, over however many connections: a planned restart of
-    /// a node does not end it. Nor does the end of the holder, which others then wait out.
+    /// A lease that survives reconnections, such as a planned node restart, and ends only `ttl`
+    /// after its last keepalive. If the holder crashes, others must wait out the TTL.
     pub const fn beyond_connection(ttl: Duration) -> Self {
         Self { ttl, bound: false, wait: None }
     }
 
-    /// Who waits for a lock or to lead gives up after so long.
+    /// Limits the time spent waiting for a lock or for leadership.
     #[must_use]
+    // RENAME: wait_timeout
     pub const fn within(self, wait: Duration) -> Self {
         Self { wait: Some(wait), ..self }
     }
 }
 
-/// Until the connection ends, or for so long in silence.
+/// A lease with this TTL that also ends with the connection.
 impl From<Duration> for Hold {
     fn from(ttl: Duration) -> Self {
         Self { ttl, bound: true, wait: None }
     }
 }
 
-/// A lease that lives as long as this does, and its connection, if it is bound to it.
+/// A lease that is kept alive until this guard is dropped or, if bound, its connection ends.
 #[derive(Debug)]
+// RENAME: SessionLease
 pub struct LinkLease {
-    link: Link,
+    session: Link,
     namespace: String,
     lease: LeaseId,
     lost: watch::Receiver<bool>,
-    keeping: JoinHandle<()>,
+    keepalive_task: JoinHandle<()>,
 }
 
 impl Link {
-    /// A lease for what is under the first segment of `name`, kept alive. A [`Duration`] is its term,
-    /// and binds it to the stream.
-    ///
-    /// # Errors
-    /// As [`Link::act`].
+    /// Creates a lease for the partition key of `name` and keeps it alive. Passing a [`Duration`]
+    /// sets the TTL and binds the lease to the connection.
     pub async fn lease(
         &self,
         namespace: &str,
         name: &str,
-        hold: impl Into<Hold>,
+        options: impl Into<Hold>,
     ) -> Result<LinkLease, ClientError> {
-        let Hold { ttl, bound, wait: _for_a_seat } = hold.into();
+        let Hold { ttl, bound, wait: _only_for_locks } = options.into();
         let since = Instant::now();
         let lease = self.grant(namespace, name, ttl).await?.lease;
-        // Looked at before the lease is bound: whichever connection it is bound to ends later.
-        let mut broken = self.0.broken.clone();
-        broken.mark_unchanged();
+        // Subscribe before binding, so that the end of the bound connection cannot be missed.
+        let mut disconnected = self.0.disconnected.clone();
+        disconnected.mark_unchanged();
         if bound {
             self.bind(namespace, lease).await;
         }
-        let (tell, lost) = watch::channel(false);
-        let (link, of) = (self.clone(), namespace.to_owned());
-        let keeping = tokio::spawn(async move {
+        let (lost_sender, lost) = watch::channel(false);
+        let (session, task_namespace) = (self.clone(), namespace.to_owned());
+        let keepalive_task = tokio::spawn(async move {
             tokio::select! {
-                () = link.keep_alive(lease, ttl, since) => {}
-                // Its node revokes it. To ask how it stands is not enough: a sign of life may
-                // overtake that.
-                _broken_or_gone = broken.changed(), if bound => {}
-                () = tell.closed() => {}
+                () = session.keepalive_loop(lease, ttl, since) => {}
+                // The node revokes the lease. Querying its status would not be enough, because a
+                // keepalive could overtake the revocation.
+                _disconnected = disconnected.changed(), if bound => {}
+                () = lost_sender.closed() => {}
             }
-            tell.send_replace(true);
-            // Its node may be cut off and not know, or the lease was dropped. Where there is no
-            // answer either, its term ends it.
-            link.revoke(&of, lease).await.ok();
+            lost_sender.send_replace(true);
+            // The guard was dropped, or the node may be partitioned and not have revoked the lease.
+            // If this request fails too, the lease expires.
+            session.revoke(&task_namespace, lease).await.ok();
         });
-        Ok(LinkLease { link: self.clone(), namespace: namespace.to_owned(), lease, lost, keeping })
+        Ok(LinkLease {
+            session: self.clone(),
+            namespace: namespace.to_owned(),
+            lease,
+            lost,
+            keepalive_task,
+        })
     }
 
-    /// Returns when the lease has ended, or its term is nearly over without a sign of life that was
-    /// answered: whoever holds it needs a moment to stop before the next one begins. The last sign was
-    /// sent at `since`, or the lease asked for.
-    async fn keep_alive(&self, lease: LeaseId, ttl: Duration, mut since: Instant) {
-        let sure = ttl - ttl / 10;
-        let sign = || async {
-            tokio::time::sleep(ttl / SIGNS).await;
+    /// Sends keepalives until the lease has ended or has nearly expired unconfirmed. The margin
+    /// lets the holder stop before its successor starts. `since` is when the grant was requested.
+    async fn keepalive_loop(&self, lease: LeaseId, ttl: Duration, mut since: Instant) {
+        let safe_ttl = ttl - ttl / 10;
+        let renew = || async {
+            tokio::time::sleep(ttl / KEEPALIVES_PER_TTL).await;
             loop {
                 let sent = Instant::now();
-                // So soon that there is time for another node.
-                match self.keep_within(ttl / SIGNS, lease).await {
-                    Ok(_term) => return Some(sent),
+                // A short timeout leaves time to try another node.
+                match self.keep_alive_with_timeout(ttl / KEEPALIVES_PER_TTL, lease).await {
+                    Ok(_ttl) => return Some(sent),
                     Err(ClientError::Refused(problem)) if problem.status == 404 => return None,
-                    // It lives on, for what is left of its term.
-                    Err(_later) => tokio::time::sleep(ttl / SIGNS / 10).await,
+                    // The lease is still valid for the rest of its TTL.
+                    Err(_retryable) => tokio::time::sleep(ttl / KEEPALIVES_PER_TTL / 10).await,
                 }
             }
         };
-        while let Ok(Some(sent)) = tokio::time::timeout_at(since + sure, sign()).await {
+        while let Ok(Some(sent)) = tokio::time::timeout_at(since + safe_ttl, renew()).await {
             since = sent;
         }
     }
 
-    /// Waits in order for a lock, and holds it until the guard is released or lost. Where the
-    /// connection breaks meanwhile it waits anew, at the end of the queue.
+    /// Waits for a lock in FIFO order, and holds it until the guard is released or the lease is
+    /// lost. If the connection breaks while waiting, the call rejoins the queue at the end.
     ///
-    /// # Errors
-    /// As [`Link::act`].
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// let session = client.connect_stream().await?;
+    /// let lock = session.lock("default", "app/migrate", std::time::Duration::from_secs(5)).await?;
+    /// println!("fencing token {}", lock.token());
+    /// lock.release().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn lock(
         &self,
         namespace: &str,
         name: &str,
-        hold: impl Into<Hold>,
+        options: impl Into<Hold>,
     ) -> Result<LockGuard, ClientError> {
-        self.sit(namespace, SeatKind::Lock, name, hold.into(), Value::default()).await
+        self.acquire(namespace, SeatKind::Lock, name, options.into(), Value::default()).await
     }
 
-    /// Campaigns in an election, and leads from the moment this returns.
+    /// Campaigns in an election, and returns once this session is the leader.
     ///
-    /// # Errors
-    /// As [`Link::act`].
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// let (session, ttl) = (client.connect_stream().await?, std::time::Duration::from_secs(5));
+    /// let leadership = session.campaign("default", "app/leader", ttl, "host-1".into()).await?;
+    /// leadership.lease().lost().await; // Stop leading when this returns.
+    /// # Ok(()) }
+    /// ```
     pub async fn campaign(
         &self,
         namespace: &str,
         name: &str,
-        hold: impl Into<Hold>,
+        options: impl Into<Hold>,
         value: Value,
     ) -> Result<Campaign, ClientError> {
-        self.sit(namespace, SeatKind::Election, name, hold.into(), value).await.map(Campaign)
+        self.acquire(namespace, SeatKind::Election, name, options.into(), value).await.map(Campaign)
     }
 
-    async fn sit(
+    async fn acquire(
         &self,
         namespace: &str,
         kind: SeatKind,
         name: &str,
-        hold: Hold,
+        options: Hold,
         value: Value,
     ) -> Result<LockGuard, ClientError> {
-        let until = hold.wait.map(|wait| Instant::now() + wait);
+        let until = options.wait.map(|wait| Instant::now() + wait);
         loop {
-            let lease = self.lease(namespace, name, hold).await?;
+            let lease = self.lease(namespace, name, options).await?;
             let token = tokio::select! {
                 biased;
-                // Its place in the queue went with it.
+                // Losing the lease also lost the queue position.
                 () = lease.lost() => continue,
-                () = late(until) => {
-                    // Or it would be handed to somebody who is gone.
+                () = sleep_until_or_forever(until) => {
+                    // Otherwise the lock could go to a caller that has stopped waiting.
                     lease.revoke().await?;
-                    let (seat, _as_of) = self.seat(namespace, kind, name).await?;
-                    let holder = seat.holder.map_or("another".to_owned(), |it| it.lease.to_string());
-                    let what = format!("{kind} `{name}` was not free in time; {holder} holds it");
+                    let (info, _as_of) = self.seat(namespace, kind, name).await?;
+                    let holder = info.holder.map_or("another lease".to_owned(), |it| it.lease.to_string());
+                    let what = format!("timed out waiting for {kind} `{name}`; {holder} holds it");
                     return Err(Problem::from(Refusal::Conflict(what)).into());
                 }
-                token = self.seated(namespace, (kind, name), lease.lease, value.clone()) => token,
+                token = self.wait_for_lock(namespace, (kind, name), lease.lease, value.clone()) => token,
             };
             let token = match token {
-                // The node may say so first.
+                // The node may report the lost lease first.
                 Err(error) if error.kind() == Some(ProblemKind::NotFound) => continue,
                 token => token?,
             };
@@ -182,8 +198,8 @@ impl Link {
         }
     }
 
-    /// Returns when the lease holds the seat.
-    async fn seated(
+    /// Queues for the lock and returns once the lease holds it.
+    async fn wait_for_lock(
         &self,
         namespace: &str,
         (kind, name): (SeatKind, &str),
@@ -191,13 +207,13 @@ impl Link {
         value: Value,
     ) -> Result<Token, ClientError> {
         let subject = Subject::Seat(kind, name.to_owned());
-        // Watched from before it is asked for, so that no hand-over is missed.
-        let (_seat, as_of) = self.seat(namespace, kind, name).await?;
+        // Start the watch before queueing, so that no hand-over is missed.
+        let (_info, as_of) = self.seat(namespace, kind, name).await?;
         let watch = KvWatch { namespace: namespace.to_owned(), subject, after: Some(as_of) };
         let mut changes = self.watch(watch).await?;
-        let act = SeatAct::Acquire { value };
+        let op = SeatAct::Acquire { value };
         if let SeatStand::Holds { token, .. } =
-            self.on_seat(namespace, kind, name, lease, act).await?
+            self.on_seat(namespace, kind, name, lease, op).await?
         {
             return Ok(token);
         }
@@ -208,28 +224,25 @@ impl Link {
                 return Ok(holder.token);
             }
         }
-        Err(self.silent())
+        Err(self.timeout_error())
     }
 
-    /// The holder of a lock or an election now, and each that follows.
-    ///
-    /// # Errors
-    /// As [`Link::get`].
+    /// Streams the current holder of a lock or an election, and then each change of holder.
     pub async fn observe(
         &self,
         namespace: &str,
         kind: SeatKind,
         name: &str,
     ) -> Result<Observed, ClientError> {
-        let (seat, as_of) = self.seat(namespace, kind, name).await?;
+        let (info, as_of) = self.seat(namespace, kind, name).await?;
         let subject = Subject::Seat(kind, name.to_owned());
         let watch = KvWatch { namespace: namespace.to_owned(), subject, after: Some(as_of) };
         let changes = self.watch(watch).await?;
-        Ok(Observed { first: Some((seat, as_of)), changes })
+        Ok(Observed { first: Some((info, as_of)), changes })
     }
 }
 
-async fn late(until: Option<Instant>) {
+async fn sleep_until_or_forever(until: Option<Instant>) {
     match until {
         Some(until) => tokio::time::sleep_until(until).await,
         None => std::future::pending().await,
@@ -237,31 +250,28 @@ async fn late(until: Option<Instant>) {
 }
 
 impl LinkLease {
-    /// Which.
+    /// The lease's id.
     pub const fn id(&self) -> LeaseId {
         self.lease
     }
 
-    /// Returns when the lease is known to have ended, or may have.
+    /// Waits until the lease has ended or may have ended.
     pub async fn lost(&self) {
         let mut lost = self.lost.clone();
-        // An error means that nobody keeps it alive any more, which is the same.
+        // An error means that the keepalive task is gone, so the lease is lost too.
         let _lost_or_gone = lost.wait_for(|lost| *lost).await;
     }
 
-    /// Ends it.
-    ///
-    /// # Errors
-    /// When there is no answer in time; then its term ends it.
+    /// Ends the lease. If the request fails, the lease expires after its TTL.
     pub async fn revoke(self) -> Result<(), ClientError> {
-        // Until there is an answer a drop still has it ended.
-        self.link.revoke(&self.namespace, self.lease).await?;
-        self.keeping.abort();
+        // The task stays alive until the response, so a cancelled call still revokes the lease.
+        self.session.revoke(&self.namespace, self.lease).await?;
+        self.keepalive_task.abort();
         Ok(())
     }
 }
 
-/// A lock that is held.
+/// A held lock.
 #[derive(Debug)]
 pub struct LockGuard {
     lease: LinkLease,
@@ -271,71 +281,68 @@ pub struct LockGuard {
 }
 
 impl LockGuard {
-    /// Greater than that of every holder before: whoever is asked under a smaller one refuses.
+    /// The fencing token, greater than every earlier holder's. Resources should reject smaller
+    /// ones.
     pub const fn token(&self) -> Token {
         self.token
     }
 
-    /// Its lease.
+    /// The lease that holds the lock.
     pub const fn lease(&self) -> &LinkLease {
         &self.lease
     }
 
-    /// Gives it up.
-    ///
-    /// # Errors
-    /// When there is no answer in time; then its term ends it.
+    /// Releases the lock. If the request fails, the lock is released when its lease expires.
     pub async fn release(self) -> Result<(), ClientError> {
         self.lease.revoke().await
     }
 }
 
-/// A leadership.
+/// The leadership of an election.
 #[derive(Debug)]
 pub struct Campaign(LockGuard);
 
 impl Campaign {
-    /// Greater than that of every leader before.
+    /// The fencing token, greater than every earlier leader's.
     pub const fn token(&self) -> Token {
         self.0.token()
     }
 
-    /// Its lease.
+    /// The lease that holds the leadership.
     pub const fn lease(&self) -> &LinkLease {
         self.0.lease()
     }
 
-    /// Shows another value.
-    ///
-    /// # Errors
-    /// When it leads no more (`Conflict`), or there is no answer in time.
+    /// Publishes a new value. Fails with `Conflict` if the leadership was lost.
     pub async fn proclaim(&self, value: Value) -> Result<(), ClientError> {
         let LockGuard { lease, kind, name, .. } = &self.0;
-        let act = SeatAct::Proclaim { value };
-        lease.link.on_seat(&lease.namespace, *kind, name, lease.lease, act).await.map(|_stand| ())
+        let op = SeatAct::Proclaim { value };
+        lease
+            .session
+            .on_seat(&lease.namespace, *kind, name, lease.lease, op)
+            .await
+            .map(|_status| ())
     }
 
-    /// Leads no more.
-    ///
-    /// # Errors
-    /// When there is no answer in time; then its term ends it.
+    /// Gives up the leadership. If the request fails, the leadership ends when its lease expires.
     pub async fn resign(self) -> Result<(), ClientError> {
         self.0.release().await
     }
 }
 
-/// Holders, one after the other.
+/// The successive holders of a lock or an election.
 #[derive(Debug)]
+// RENAME: HolderStream
 pub struct Observed {
     first: Option<(SeatInfo, Revision)>,
     changes: KvStream,
 }
 
 impl Observed {
-    /// The holder from this revision on, if there is one; the first is the present.
+    /// The next holder, if any, and its revision. The first item is the current state.
     pub async fn next(&mut self) -> Option<Result<(Revision, Option<Holder>), ClientError>> {
-        if let Some((seat, as_of)) = self.first.take() {
-            return Some(Ok((as_of, seat.holder)));
+        if let Some((info, as_of)) = self.first.take() {
+            return Some(Ok((as_of, info.holder)));
         }
         loop {
             match self.changes.next().await? {

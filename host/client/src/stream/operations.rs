@@ -1,74 +1,62 @@
-//! What can be asked over a link.
+//! The key-value, lease, lock and task requests of a [`StreamSession`](super::StreamSession).
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "an answer of any other kind than the question's is a misfit, also one that is added"
+    reason = "any other response kind is unexpected, including kinds added later"
 )]
 
 use std::time::Duration;
 
-use quorate_types::door::Consistency;
 use quorate_types::kv::{
     Act, Done, KvAnswer, KvFound, KvRead, KvRecord, KvRequest, LeaseId, LeaseInfo, Op, OpDone,
     RangePage, Revision, SeatAct, SeatInfo, SeatKind, SeatPage, SeatStand, Txn, Value, segment,
 };
 use quorate_types::limits::{COMMAND_BYTES_MAX, SUBMIT_BATCH_MAX};
-use quorate_types::link::{Asked, Said};
 use quorate_types::problem::Problem;
+use quorate_types::service::Consistency;
+use quorate_types::stream_protocol::{Asked, Said};
 use quorate_types::view::Submitted;
 use quorate_types::{Payload, Refusal, TaskSpec, cbor};
 
 use super::Link;
 use crate::error::ClientError;
 
-fn refused(refusal: Refusal) -> ClientError {
-    Problem::from(refusal).into()
+fn rejected(error: Refusal) -> ClientError {
+    Problem::from(error).into()
 }
 
 impl Link {
-    /// Acts on keys, leases and seats, each with its own outcome, done once however often the
-    /// connection breaks.
-    ///
-    /// # Errors
-    /// When there is no answer in time, or the request as a whole is refused.
+    /// Runs a batch of operations exactly once, even across reconnections. Each has its own result.
     pub async fn kv(&self, namespace: &str, acts: Vec<Act>) -> Result<KvAnswer, ClientError> {
         let request = KvRequest { namespace: namespace.to_owned(), nonce: None, acts };
-        request.check().map_err(refused)?;
-        fits(cbor::length(&request))?;
-        match self.ask(|ask| Asked::Kv { ask, request }).await? {
-            Said::Kv(_, answer) => answer.map_err(refused),
-            other => Err(self.misfit(&other)),
+        request.check().map_err(rejected)?;
+        check_size(cbor::length(&request))?;
+        match self.send(|header| Asked::Kv { ask: header, request }).await? {
+            Said::Kv(_, response) => response.map_err(rejected),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// One act.
-    ///
-    /// # Errors
-    /// As [`Link::kv`], and when the act is refused.
+    /// Runs one operation.
+    // RENAME: execute
     pub async fn act(&self, namespace: &str, act: Act) -> Result<Done, ClientError> {
-        act.check().map_err(refused)?;
-        let answer = self.kv(namespace, vec![act]).await?;
-        match <[_; 1]>::try_from(answer) {
-            Ok([outcome]) => outcome.map_err(refused),
-            Err(more) => Err(self.misfit(&more)),
+        act.check().map_err(rejected)?;
+        let response = self.kv(namespace, vec![act]).await?;
+        match <[_; 1]>::try_from(response) {
+            Ok([outcome]) => outcome.map_err(rejected),
+            Err(more) => Err(self.unexpected_reply(&more)),
         }
     }
 
-    /// One act on keys.
-    ///
-    /// # Errors
-    /// As [`Link::act`].
+    /// Runs one operation on keys.
     pub async fn op(&self, namespace: &str, op: Op) -> Result<OpDone, ClientError> {
         match self.act(namespace, Act::Op(op)).await? {
             Done::Op(done) => Ok(done),
-            other => Err(self.misfit(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// Gives a key a value; its revision and version.
-    ///
-    /// # Errors
-    /// As [`Link::act`].
+    /// Writes a key and returns its new revision and version.
     pub async fn put(
         &self,
         namespace: &str,
@@ -78,37 +66,32 @@ impl Link {
         let op = Op::Put { key: key.to_owned(), value, lease: None, expect: None };
         match self.op(namespace, op).await? {
             OpDone::Put { revision, version } => Ok((revision, version)),
-            other => Err(self.misfit(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// A transaction: whether its conditions held, and what came of the list that was done.
-    ///
-    /// # Errors
-    /// As [`Link::act`].
+    /// Runs a transaction. Returns whether its conditions held, and the results of the branch
+    /// taken.
     pub async fn txn(&self, namespace: &str, txn: Txn) -> Result<(bool, Vec<OpDone>), ClientError> {
         match self.act(namespace, Act::Txn(txn)).await? {
             Done::Txn { held, results } => Ok((held, results)),
-            other => Err(self.misfit(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
     async fn read(&self, read: KvRead, consistency: Consistency) -> Result<KvFound, ClientError> {
         let reads = vec![read];
-        match self.ask(|ask| Asked::Read { ask, reads, consistency }).await? {
+        match self.send(|header| Asked::Read { ask: header, reads, consistency }).await? {
             Said::Found(_, Ok((found, _stale))) => match <[_; 1]>::try_from(found) {
-                Ok([found]) => found.map_err(refused),
-                Err(more) => Err(self.misfit(&more)),
+                Ok([found]) => found.map_err(rejected),
+                Err(more) => Err(self.unexpected_reply(&more)),
             },
-            Said::Found(_, Err(refusal)) => Err(refused(refusal)),
-            other => Err(self.misfit(&other)),
+            Said::Found(_, Err(error)) => Err(rejected(error)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// A key, and the revision to watch after.
-    ///
-    /// # Errors
-    /// When there is no answer in time, or the key is none.
+    /// Reads a key. Also returns the revision from which a watch misses no change.
     pub async fn get(
         &self,
         namespace: &str,
@@ -118,14 +101,11 @@ impl Link {
         let read = KvRead::Get { namespace: namespace.to_owned(), key: key.to_owned() };
         match self.read(read, consistency).await? {
             KvFound::Get(record, as_of) => Ok((record, as_of)),
-            other => Err(self.misfit(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// Keys under a prefix.
-    ///
-    /// # Errors
-    /// As [`Link::get`].
+    /// Reads a page of the keys under a prefix.
     pub async fn range(
         &self,
         namespace: &str,
@@ -138,14 +118,12 @@ impl Link {
         let read = KvRead::Range { namespace, prefix, cursor, limit };
         match self.read(read, consistency).await? {
             KvFound::Range(page) => Ok(page),
-            other => Err(self.misfit(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// A lock or an election, and the revision to watch after.
-    ///
-    /// # Errors
-    /// As [`Link::get`].
+    /// Reads a lock or an election. Also returns the revision from which a watch misses no change.
+    // RENAME: lock_info
     pub async fn seat(
         &self,
         namespace: &str,
@@ -155,14 +133,12 @@ impl Link {
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
         match self.read(KvRead::Seat { namespace, kind, name }, Consistency::Linearizable).await? {
             KvFound::Seat(seat, as_of) => Ok((seat, as_of)),
-            other => Err(self.misfit(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// Locks or elections of a namespace.
-    ///
-    /// # Errors
-    /// When there is no answer in time.
+    /// Reads a page of a namespace's locks or elections.
+    // RENAME: list_locks
     pub async fn seats(
         &self,
         namespace: &str,
@@ -173,14 +149,11 @@ impl Link {
         let read = KvRead::Seats { namespace: namespace.to_owned(), kind, cursor, limit };
         match self.read(read, Consistency::Linearizable).await? {
             KvFound::Seats(page) => Ok(page),
-            other => Err(self.misfit(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// A lease for what is under the first segment of `name`.
-    ///
-    /// # Errors
-    /// As [`Link::act`].
+    /// Creates a lease for the partition key (first segment) of `name`.
     pub async fn grant(
         &self,
         namespace: &str,
@@ -191,15 +164,11 @@ impl Link {
         let act = Act::Grant { segment: segment(name).to_owned(), ttl_ms };
         match self.act(namespace, act).await? {
             Done::Granted(info) => Ok(info),
-            other => Err(self.misfit(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// Leases of a namespace, in the order of their ids, after one of them. There may be more where
-    /// there are as many as were asked for, 1,000 at most.
-    ///
-    /// # Errors
-    /// When there is no answer in time.
+    /// Lists up to `limit` (at most 1,000) leases in id order. A full page may not be the last.
     pub async fn leases(
         &self,
         namespace: &str,
@@ -209,49 +178,42 @@ impl Link {
         let read = KvRead::Leases { namespace: namespace.to_owned(), after, limit };
         match self.read(read, Consistency::Linearizable).await? {
             KvFound::Leases(leases) => Ok(leases),
-            other => Err(self.misfit(&other)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// A sign of life; the term that begins now.
-    ///
-    /// # Errors
-    /// When there is no answer in time, or the lease has ended (`NotFound`).
+    /// Renews a lease and returns its TTL from now. Fails with `NotFound` if the lease has ended.
+    // RENAME: keep_alive
     pub async fn keep(&self, lease: LeaseId) -> Result<Duration, ClientError> {
-        self.keep_within(self.0.timeout, lease).await
+        self.keep_alive_with_timeout(self.0.timeout, lease).await
     }
 
-    pub(super) async fn keep_within(
+    pub(super) async fn keep_alive_with_timeout(
         &self,
-        within: Duration,
+        timeout: Duration,
         lease: LeaseId,
     ) -> Result<Duration, ClientError> {
-        match self.ask_within(within, |ask| Asked::Keep { ask, lease }).await? {
-            Said::Kept(_, kept) => kept.map(Duration::from_millis).map_err(refused),
-            other => Err(self.misfit(&other)),
+        match self.send_with_timeout(timeout, |header| Asked::Keep { ask: header, lease }).await? {
+            Said::Kept(_, ttl) => ttl.map(Duration::from_millis).map_err(rejected),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// Ends a lease.
-    ///
-    /// # Errors
-    /// When there is no answer in time.
+    /// Ends a lease, which deletes its keys and releases its locks.
     pub async fn revoke(&self, namespace: &str, lease: LeaseId) -> Result<(), ClientError> {
         self.act(namespace, Act::Revoke(lease)).await?;
-        // A stream has room for so many.
-        self.tell(Asked::Unbind { lease }).await;
+        // A stream can bind only a limited number of leases.
+        self.notify(Asked::Unbind { lease }).await;
         Ok(())
     }
 
-    /// From now on the lease ends when the connection breaks, however it breaks.
+    /// Binds a lease to the connection, so that it ends when the connection closes for any reason.
     pub async fn bind(&self, namespace: &str, lease: LeaseId) {
-        self.tell(Asked::Bind { namespace: namespace.to_owned(), lease }).await;
+        self.notify(Asked::Bind { namespace: namespace.to_owned(), lease }).await;
     }
 
-    /// An act on a lock or an election.
-    ///
-    /// # Errors
-    /// As [`Link::act`].
+    /// Runs an operation on a lock or an election.
+    // RENAME: lock_op
     pub async fn on_seat(
         &self,
         namespace: &str,
@@ -262,58 +224,55 @@ impl Link {
     ) -> Result<SeatStand, ClientError> {
         let act = Act::Seat { kind, name: name.to_owned(), lease, act };
         match self.act(namespace, act).await? {
-            Done::Seat(stand) => Ok(stand),
-            other => Err(self.misfit(&other)),
+            Done::Seat(status) => Ok(status),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    /// Submits tasks, each by itself and once; answers in their order.
-    ///
-    /// # Errors
-    /// When there is no answer in time, or too many are given.
+    /// Submits independent tasks, each exactly once, and returns their results in order.
     pub async fn submit(
         &self,
         specs: Vec<TaskSpec>,
     ) -> Result<Vec<Result<Submitted, Box<Problem>>>, ClientError> {
         if specs.len() > SUBMIT_BATCH_MAX {
-            let what = format!("{} tasks at once; the limit is {SUBMIT_BATCH_MAX}", specs.len());
-            return Err(refused(Refusal::Invalid(what)));
+            let what =
+                format!("too many tasks in one request: {}, limit {SUBMIT_BATCH_MAX}", specs.len());
+            return Err(rejected(Refusal::Invalid(what)));
         }
-        fits(specs.iter().map(spec_bytes).sum())?;
-        let specs = specs.into_iter().map(|spec| self.completed(spec)).collect();
-        match self.ask(|ask| Asked::Submit { ask, specs }).await? {
+        check_size(specs.iter().map(spec_bytes).sum())?;
+        let specs = specs.into_iter().map(|spec| self.with_idempotency_key(spec)).collect();
+        match self.send(|header| Asked::Submit { ask: header, specs }).await? {
             Said::Submitted(_, Ok(each)) => {
-                let told = |one: Result<Submitted, Refusal>| {
-                    one.map_err(|refusal| Box::new(Problem::from(refusal)))
+                let to_problem = |one: Result<Submitted, Refusal>| {
+                    one.map_err(|error| Box::new(Problem::from(error)))
                 };
-                Ok(each.into_iter().map(told).collect())
+                Ok(each.into_iter().map(to_problem).collect())
             }
-            Said::Submitted(_, Err(refusal)) => Err(refused(refusal)),
-            other => Err(self.misfit(&other)),
+            Said::Submitted(_, Err(error)) => Err(rejected(error)),
+            other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    fn completed(&self, mut spec: TaskSpec) -> TaskSpec {
-        spec.idempotency_key.get_or_insert_with(|| self.0.client.fresh_key());
+    fn with_idempotency_key(&self, mut spec: TaskSpec) -> TaskSpec {
+        spec.idempotency_key.get_or_insert_with(|| self.0.client.new_idempotency_key());
         spec
     }
 
-    pub(super) fn misfit(&self, answer: &impl std::fmt::Debug) -> ClientError {
-        let mut what = format!("{answer:?} is not what was asked for");
+    pub(super) fn unexpected_reply(&self, response: &impl std::fmt::Debug) -> ClientError {
+        let mut what = format!("reply of the wrong kind: {response:?}");
         what.truncate(what.floor_char_boundary(256));
         ClientError::Garbled { url: self.0.url.clone(), what }
     }
 }
 
-/// Whether acts or tasks are small enough for one command; what they say of single keys and values the
-/// node checks.
-fn fits(bytes: usize) -> Result<(), ClientError> {
+/// Checks that a request fits in one log command. The node validates each key and value.
+fn check_size(bytes: usize) -> Result<(), ClientError> {
     if bytes <= COMMAND_BYTES_MAX {
         return Ok(());
     }
-    let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-    let (got, limit) = (wide(bytes), wide(COMMAND_BYTES_MAX));
-    Err(refused(Refusal::TooLarge { what: "the request".to_owned(), got, limit }))
+    let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+    let (got, limit) = (to_u64(bytes), to_u64(COMMAND_BYTES_MAX));
+    Err(rejected(Refusal::TooLarge { what: "the request".to_owned(), got, limit }))
 }
 
 fn spec_bytes(spec: &TaskSpec) -> usize {

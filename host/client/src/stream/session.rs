@@ -1,10 +1,8 @@
-//! What a link remembers, in one task: no lock is taken for a request.
+//! The task that owns a stream session's connection and state, so that requests take no lock.
 //!
-//! The task sends and reads in turns and never waits for the one without the other,
-//! so that two ends which both have much to say do not wait for each other. A node
-//! speaks now and then even if it has nothing to say; one that is silent for some two
-//! seconds is left as one whose connection broke. One that has no quorum for a request,
-//! nor for a question that is asked to see, is left when another one has.
+//! The task polls reads and writes together, so two busy ends cannot deadlock. A node sends
+//! heartbeats when idle, and about two seconds of silence count as a broken connection. If a node
+//! has no quorum for a request and for a follow-up probe, the task moves to a node that has one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +12,9 @@ use bytes::{Buf as _, BytesMut};
 use quorate_types::Refusal;
 use quorate_types::kv::{Changes, ClientId, KvWatch, Nonce, Numbers};
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::link::{Asked, BEAT_EVERY, LinkError, Said, put_frame, read_frame, take_frame};
+use quorate_types::stream_protocol::{
+    Asked, BEAT_EVERY, LinkError, Said, put_frame, read_frame, take_frame,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -22,29 +22,29 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::dial::{ROUND_PAUSE, Socket};
 use crate::client::Client;
 
-/// Requests taken at once.
-const TAKEN_MAX: usize = 512;
-/// Unsent bytes at which no more requests are taken.
+/// Maximum commands received per loop iteration.
+const COMMAND_BATCH_MAX: usize = 512;
+/// Unsent bytes at which the task stops accepting commands.
 const UNSENT_MAX: usize = 1 << 20;
-/// Read at once, bytes.
+/// Size of one read, bytes.
 const READ_BYTES: usize = 256 << 10;
-/// One search for a node, after which those who gave up are forgotten.
-const DIAL_WITHIN: Duration = Duration::from_secs(5);
-/// Beats of a node that may be missing one after the other. They are counted and not timed, so that
-/// a pause of this process is not taken for the node's.
-const MISSING_MAX: u32 = 4;
+/// Timeout of one search for a node. Abandoned requests are dropped between searches.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Consecutive heartbeats that a node may miss. Counting ticks rather than elapsed time keeps a
+/// pause of this process from being blamed on the node.
+const MISSED_HEARTBEATS_MAX: u32 = 4;
 
-/// What the holders of a link want of its task.
+/// A command from a session handle to its task.
 #[derive(Debug)]
 pub(super) enum Command {
-    Ask {
+    Request {
         id: u64,
-        asked: Asked,
-        answer: oneshot::Sender<Result<Said, Refusal>>,
+        frame: Asked,
+        reply: oneshot::Sender<Result<Said, Refusal>>,
     },
-    /// Nobody waits for it any more.
+    /// The caller has stopped waiting for this request.
     Forget(u64),
-    Tell(Asked),
+    Notify(Asked),
     Watch {
         id: u64,
         watch: KvWatch,
@@ -54,219 +54,219 @@ pub(super) enum Command {
 }
 
 struct Pending {
-    asked: Asked,
-    answer: oneshot::Sender<Result<Said, Refusal>>,
-    /// That of acts, for the log.
-    nonce: Option<Nonce>,
-    /// When it was sent, over this connection.
+    frame: Asked,
+    reply: oneshot::Sender<Result<Said, Refusal>>,
+    /// The deduplication id of a key-value request.
+    request_id: Option<Nonce>,
+    /// The time at which the request was sent on the current connection.
     since: Instant,
 }
 
-struct Watching {
+struct ActiveWatch {
     watch: KvWatch,
     changes: mpsc::Sender<Result<Changes, Refusal>>,
 }
 
-pub(super) struct Session {
+pub(super) struct SessionTask {
     client: Client,
     commands: mpsc::Receiver<Command>,
     pending: BTreeMap<u64, Pending>,
-    /// Acts are numbered here, in the order in which they are sent: whoever asks took its id earlier,
-    /// and may be overtaken by one with a later id, whose `below` would then cut it off.
-    numbers: Numbers,
-    watches: BTreeMap<u64, Watching>,
-    /// Tells of the end of each connection.
-    broke: watch::Sender<()>,
+    /// Request ids are allocated here, in send order. A caller can be overtaken after numbering its
+    /// request, and the later request's `acked_below` would then invalidate the earlier one.
+    request_ids: Numbers,
+    watches: BTreeMap<u64, ActiveWatch>,
+    /// Signals the end of each connection.
+    disconnects: watch::Sender<()>,
     out: BytesMut,
     read: BytesMut,
-    /// The node of this connection, and when it last answered what it was asked.
+    /// The connected node's index, and the time of its last successful response.
     node: usize,
-    served: Instant,
-    /// Looks for a node that has a quorum.
+    last_served: Instant,
+    /// A running search for a node that has a quorum.
     search: Option<JoinHandle<Option<usize>>>,
 }
 
-/// Why a connection is left.
-enum Left {
-    /// No holder is left.
+/// The reason for leaving a connection.
+enum Exit {
+    /// Every session handle was dropped.
     Done,
     Broken(io::Error),
-    /// This node serves, and the one that is left does not.
-    For(usize),
+    /// The node with this index has a quorum, and the current node does not.
+    Switch(usize),
 }
 
-impl Session {
+impl SessionTask {
     pub(super) fn new(
         client: Client,
         commands: mpsc::Receiver<Command>,
-        broke: watch::Sender<()>,
+        disconnects: watch::Sender<()>,
     ) -> Self {
         Self {
-            numbers: Numbers::new(stranger(&client)),
+            request_ids: Numbers::new(new_client_id(&client)),
             client,
             commands,
             pending: BTreeMap::new(),
             watches: BTreeMap::new(),
-            broke,
+            disconnects,
             out: BytesMut::with_capacity(READ_BYTES),
             read: BytesMut::with_capacity(READ_BYTES),
             node: 0,
-            served: Instant::now(),
+            last_served: Instant::now(),
             search: None,
         }
     }
 
-    /// Serves its holders over one connection after the other.
+    /// Runs the session, reconnecting as needed, until every handle is dropped.
     pub(super) async fn run(mut self, first: Socket) {
         let mut socket = first;
         loop {
             self.read = std::mem::take(&mut socket.early);
-            (self.node, self.served, self.search) = (socket.node, Instant::now(), None);
+            (self.node, self.last_served, self.search) = (socket.node, Instant::now(), None);
             match self.serve(&socket).await {
-                Left::Done => return,
-                Left::Broken(_error) => self.client.prefer(self.client.preferred() + 1),
-                Left::For(node) => self.client.prefer(node),
+                Exit::Done => return,
+                Exit::Broken(_error) => self.client.prefer(self.client.preferred() + 1),
+                Exit::Switch(node) => self.client.prefer(node),
             }
             drop(socket);
-            self.broke.send_replace(());
-            let Some(next) = self.dial_again().await else { return };
+            self.disconnects.send_replace(());
+            let Some(next) = self.reconnect().await else { return };
             socket = next;
-            self.ask_again();
+            self.resend();
         }
     }
 
-    /// Another connection; none when no holder is left meanwhile.
-    async fn dial_again(&mut self) -> Option<Socket> {
-        // What was told since, and nothing remembers.
-        let mut told = BytesMut::new();
+    /// Connects again. Returns `None` if every handle is dropped in the meantime.
+    async fn reconnect(&mut self) -> Option<Socket> {
+        // Frames without a response are not tracked in `pending`, so they are buffered here.
+        let mut untracked = BytesMut::new();
         loop {
-            if let Ok((socket, _url)) = self.client.dial_any(DIAL_WITHIN).await {
-                self.out = told;
+            if let Ok((socket, _url)) = self.client.dial_any(DIAL_TIMEOUT).await {
+                self.out = untracked;
                 return Some(socket);
             }
             while let Ok(command) = self.commands.try_recv() {
                 match command {
-                    Command::Tell(asked) => tell(&mut told, &asked),
-                    remembered @ (Command::Ask { .. }
+                    Command::Notify(frame) => queue_frame(&mut untracked, &frame),
+                    tracked @ (Command::Request { .. }
                     | Command::Forget(_)
                     | Command::Watch { .. }
-                    | Command::Unwatch(_)) => self.take(remembered),
+                    | Command::Unwatch(_)) => self.handle(tracked),
                 }
             }
             self.out.clear();
-            let given_up = self.pending.extract_if(.., |_id, pending| pending.answer.is_closed());
-            for nonce in given_up.filter_map(|(_id, pending)| pending.nonce) {
-                self.numbers.done(&nonce);
+            let abandoned = self.pending.extract_if(.., |_id, pending| pending.reply.is_closed());
+            for id in abandoned.filter_map(|(_id, pending)| pending.request_id) {
+                self.request_ids.done(&id);
             }
             if self.commands.is_closed() && self.commands.is_empty() {
                 return None;
             }
-            // Those that refuse do so at once.
+            // A rejection comes back at once, so pause to avoid spinning.
             tokio::time::sleep(ROUND_PAUSE).await;
         }
     }
 
-    /// All that is not answered, to be sent once more.
-    fn ask_again(&mut self) {
+    /// Queues every unanswered request and every watch again.
+    fn resend(&mut self) {
         for pending in self.pending.values_mut() {
             pending.since = Instant::now();
-            tell(&mut self.out, &pending.asked);
+            queue_frame(&mut self.out, &pending.frame);
         }
-        for (id, watching) in &self.watches {
-            let asked = Asked::Watch { id: *id, watch: watching.watch.clone() };
-            tell(&mut self.out, &asked);
+        for (id, active) in &self.watches {
+            let frame = Asked::Watch { id: *id, watch: active.watch.clone() };
+            queue_frame(&mut self.out, &frame);
         }
     }
 
-    async fn serve(&mut self, socket: &Socket) -> Left {
+    async fn serve(&mut self, socket: &Socket) -> Exit {
         let stream = &socket.stream;
-        let mut taken = Vec::with_capacity(TAKEN_MAX);
-        let mut beats = tokio::time::interval(BEAT_EVERY);
-        beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut missing = 0;
+        let mut batch = Vec::with_capacity(COMMAND_BATCH_MAX);
+        let mut heartbeats = tokio::time::interval(BEAT_EVERY);
+        heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut missed = 0;
         loop {
-            if let Err(error) = self.hear() {
-                return Left::Broken(error);
+            if let Err(error) = self.receive() {
+                return Exit::Broken(error);
             }
-            let (unsent, room) = (!self.out.is_empty(), self.out.len() < UNSENT_MAX);
+            let (unsent, has_capacity) = (!self.out.is_empty(), self.out.len() < UNSENT_MAX);
             tokio::select! {
-                count = self.commands.recv_many(&mut taken, TAKEN_MAX), if room => {
+                count = self.commands.recv_many(&mut batch, COMMAND_BATCH_MAX), if has_capacity => {
                     if count == 0 {
-                        return Left::Done;
+                        return Exit::Done;
                     }
-                    for command in taken.drain(..) {
-                        self.take(command);
+                    for command in batch.drain(..) {
+                        self.handle(command);
                     }
-                    // What can go goes at once.
+                    // Write immediately, without waiting for the next readiness event.
                     match stream.try_write(&self.out) {
                         Ok(sent) => self.out.advance(sent),
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                        Err(error) => return Left::Broken(error),
+                        Err(error) => return Exit::Broken(error),
                     }
                 }
                 ready = stream.readable() => {
                     self.read.reserve(READ_BYTES);
                     match ready.and_then(|()| stream.try_read_buf(&mut self.read)) {
-                        Ok(0) => return Left::Broken(io::ErrorKind::UnexpectedEof.into()),
-                        Ok(_more) => missing = 0,
+                        Ok(0) => return Exit::Broken(io::ErrorKind::UnexpectedEof.into()),
+                        Ok(_more) => missed = 0,
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                        Err(error) => return Left::Broken(error),
+                        Err(error) => return Exit::Broken(error),
                     }
                 }
                 found = found(&mut self.search) => {
                     self.search = None;
                     if let Some(node) = found {
-                        return Left::For(node);
+                        return Exit::Switch(node);
                     }
                 }
-                _due = beats.tick() => {
-                    missing += 1;
-                    if missing > MISSING_MAX {
-                        return Left::Broken(io::ErrorKind::TimedOut.into());
+                _due = heartbeats.tick() => {
+                    missed += 1;
+                    if missed > MISSED_HEARTBEATS_MAX {
+                        return Exit::Broken(io::ErrorKind::TimedOut.into());
                     }
                 }
                 ready = stream.writable(), if unsent => {
                     match ready.and_then(|()| stream.try_write(&self.out)) {
                         Ok(sent) => self.out.advance(sent),
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                        Err(error) => return Left::Broken(error),
+                        Err(error) => return Exit::Broken(error),
                     }
                 }
             }
         }
     }
 
-    fn take(&mut self, command: Command) {
+    fn handle(&mut self, command: Command) {
         match command {
-            Command::Ask { id, mut asked, answer } => {
-                if answer.is_closed() {
+            Command::Request { id, mut frame, reply } => {
+                if reply.is_closed() {
                     return;
                 }
-                let mut nonce = None;
-                if let Asked::Kv { request, .. } = &mut asked {
-                    nonce = Some(self.numbers.next(|| stranger(&self.client)));
-                    request.nonce = nonce;
+                let mut request_id = None;
+                if let Asked::Kv { request, .. } = &mut frame {
+                    request_id = Some(self.request_ids.next(|| new_client_id(&self.client)));
+                    request.nonce = request_id;
                 }
-                let put = put(&mut self.out, &asked);
+                let queued = try_queue_frame(&mut self.out, &frame);
                 let since = Instant::now();
-                self.pending.insert(id, Pending { asked, answer, nonce, since });
-                if let Err(refusal) = put {
-                    self.answer(id, Err(refusal));
+                self.pending.insert(id, Pending { frame, reply, request_id, since });
+                if let Err(error) = queued {
+                    self.respond(id, Err(error));
                 }
             }
             Command::Forget(id) => {
                 self.forget(id);
             }
-            Command::Tell(asked) => tell(&mut self.out, &asked),
+            Command::Notify(frame) => queue_frame(&mut self.out, &frame),
             Command::Watch { id, watch, changes } => {
-                match put(&mut self.out, &Asked::Watch { id, watch: watch.clone() }) {
-                    Ok(()) => drop(self.watches.insert(id, Watching { watch, changes })),
-                    Err(refusal) => drop(changes.try_send(Err(refusal))),
+                match try_queue_frame(&mut self.out, &Asked::Watch { id, watch: watch.clone() }) {
+                    Ok(()) => drop(self.watches.insert(id, ActiveWatch { watch, changes })),
+                    Err(error) => drop(changes.try_send(Err(error))),
                 }
             }
             Command::Unwatch(id) => {
                 if self.watches.remove(&id).is_some() {
-                    tell(&mut self.out, &Asked::Unwatch { id });
+                    queue_frame(&mut self.out, &Asked::Unwatch { id });
                 }
             }
         }
@@ -274,95 +274,97 @@ impl Session {
 
     fn forget(&mut self, id: u64) -> Option<Pending> {
         let pending = self.pending.remove(&id)?;
-        if let Some(nonce) = &pending.nonce {
-            self.numbers.done(nonce);
+        if let Some(request_id) = &pending.request_id {
+            self.request_ids.done(request_id);
         }
         Some(pending)
     }
 
-    fn answer(&mut self, id: u64, answer: Result<Said, Refusal>) {
+    fn respond(&mut self, id: u64, response: Result<Said, Refusal>) {
         if let Some(pending) = self.forget(id) {
-            // The asker may have given up in this very moment.
-            drop(pending.answer.send(answer));
+            // The caller may have just given up.
+            drop(pending.reply.send(response));
         }
     }
 
-    /// Hands out every answer that is there.
-    fn hear(&mut self) -> io::Result<()> {
-        while let Some(frame) = take_frame(&mut self.read).map_err(io::Error::other)? {
-            if frame.is_empty() {
+    /// Dispatches every complete frame in the read buffer.
+    fn receive(&mut self) -> io::Result<()> {
+        while let Some(bytes) = take_frame(&mut self.read).map_err(io::Error::other)? {
+            if bytes.is_empty() {
                 continue;
             }
-            let said: Said = read_frame(&frame).map_err(io::Error::other)?;
-            let id = match &said {
+            let response: Said = read_frame(&bytes).map_err(io::Error::other)?;
+            let id = match &response {
                 Said::Kv(id, _)
                 | Said::Found(id, _)
                 | Said::Kept(id, _)
                 | Said::Submitted(id, _) => *id,
                 Said::Changed(id, _) => {
                     let id = *id;
-                    self.changed(id, said);
+                    self.changed(id, response);
                     continue;
                 }
             };
-            self.weigh(id, &said);
-            self.answer(id, Ok(said));
+            self.check_quorum(id, &response);
+            self.respond(id, Ok(response));
         }
         Ok(())
     }
 
-    /// Looks for a better node where this one has answered nothing since a request came that it had no
-    /// quorum for.
-    fn weigh(&mut self, id: u64, said: &Said) {
+    /// Starts a search for another node if this request found no quorum, and the node has served
+    /// nothing since the request was sent.
+    fn check_quorum(&mut self, id: u64, response: &Said) {
         let Some(pending) = self.pending.get(&id) else { return };
-        if !has_no_quorum(said) {
-            self.served = Instant::now();
-        } else if pending.since >= self.served
+        if !has_no_quorum(response) {
+            self.last_served = Instant::now();
+        } else if pending.since >= self.last_served
             && self.search.is_none()
             && self.client.nodes().len() > 1
         {
             let (client, here) = (self.client.clone(), self.node);
-            self.search = Some(tokio::spawn(async move { client.better_than(here).await }));
+            self.search =
+                Some(tokio::spawn(async move { client.find_node_with_quorum(here).await }));
         }
     }
 
-    fn changed(&mut self, id: u64, said: Said) {
-        let (Said::Changed(_, result), Some(watching)) = (said, self.watches.get_mut(&id)) else {
+    fn changed(&mut self, id: u64, response: Said) {
+        let (Said::Changed(_, result), Some(active)) = (response, self.watches.get_mut(&id)) else {
             return;
         };
         match result {
             Ok(changes) => {
                 let seen = changes.seen;
-                match watching.changes.try_send(Ok(changes)) {
-                    Ok(()) => watching.watch.after = Some(seen),
+                match active.changes.try_send(Ok(changes)) {
+                    Ok(()) => active.watch.after = Some(seen),
                     Err(mpsc::error::TrySendError::Full(_)) => self.too_slow(id),
                     Err(mpsc::error::TrySendError::Closed(_)) => {
                         self.watches.remove(&id);
-                        tell(&mut self.out, &Asked::Unwatch { id });
+                        queue_frame(&mut self.out, &Asked::Unwatch { id });
                     }
                 }
             }
-            // The node stops; the next one goes on.
+            // The node is shutting down, and the watch resumes on the next one.
             Err(Refusal::Unavailable(_)) => {}
-            Err(refusal) => {
-                if let Some(watching) = self.watches.remove(&id) {
-                    watching.changes.try_send(Err(refusal)).ok();
+            Err(error) => {
+                if let Some(active) = self.watches.remove(&id) {
+                    active.changes.try_send(Err(error)).ok();
                 }
             }
         }
     }
 
-    /// A reader that is behind gets the rest from the node once more, when it has caught up a little.
+    /// Ends the watch of a reader that fell behind. The reader gets `Compacted` after the buffered
+    /// changes, and can then watch again.
     fn too_slow(&mut self, id: u64) {
-        let Some(watching) = self.watches.remove(&id) else { return };
-        tell(&mut self.out, &Asked::Unwatch { id });
-        let why = "the watch (its reader was too slow), and so a change".to_owned();
-        let changes = watching.changes;
-        tokio::spawn(async move { changes.send(Err(Refusal::Compacted(why))).await.ok() });
+        let Some(active) = self.watches.remove(&id) else { return };
+        queue_frame(&mut self.out, &Asked::Unwatch { id });
+        let message = "the watch's reader was too slow, and a change".to_owned();
+        let changes = active.changes;
+        tokio::spawn(async move { changes.send(Err(Refusal::Compacted(message))).await.ok() });
     }
 }
 
-/// What a search found; never where there is none.
+/// Waits for the search's result. Never resolves if no search is running.
 async fn found(search: &mut Option<JoinHandle<Option<usize>>>) -> Option<usize> {
     match search {
         Some(searching) => searching.await.ok().flatten(),
@@ -370,17 +372,19 @@ async fn found(search: &mut Option<JoinHandle<Option<usize>>>) -> Option<usize> 
     }
 }
 
-/// Whether that may be: a node that is cut off may know no leader, or wait for the one that was.
-fn has_no_quorum(said: &Said) -> bool {
-    let late = |refusal: &Refusal| matches!(refusal, Refusal::Unavailable(_) | Refusal::Timeout(_));
-    match said {
-        Said::Kv(_, Err(refusal))
-        | Said::Found(_, Err(refusal))
-        | Said::Kept(_, Err(refusal))
-        | Said::Submitted(_, Err(refusal)) => late(refusal),
-        // Parts of it went to several groups.
+/// Whether the response suggests a partitioned node, which knows no leader or waits for the old
+/// one.
+fn has_no_quorum(response: &Said) -> bool {
+    let is_unavailable =
+        |error: &Refusal| matches!(error, Refusal::Unavailable(_) | Refusal::Timeout(_));
+    match response {
+        Said::Kv(_, Err(error))
+        | Said::Found(_, Err(error))
+        | Said::Kept(_, Err(error))
+        | Said::Submitted(_, Err(error)) => is_unavailable(error),
+        // A batch spans several groups, so each task has its own result.
         Said::Submitted(_, Ok(each)) => {
-            !each.is_empty() && each.iter().all(|one| one.as_ref().is_err_and(late))
+            !each.is_empty() && each.iter().all(|one| one.as_ref().is_err_and(is_unavailable))
         }
         Said::Kv(_, Ok(_)) | Said::Found(_, Ok(_)) | Said::Kept(_, Ok(_)) | Said::Changed(..) => {
             false
@@ -388,23 +392,23 @@ fn has_no_quorum(said: &Said) -> bool {
     }
 }
 
-/// Somebody whom the log has not met.
-fn stranger(client: &Client) -> ClientId {
-    ClientId(client.fresh_trace().0)
+/// Generates a client id that the ledger has not seen.
+fn new_client_id(client: &Client) -> ClientId {
+    ClientId(client.new_trace_id().0)
 }
 
-fn put(out: &mut BytesMut, asked: &Asked) -> Result<(), Refusal> {
-    let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-    put_frame(out, asked).map_err(|error| match error {
+fn try_queue_frame(out: &mut BytesMut, frame: &Asked) -> Result<(), Refusal> {
+    let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+    put_frame(out, frame).map_err(|error| match error {
         LinkError::TooLong { got } => {
-            let (got, limit) = (wide(got), wide(FRAME_BYTES_MAX));
+            let (got, limit) = (to_u64(got), to_u64(FRAME_BYTES_MAX));
             Refusal::TooLarge { what: "the request".to_owned(), got, limit }
         }
-        LinkError::Garbled(_) => unreachable!("nothing was read"),
+        LinkError::Garbled(_) => unreachable!("encoding does not decode"),
     })
 }
 
-/// The same for what was put before, and for what nobody has an answer to.
-fn tell(out: &mut BytesMut, asked: &Asked) {
-    put(out, asked).ok();
+/// Queues a frame that was already encoded once, or that has no response to carry an error.
+fn queue_frame(out: &mut BytesMut, frame: &Asked) {
+    try_queue_frame(out, frame).ok();
 }

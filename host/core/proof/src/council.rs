@@ -1,12 +1,12 @@
-//! What the members of a BFT council sign, and what their signatures prove to anybody.
+//! The votes that the validators of a BFT council sign, and the proofs built from them.
 //!
-//! A *statement* is one member's word on one step of one round at one height. The council, its
-//! epoch and the member lie in the signed bytes, behind a label, so that no signature counts
-//! anywhere else. N − ⌊(N−1)/3⌋ statements that precommit one value are its *certificate*; two
-//! statements on one step that differ are *evidence* against who signed both.
+//! A *statement* is one validator's proposal or vote for a height, round and step. The signed bytes
+//! include a domain label, the council, the epoch and the validator, so a signature is valid
+//! nowhere else. N − ⌊(N−1)/3⌋ precommits for one value form its *certificate*. Two different
+//! statements for one step are *evidence* of equivocation.
 //!
-//! Signatures are ed25519 by the rules of ZIP-215, under which the same are taken one by one and
-//! all at once: members must never differ over what is valid.
+//! Signatures are ed25519 under the ZIP-215 rules, for which single and batch verification agree.
+//! Validators must never disagree about validity.
 
 use std::fmt;
 use std::iter::Map;
@@ -20,20 +20,21 @@ use rand::{TryCryptoRng, TryRng};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize as _;
 
-/// Before everything that a member signs: a new format is a new label.
+/// The domain separator of statements. A new format needs a new label.
 const LABEL: &[u8; 18] = b"quorate council 1\n";
-/// Label, council, epoch, height, round, step, member, lock, value.
+/// Label, council, epoch, height, round, step, validator, lock, value.
 const STATEMENT_BYTES: usize = 18 + 32 + 8 + 8 + 4 + 1 + 1 + 5 + 33;
 
-/// A member's place in the council of an epoch, from 0.
+/// A validator's index in the council of one epoch, from 0.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
+// RENAME: ValidatorIndex
 pub struct Seat(pub u8);
 
 impl Seat {
-    /// Its place in a set of seats: the lowest bit is seat 0.
+    /// The index as a bit mask, in which the lowest bit is index 0.
     pub fn bit(self) -> u32 {
         1_u32.checked_shl(u32::from(self.0)).unwrap_or(0)
     }
@@ -41,12 +42,12 @@ impl Seat {
 
 impl fmt::Display for Seat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "seat {}", self.0)
+        write!(f, "validator {}", self.0)
     }
 }
 
-/// The key that a member's votes are checked with: ed25519, 32 bytes; shown as 64 hexadecimal digits. It
-/// is no key of its links.
+/// The ed25519 public key that verifies a validator's votes, shown as 64 hexadecimal digits. Frame
+/// authentication uses a separate key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "Digest", into = "Digest")]
 pub struct VoteKey(pub [u8; 32]);
@@ -85,7 +86,7 @@ impl FromStr for VoteKey {
 }
 
 impl VoteKey {
-    /// Whether its owner has signed these bytes.
+    /// Verifies a signature over `bytes`.
     pub(crate) fn has_signed(&self, bytes: &[u8], signature: &Signature) -> bool {
         let Ok(key) = VerificationKey::try_from(self.0) else { return false };
         key.verify(&Raw::from_bytes(&signature.0), bytes).is_ok()
@@ -97,7 +98,7 @@ impl VoteKey {
 #[serde(transparent)]
 pub struct Signature(#[serde(with = "serde_bytes")] pub [u8; 64]);
 
-/// Signs for one member. Wiped from memory when it is dropped.
+/// A validator's signing key, zeroed on drop.
 #[derive(Clone)]
 pub struct Signer(SigningKey);
 
@@ -114,107 +115,111 @@ impl fmt::Debug for Signer {
 }
 
 impl Signer {
-    /// The signer of this seed, 32 bytes.
+    /// Derives the key from a seed.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self(SigningKey::from(seed))
     }
 
-    /// What its signatures are checked with.
+    /// The public key.
     pub fn key(&self) -> VoteKey {
         VoteKey(VerificationKeyBytes::from(&self.0).into())
     }
 
-    /// Signs bytes that begin with a label of their own.
+    /// Signs `bytes`, which must start with their own domain separator.
     pub(crate) fn sign(&self, bytes: &[u8]) -> Signature {
         Signature(self.0.sign(bytes).to_bytes())
     }
 }
 
-/// A step of a round.
+/// A step of a consensus round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Step {
-    /// The round's proposer names a value.
+    /// The round's proposer proposes a value.
     Propose,
-    /// A member holds a value to be sound.
+    /// A validator considers the value valid.
     Prevote,
-    /// A member has seen a quorum that does.
+    /// A validator has seen a quorum of prevotes.
     Precommit,
 }
 
-/// One member's word.
+/// One validator's proposal or vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Statement {
-    /// Whose.
+    /// The validator.
+    #[serde(rename = "seat")]
+    // RENAME: validator
     pub seat: Seat,
-    /// The place in the council's log, from 1.
+    /// The height in the council's log, from 1.
     pub height: u64,
     /// The round, from 0.
     pub round: u32,
     /// The step.
     pub step: Step,
-    /// The SHA-256 of the value; none for no value.
+    /// The SHA-256 of the value; `None` for a nil vote.
     pub value: Option<Digest>,
-    /// Of a proposal: the round in which a quorum has prevoted the value before.
+    /// For a proposal, the earlier round in which a quorum prevoted the value.
     pub lock: Option<u32>,
 }
 
-/// A statement and its signature, which may be worth nothing.
+/// A statement with a signature that has not necessarily been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Signed {
-    /// What is said.
+    /// The statement.
     pub statement: Statement,
-    /// By whom, it claims.
+    /// The claimed signature of the statement's validator.
     pub signature: Signature,
 }
 
-/// Who votes in an epoch.
+/// The validator set of one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Council {
-    /// The SHA-256 of what it was begun with; no two are alike.
+    /// The council's unique id: the SHA-256 of its genesis.
     pub id: Digest,
-    /// Grows with each change of its members.
+    /// The epoch, which increases with each reconfiguration.
     pub epoch: u64,
-    /// Their keys, by seat.
+    /// The validators' keys, by index.
     pub members: Vec<VoteKey>,
 }
 
-/// As many of so many members may do anything: ⌊(N−1)/3⌋.
+/// The number of Byzantine validators that a council of this size tolerates: ⌊(N−1)/3⌋.
+// RENAME: byzantine_max
 pub const fn liars_max(members: usize) -> usize {
     members.saturating_sub(1) / 3
 }
 
-/// Any two sets of so many members share one that is honest: N − ⌊(N−1)/3⌋.
+/// The quorum size, N − ⌊(N−1)/3⌋. Any two quorums share an honest validator.
 pub const fn quorum(members: usize) -> usize {
     members - liars_max(members)
 }
 
 impl Council {
-    /// How many of its members decide.
+    /// The number of validators needed for a decision.
     pub fn quorum(&self) -> usize {
         quorum(self.members.len())
     }
 
-    /// Who proposes in a round: each member in its turn.
+    /// The proposer of a round, chosen round-robin.
     pub fn proposer(&self, height: u64, round: u32) -> Seat {
         let members = u64::try_from(self.members.len()).unwrap_or(1).max(1);
         Seat(u8::try_from((height + u64::from(round)) % members).unwrap_or(0))
     }
 
-    /// Its seats, in order.
+    /// The validator indices, in order.
+    // RENAME: indices
     pub fn seats(&self) -> Map<Range<u8>, fn(u8) -> Seat> {
         (0..u8::try_from(self.members.len()).unwrap_or(u8::MAX)).map(Seat)
     }
 
-    fn key(&self, seat: Seat) -> Option<VoteKey> {
-        self.members.get(usize::from(seat.0)).copied()
+    fn key(&self, index: Seat) -> Option<VoteKey> {
+        self.members.get(usize::from(index.0)).copied()
     }
 
-    /// The bytes that a member signs.
-    fn message(&self, said: &Statement) -> [u8; STATEMENT_BYTES] {
-        let Statement { seat, height, round, step, value, lock } = said;
+    /// The bytes that a validator signs.
+    fn message(&self, statement: &Statement) -> [u8; STATEMENT_BYTES] {
+        let Statement { seat, height, round, step, value, lock } = statement;
         let mut bytes = [0; STATEMENT_BYTES];
         let mut rest = &mut bytes[..];
         let step = match step {
@@ -242,19 +247,22 @@ impl Council {
         bytes
     }
 
-    /// The statement with the signature of its member.
+    /// Signs a statement for this council and epoch.
     pub fn sign(&self, signer: &Signer, statement: Statement) -> Signed {
         Signed { statement, signature: signer.sign(&self.message(&statement)) }
     }
 
-    /// Whether the member that it names has truly signed it.
+    /// Verifies that the statement's validator signed it.
+    // RENAME: verify
     pub fn is_true(&self, signed: &Signed) -> bool {
         let Some(key) = self.key(signed.statement.seat) else { return false };
         key.has_signed(&self.message(&signed.statement), &signed.signature)
     }
 
-    /// Whether all of them are true: some two thirds of the work of one by one. Chance, which the check
-    /// needs, is drawn from what is checked, so that nobody can know it before.
+    /// Verifies all signatures at about two thirds of the cost of verifying each. The randomness
+    /// that batch verification needs is derived from the input, so a forger cannot know it in
+    /// advance.
+    // RENAME: verify_batch
     pub fn are_true(&self, all: &[Signed]) -> bool {
         let mut verifier = batch::Verifier::new();
         let mut transcript = Vec::with_capacity(all.len() * (STATEMENT_BYTES + 64));
@@ -266,27 +274,27 @@ impl Council {
             let signature = Raw::from_bytes(&signed.signature.0);
             verifier.queue((VerificationKeyBytes::from(key.0), signature, &message));
         }
-        verifier.verify(Draws { seed: Digest::of(&transcript), drawn: 0 }).is_ok()
+        verifier.verify(HashRng { seed: Digest::of(&transcript), counter: 0 }).is_ok()
     }
 }
 
-/// Bytes that follow from a seed (SHA-256 in counter mode).
-struct Draws {
+/// A deterministic random number generator: SHA-256 in counter mode.
+struct HashRng {
     seed: Digest,
-    drawn: u64,
+    counter: u64,
 }
 
-impl Draws {
+impl HashRng {
     fn block(&mut self) -> [u8; 32] {
-        self.drawn += 1;
+        self.counter += 1;
         let mut input = [0; 40];
         input[..32].copy_from_slice(&self.seed.0);
-        input[32..].copy_from_slice(&self.drawn.to_be_bytes());
+        input[32..].copy_from_slice(&self.counter.to_be_bytes());
         Digest::of(&input).0
     }
 }
 
-impl TryRng for Draws {
+impl TryRng for HashRng {
     type Error = std::convert::Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Self::Error> {
@@ -307,81 +315,80 @@ impl TryRng for Draws {
     }
 }
 
-impl TryCryptoRng for Draws {}
+impl TryCryptoRng for HashRng {}
 
-/// That a quorum has said the same of a value.
+/// Proof that a quorum cast the same vote for a value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Certificate {
-    /// The epoch whose members signed.
+    /// The epoch whose validators signed.
     pub epoch: u64,
     /// The height.
     pub height: u64,
     /// The round.
     pub round: u32,
-    /// What they said: with `Precommit` the value is decided.
+    /// The step of the votes. A `Precommit` certificate proves a decision.
     pub step: Step,
     /// The SHA-256 of the value.
     pub value: Digest,
-    /// Who said it, in order of their seats.
+    /// The signatures, ordered by validator index.
     pub signatures: Vec<(Seat, Signature)>,
 }
 
-/// Why a certificate proves nothing.
+/// An error from verifying a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: CertificateError
 pub enum BadCertificate {
-    /// It is of another time.
-    #[error("it is of epoch {found}, and the members given are those of epoch {wanted}")]
+    /// The certificate belongs to another epoch.
+    #[error("certificate is for epoch {found}, but the validator set is for epoch {wanted}")]
     Epoch {
-        /// The certificate's.
+        /// The certificate's epoch.
         found: u64,
-        /// The council's.
+        /// The council's epoch.
         wanted: u64,
     },
-    /// It does not say that anything was decided.
-    #[error("it shows votes, and no decision")]
+    /// The certificate holds votes other than precommits.
+    #[error("certificate holds no precommits, so it proves no decision")]
     NoDecision,
-    /// Somebody signed twice, or is no member.
-    #[error("{0} stands in it twice, out of order, or is no member")]
+    /// A signer is duplicated, out of order or unknown.
+    #[error("certificate lists {0} twice, out of order, or outside the validator set")]
     Signers(Seat),
     /// Too few signed.
-    #[error("{found} members signed, and {wanted} decide")]
+    #[error("certificate has {found} signatures, but a quorum is {wanted}")]
     TooFew {
-        /// How many did.
+        /// The number of signatures.
         found: usize,
-        /// How many decide.
+        /// The quorum size.
         wanted: usize,
     },
-    /// A signature is not of who it names, or of something else: another council, height or value.
-    #[error("not every signature is of its member and of this")]
+    /// A signature is from another key, or for another council, height or value.
+    #[error("certificate verification failed: invalid signature")]
     Forged,
 }
 
 impl Certificate {
-    /// The certificate that these statements make: those of one round and step that are for the value.
-    pub fn of(epoch: u64, value: Digest, said: &[Signed]) -> Option<Self> {
-        let first = said.first()?.statement;
+    /// Builds a certificate from votes for `value` in one round and step; `None` without votes.
+    // RENAME: from_votes
+    pub fn of(epoch: u64, value: Digest, votes: &[Signed]) -> Option<Self> {
+        let first = votes.first()?.statement;
         let mut signatures: Vec<_> =
-            said.iter().map(|one| (one.statement.seat, one.signature)).collect();
-        signatures.sort_unstable_by_key(|(seat, _signature)| *seat);
+            votes.iter().map(|one| (one.statement.seat, one.signature)).collect();
+        signatures.sort_unstable_by_key(|(index, _signature)| *index);
         let (height, round, step) = (first.height, first.round, first.step);
         Some(Self { epoch, height, round, step, value, signatures })
     }
 
-    /// What each of its members signed.
+    /// The signed statement of each signer.
     pub fn statements(&self) -> impl Iterator<Item = Signed> {
-        self.signatures.iter().map(|(seat, signature)| {
+        self.signatures.iter().map(|(index, signature)| {
             let (height, round, step) = (self.height, self.round, self.step);
             let value = Some(self.value);
-            let statement = Statement { seat: *seat, height, round, step, value, lock: None };
+            let statement = Statement { seat: *index, height, round, step, value, lock: None };
             Signed { statement, signature: *signature }
         })
     }
 
-    /// Whether its value was decided by this council.
-    ///
-    /// # Errors
-    /// Why that is not shown.
+    /// Verifies that this council decided the value.
     pub fn check(&self, council: &Council) -> Result<(), BadCertificate> {
         if self.step != Step::Precommit {
             return Err(BadCertificate::NoDecision);
@@ -389,52 +396,52 @@ impl Certificate {
         self.check_quorum(council)
     }
 
-    /// Whether a quorum of this council has said that, whatever the step.
-    ///
-    /// # Errors
-    /// Why that is not shown.
+    /// Verifies that a quorum of this council signed the votes, in any step.
     pub fn check_quorum(&self, council: &Council) -> Result<(), BadCertificate> {
         if self.epoch != council.epoch {
             return Err(BadCertificate::Epoch { found: self.epoch, wanted: council.epoch });
         }
-        let mut before = None;
-        for (seat, _signature) in &self.signatures {
-            if before >= Some(*seat) || usize::from(seat.0) >= council.members.len() {
-                return Err(BadCertificate::Signers(*seat));
+        let mut previous = None;
+        for (index, _signature) in &self.signatures {
+            if previous >= Some(*index) || usize::from(index.0) >= council.members.len() {
+                return Err(BadCertificate::Signers(*index));
             }
-            before = Some(*seat);
+            previous = Some(*index);
         }
         let (found, wanted) = (self.signatures.len(), council.quorum());
         if found < wanted {
             return Err(BadCertificate::TooFew { found, wanted });
         }
-        let said: Vec<Signed> = self.statements().collect();
-        if council.are_true(&said) { Ok(()) } else { Err(BadCertificate::Forged) }
+        let votes: Vec<Signed> = self.statements().collect();
+        if council.are_true(&votes) { Ok(()) } else { Err(BadCertificate::Forged) }
     }
 }
 
-/// Two statements of one member that contradict each other.
+/// Evidence of equivocation: two conflicting statements by one validator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Evidence {
-    /// What it said to some.
+    /// The first statement.
     pub one: Signed,
-    /// What it said to others.
+    /// The conflicting statement.
     pub other: Signed,
 }
 
 impl Evidence {
-    /// Whether two statements are on one thing and differ.
+    /// Whether two statements differ although they share validator, height, round and step.
     pub fn contradict(one: &Statement, other: &Statement) -> bool {
-        let place = |said: &Statement| (said.seat, said.height, said.round, said.step);
-        place(one) == place(other) && one != other
+        let key = |statement: &Statement| {
+            (statement.seat, statement.height, statement.round, statement.step)
+        };
+        key(one) == key(other) && one != other
     }
 
-    /// Who lied; none where that is not shown. No honest member can be named, whoever tries.
+    /// The equivocating validator, if the evidence is valid. An honest validator cannot be framed.
+    // RENAME: equivocator
     pub fn liar(&self, council: &Council) -> Option<Seat> {
         let Self { one, other } = self;
-        let lied = Self::contradict(&one.statement, &other.statement);
-        (lied && council.is_true(one) && council.is_true(other)).then_some(one.statement.seat)
+        let conflicts = Self::contradict(&one.statement, &other.statement);
+        (conflicts && council.is_true(one) && council.is_true(other)).then_some(one.statement.seat)
     }
 }
 
@@ -445,7 +452,7 @@ mod tests {
     use super::*;
 
     fn signers(members: u8) -> Vec<Signer> {
-        (0..members).map(|seat| Signer::from_seed([seat + 1; 32])).collect()
+        (0..members).map(|index| Signer::from_seed([index + 1; 32])).collect()
     }
 
     fn council(signers: &[Signer]) -> Council {
@@ -453,10 +460,10 @@ mod tests {
         Council { id: Digest::of(b"genesis"), epoch: 3, members }
     }
 
-    fn precommit(seat: u8, value: &[u8]) -> Statement {
+    fn precommit(index: u8, value: &[u8]) -> Statement {
         let value = Some(Digest::of(value));
         Statement {
-            seat: Seat(seat),
+            seat: Seat(index),
             height: 9,
             round: 1,
             step: Step::Precommit,
@@ -465,26 +472,26 @@ mod tests {
         }
     }
 
-    fn certificate(council: &Council, signers: &[Signer], seats: &[u8]) -> Certificate {
-        let said: Vec<Signed> = seats
+    fn certificate(council: &Council, signers: &[Signer], indices: &[u8]) -> Certificate {
+        let votes: Vec<Signed> = indices
             .iter()
-            .map(|seat| council.sign(&signers[usize::from(*seat)], precommit(*seat, b"x")))
+            .map(|index| council.sign(&signers[usize::from(*index)], precommit(*index, b"x")))
             .collect();
-        Certificate::of(council.epoch, Digest::of(b"x"), &said).expect("somebody signed")
+        Certificate::of(council.epoch, Digest::of(b"x"), &votes).expect("at least one vote")
     }
 
     #[test]
-    fn any_two_quorums_share_one_who_is_honest_and_the_honest_alone_are_one() {
+    fn quorums_intersect_in_an_honest_validator_and_need_no_byzantine_one() {
         assert_eq!([4, 5, 6, 7, 8, 9, 10].map(quorum), [3, 4, 5, 5, 6, 7, 7]);
         for members in 1..=100 {
-            let (quorum, liars) = (quorum(members), liars_max(members));
-            assert!(2 * quorum - members > liars, "{members}");
-            assert!(quorum <= members - liars, "{members}");
+            let (quorum, byzantine) = (quorum(members), liars_max(members));
+            assert!(2 * quorum - members > byzantine, "{members}");
+            assert!(quorum <= members - byzantine, "{members}");
         }
     }
 
     #[test]
-    fn a_certificate_proves_its_value_to_who_knows_the_members() {
+    fn certificate_verifies_only_for_its_council_and_value() {
         let signers = signers(4);
         let council = council(&signers);
         assert_eq!(certificate(&council, &signers, &[2, 0, 3]).check(&council), Ok(()));
@@ -492,52 +499,52 @@ mod tests {
         assert_eq!(few, Err(BadCertificate::TooFew { found: 2, wanted: 3 }));
         let twice = certificate(&council, &signers, &[0, 1, 1]).check(&council);
         assert_eq!(twice, Err(BadCertificate::Signers(Seat(1))));
-        let sound = certificate(&council, &signers, &[0, 1, 2]);
+        let valid = certificate(&council, &signers, &[0, 1, 2]);
         let other = Council { id: Digest::of(b"another"), ..council.clone() };
         for forged in [
-            Certificate { value: Digest::of(b"y"), ..sound.clone() },
-            Certificate { height: 10, ..sound.clone() },
-            Certificate { round: 0, ..sound.clone() },
+            Certificate { value: Digest::of(b"y"), ..valid.clone() },
+            Certificate { height: 10, ..valid.clone() },
+            Certificate { round: 0, ..valid.clone() },
         ] {
             assert_eq!(forged.check(&council), Err(BadCertificate::Forged));
         }
-        assert_eq!(sound.check(&other), Err(BadCertificate::Forged));
+        assert_eq!(valid.check(&other), Err(BadCertificate::Forged));
         let later = Council { epoch: 4, ..council.clone() };
-        assert_eq!(sound.check(&later), Err(BadCertificate::Epoch { found: 3, wanted: 4 }));
-        let votes = Certificate { step: Step::Prevote, ..sound };
+        assert_eq!(valid.check(&later), Err(BadCertificate::Epoch { found: 3, wanted: 4 }));
+        let votes = Certificate { step: Step::Prevote, ..valid };
         assert_eq!(votes.check(&council), Err(BadCertificate::NoDecision));
     }
 
     #[test]
-    fn who_signed_is_a_member_and_stands_in_order() {
+    fn signers_must_be_validators_in_order() {
         let signers = signers(5);
         let four = council(&signers[..4]);
-        let stranger = certificate(&four, &signers, &[0, 1, 2, 4]).check(&four);
-        assert_eq!(stranger, Err(BadCertificate::Signers(Seat(4))));
+        let unknown = certificate(&four, &signers, &[0, 1, 2, 4]).check(&four);
+        assert_eq!(unknown, Err(BadCertificate::Signers(Seat(4))));
         let mut swapped = certificate(&four, &signers, &[0, 1, 2]);
         swapped.signatures.swap(0, 1);
         assert_eq!(swapped.check(&four), Err(BadCertificate::Signers(Seat(0))));
     }
 
     #[test]
-    fn what_is_signed_ends_with_the_value() {
+    fn signed_bytes_start_with_the_label_and_end_with_the_value() {
         let message = council(&signers(4)).message(&precommit(1, b"x"));
         assert!(message.starts_with(LABEL) && message.ends_with(&Digest::of(b"x").0));
     }
 
     #[test]
-    fn each_member_proposes_in_its_turn() {
+    fn proposer_rotates_round_robin() {
         let council = council(&signers(4));
         let proposers = |height| [0, 1, 2, 3, 4].map(|round| council.proposer(height, round).0);
         assert_eq!(proposers(1), [1, 2, 3, 0, 1]);
         assert_eq!(proposers(6), [2, 3, 0, 1, 2]);
-        let seats: Vec<Seat> = council.seats().collect();
-        assert_eq!(seats, [0, 1, 2, 3].map(Seat));
-        assert_eq!([0, 3, 31, 32].map(|seat| Seat(seat).bit()), [1, 8, 1 << 31, 0]);
+        let indices: Vec<Seat> = council.seats().collect();
+        assert_eq!(indices, [0, 1, 2, 3].map(Seat));
+        assert_eq!([0, 3, 31, 32].map(|index| Seat(index).bit()), [1, 8, 1 << 31, 0]);
     }
 
     #[test]
-    fn a_key_is_read_as_it_is_shown_and_no_secret_is() {
+    fn key_round_trips_and_debug_hides_the_secret() {
         let signer = &signers(1)[0];
         let shown = signer.key().to_string();
         assert_eq!(shown.len(), 64);
@@ -547,22 +554,22 @@ mod tests {
         let short = Digest(signer.key().0).short();
         assert_eq!(format!("{:?}", signer.key()), format!("VoteKey({short})"));
         assert_eq!(format!("{signer:?}"), format!("Signer of VoteKey({short})"));
-        assert_eq!(Seat(3).to_string(), "seat 3");
+        assert_eq!(Seat(3).to_string(), "validator 3");
     }
 
     #[test]
-    fn what_is_drawn_follows_from_the_seed_and_never_repeats() {
-        let draws = |seed: &[u8]| Draws { seed: Digest::of(seed), drawn: 0 };
+    fn hash_rng_is_deterministic_and_does_not_repeat() {
+        let rng = |seed: &[u8]| HashRng { seed: Digest::of(seed), counter: 0 };
         let bytes = |seed| {
             let mut bytes = [0; 80];
-            let Ok(()) = draws(seed).try_fill_bytes(&mut bytes);
+            let Ok(()) = rng(seed).try_fill_bytes(&mut bytes);
             bytes
         };
         let one = bytes(b"one");
         assert_eq!(one, bytes(b"one"));
-        let Ok(four) = draws(b"one").try_next_u32();
+        let Ok(four) = rng(b"one").try_next_u32();
         assert_eq!(four.to_le_bytes(), one[..4]);
-        let Ok(eight) = draws(b"one").try_next_u64();
+        let Ok(eight) = rng(b"one").try_next_u64();
         assert_eq!(eight.to_le_bytes(), one[..8]);
         let blocks = [&one[..16], &one[32..48], &one[64..], &bytes(b"other")[..16]];
         let distinct: BTreeSet<&[u8]> = blocks.into_iter().collect();
@@ -570,10 +577,10 @@ mod tests {
     }
 
     #[test]
-    fn all_at_once_are_true_where_each_is() {
+    fn batch_verification_agrees_with_single_verification() {
         let signers = signers(7);
         let council = council(&signers);
-        let sign = |seat: u8| council.sign(&signers[usize::from(seat)], precommit(seat, b"x"));
+        let sign = |index: u8| council.sign(&signers[usize::from(index)], precommit(index, b"x"));
         let mut all: Vec<Signed> = (0..7).map(sign).collect();
         assert!(council.are_true(&all) && all.iter().all(|one| council.is_true(one)));
         all[3].signature = all[4].signature;
@@ -582,18 +589,18 @@ mod tests {
     }
 
     #[test]
-    fn evidence_names_who_signed_both_and_nobody_else() {
+    fn evidence_identifies_only_an_equivocator() {
         let signers = signers(4);
         let council = council(&signers);
-        let sign = |by: usize, said| council.sign(&signers[by], said);
+        let sign = |by: usize, statement| council.sign(&signers[by], statement);
         let one = sign(2, precommit(2, b"x"));
         let against = |other| Evidence { one, other }.liar(&council);
         assert_eq!(against(sign(2, precommit(2, b"y"))), Some(Seat(2)));
-        assert_eq!(against(one), None, "said twice");
+        assert_eq!(against(one), None, "a repeat is no conflict");
         let later = Statement { round: 2, ..precommit(2, b"y") };
-        assert_eq!(against(sign(2, later)), None, "it may change its mind with the round");
-        assert_eq!(against(sign(1, precommit(2, b"y"))), None, "another has signed for it");
+        assert_eq!(against(sign(2, later)), None, "votes may differ between rounds");
+        assert_eq!(against(sign(1, precommit(2, b"y"))), None, "signed with another key");
         let forged = Evidence { one: sign(1, precommit(2, b"y")), other: one };
-        assert_eq!(forged.liar(&council), None, "whichever stands first");
+        assert_eq!(forged.liar(&council), None, "the order does not matter");
     }
 }

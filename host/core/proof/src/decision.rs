@@ -1,4 +1,4 @@
-//! What a council has decided at a height, as anybody can read and check it.
+//! A council's decision at one height: a batch of commands and the certificate that proves it.
 
 use bytes::Bytes;
 use quorate_types::{Digest, cbor};
@@ -7,48 +7,52 @@ use serde::{Deserialize, Serialize};
 use crate::council::Certificate;
 use crate::members::Amendment;
 
-/// The commands of one batch, bytes. Whoever proposes more is refused by all.
+/// Maximum total size of a batch's commands, bytes. Every validator rejects a larger proposal.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// What was decided at a height, and its proof.
+/// The decided batch of one height, with its proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Decision {
     /// The proof.
     pub certificate: Certificate,
-    /// The content, whose SHA-256 the certificate has: a [`Batch`] in CBOR.
+    /// A [`Batch`] in CBOR, whose SHA-256 is the certificate's value.
     pub body: Bytes,
 }
 
-/// Commands in an order, bound to all that was decided before.
+/// An ordered list of commands, hash-chained to the previous batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Batch {
-    /// The SHA-256 of the batch before it; zeros for the first.
+    /// The SHA-256 of the previous batch; zeros for the first.
     pub parent: Digest,
-    /// In their order.
+    /// The commands, in order.
     pub commands: Vec<Bytes>,
-    /// Who votes from the next height on.
+    /// A reconfiguration that takes effect at the next height.
     #[serde(skip_serializing_if = "Option::is_none", default)]
+    #[serde(rename = "amendment")]
+    // RENAME: reconfiguration
     pub amendment: Option<Amendment>,
 }
 
 impl Decision {
-    /// The commands that were decided, in their order.
+    /// The decided commands, in order.
     pub fn commands(&self) -> Vec<Bytes> {
         Batch::read(&self.body).map(|batch| batch.commands).unwrap_or_default()
     }
 
-    /// The change of the members that was decided with them, if one was.
+    /// The reconfiguration decided with the commands, if any.
+    // RENAME: reconfiguration
     pub fn amendment(&self) -> Option<Amendment> {
         Batch::read(&self.body)?.amendment
     }
 }
 
 impl Batch {
-    /// None where it is no batch.
+    /// Decodes a batch; `None` if the bytes are malformed or too large.
+    // RENAME: decode
     pub fn read(body: &[u8]) -> Option<Self> {
-        // Each command has a head, and so has the list.
+        // The factor of two allows for the CBOR headers of the list and of each command.
         cbor::decode(body, 2 * BATCH_BYTES_MAX).ok()
     }
 }
@@ -58,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_batch_of_small_commands_is_read_and_none_of_twice_its_bytes() {
+    fn full_batch_decodes_and_oversized_batch_does_not() {
         let of = |count: usize, bytes: usize| {
             let commands = vec![vec![7; bytes].into(); count];
             cbor::encode(&Batch { commands, ..Batch::default() })

@@ -1,12 +1,12 @@
-//! Who sent a frame: tags between two members of a council, on a key that only they share.
+//! Authentication of frames between two council nodes, with a MAC under a pairwise key.
 //!
-//! A tag convinces the one who checks it, and nobody else: it is no vote. It is checked before any
-//! signature, at a hundredth of the price, so that a stranger cannot keep a member busy.
+//! A tag convinces only its receiver, so it cannot serve as a vote. Tags are checked before any
+//! signature, at a hundredth of the cost, so that an unknown peer cannot keep a validator busy.
 //!
-//! The key follows from both members' own (X25519, RFC 7748; HKDF-SHA256, RFC 5869), for one council,
-//! direction and connection. The frame's number is in its tag (HMAC-SHA256, RFC 2104), so that what was said
-//! once is refused later, on another connection, after a restart and in another cluster. An epoch is not in
-//! it: a vote key is one member's for good, and whoever only follows the council has no seat in any.
+//! The key is derived from both nodes' keys (X25519, RFC 7748; HKDF-SHA256, RFC 5869) for one
+//! council, direction and connection. The tag (HMAC-SHA256, RFC 2104) covers the frame's number, so
+//! a replay fails on the same connection, on another, after a restart and in another cluster. The
+//! epoch is not covered: a vote key never changes owner, and a follower belongs to no epoch.
 
 use hkdf::Hkdf;
 use hmac::{Hmac, KeyInit as _, Mac as _};
@@ -18,62 +18,66 @@ use zeroize::Zeroizing;
 
 use crate::council::{Signature, Signer, VoteKey};
 
-/// Before everything that a key is made for: a new format is a new label.
+/// The domain separator of key derivation. A new format needs a new label.
 const LABEL: &[u8; 15] = b"quorate link 1\n";
-/// Before everything that a member signs of its links.
+/// The domain separator of greetings.
 const GREETING_LABEL: &[u8; 19] = b"quorate greeting 1\n";
 
-/// The secret half of a member's link key. Wiped from memory when it is dropped.
+/// A node's X25519 secret key, zeroed on drop.
+// RENAME: ExchangeSecret
 pub struct LinkSecret(StaticSecret);
 
-/// The half that others know, 32 bytes.
+/// A node's X25519 public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
+// RENAME: ExchangeKey
 pub struct LinkKey(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
-/// The tag of a frame, 32 bytes.
+/// A frame's authentication tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Tag(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl std::fmt::Debug for LinkSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "LinkSecret of {:?}", self.key())
+        write!(f, "ExchangeSecret of {:?}", self.key())
     }
 }
 
 impl LinkSecret {
-    /// The secret of this seed, 32 bytes.
+    /// Derives the key from a seed.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self(StaticSecret::from(seed))
     }
 
-    /// What others know of it.
+    /// The public key.
     pub fn key(&self) -> LinkKey {
         LinkKey(PublicKey::from(&self.0).to_bytes())
     }
 }
 
-/// Who a member is on its links, in its own word: nobody else can say it, and it says so of one node in one
-/// council.
+/// A signed handshake message that binds a vote key to an exchange key, one node and one council.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Greeting {
-    /// What its votes are checked with.
+    /// The sender's vote key.
     pub key: VoteKey,
-    /// What its links are made with.
+    /// The sender's exchange key.
+    #[serde(rename = "link")]
+    // RENAME: exchange_key
     pub link: LinkKey,
     signature: Signature,
 }
 
 impl Greeting {
-    /// The word of this member, which is reached at this node of the network.
+    /// Signs a greeting for the sender at network node `node`.
     pub fn new(signer: &Signer, link: LinkKey, council: &Digest, node: u64) -> Self {
         let signature = signer.sign(&greeting(&link, council, node));
         Self { key: signer.key(), link, signature }
     }
 
-    /// Whether the member that it names has said so of this node.
+    /// Verifies that the vote key signed the greeting for this council and node.
+    // RENAME: verify
     pub fn is_true(&self, council: &Digest, node: u64) -> bool {
         self.key.has_signed(&greeting(&self.link, council, node), &self.signature)
     }
@@ -83,90 +87,92 @@ fn greeting(link: &LinkKey, council: &Digest, node: u64) -> Vec<u8> {
     [&GREETING_LABEL[..], &council.0, &link.0, &node.to_be_bytes()].concat()
 }
 
-/// What two members speak in: between whom, and which of their connections.
+/// The parameters that a session's keys are bound to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: SessionContext
 pub struct Line {
     /// The council.
     pub council: Digest,
-    /// Which of several streams of frames: each has its own order.
+    /// The lane. Each lane numbers its frames separately.
     pub lane: u8,
-    /// Who computes, and what it drew for this connection.
+    /// This side's vote key and its random nonce for the connection.
     pub own: (VoteKey, [u8; 16]),
-    /// The member at the other end, and what that drew.
+    /// The peer's vote key and nonce.
     pub other: (VoteKey, [u8; 16]),
 }
 
-/// Why a frame is not taken.
+/// An error from authenticating a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: FrameAuthError
 pub enum BadFrame {
-    /// It is of somebody else, of another connection, or was changed.
-    #[error("its tag is not that of this member and frame")]
+    /// The frame is from another sender or connection, or was modified.
+    #[error("frame authentication failed: invalid tag")]
     Forged,
-    /// It came before.
-    #[error("it was said before")]
+    /// The frame's number is not above the last accepted one.
+    #[error("frame authentication failed: replayed frame")]
+    // RENAME: Replayed
     Repeated,
 }
 
-/// One end of a connection between two members.
+/// One side of an authenticated connection.
 #[derive(Debug)]
 pub struct Session {
-    sends: Hmac<Sha256>,
+    send_key: Hmac<Sha256>,
     sent: u64,
-    hears: Hmac<Sha256>,
-    heard: u64,
+    receive_key: Hmac<Sha256>,
+    received: u64,
 }
 
 impl Session {
-    /// The end of `own`. None where the other's key is one that makes no secret.
-    pub fn new(own: &LinkSecret, other: LinkKey, line: &Line) -> Option<Self> {
+    /// Derives this side's keys. Returns `None` if the peer's key has a small order.
+    pub fn new(own: &LinkSecret, other: LinkKey, context: &Line) -> Option<Self> {
         let shared = own.0.diffie_hellman(&PublicKey::from(other.0));
         if !shared.was_contributory() {
             return None;
         }
-        let keys = Hkdf::<Sha256>::new(Some(&line.council.0), shared.as_bytes());
+        let keys = Hkdf::<Sha256>::new(Some(&context.council.0), shared.as_bytes());
         let key = |from: &(VoteKey, [u8; 16]), to: &(VoteKey, [u8; 16])| {
-            let purpose = [&LABEL[..], &[line.lane], &from.0.0, &from.1, &to.0.0, &to.1];
+            let purpose = [&LABEL[..], &[context.lane], &from.0.0, &from.1, &to.0.0, &to.1];
             let mut key = Zeroizing::new([0; 32]);
             keys.expand_multi_info(&purpose, &mut *key).ok()?;
             Hmac::new_from_slice(&*key).ok()
         };
-        let (sends, hears) = (key(&line.own, &line.other)?, key(&line.other, &line.own)?);
-        Some(Self { sends, sent: 0, hears, heard: 0 })
+        let (send_key, receive_key) =
+            (key(&context.own, &context.other)?, key(&context.other, &context.own)?);
+        Some(Self { send_key, sent: 0, receive_key, received: 0 })
     }
 
-    /// The number and the tag of the next frame.
+    /// Numbers and tags the next outgoing frame.
     pub fn tag(&mut self, frame: &[u8]) -> (u64, Tag) {
         self.sent += 1;
-        let tag = tagged(&self.sends, self.sent, frame).finalize();
+        let tag = mac(&self.send_key, self.sent, frame).finalize();
         (self.sent, Tag(tag.into_bytes().into()))
     }
 
-    /// Whether the other member has sent this frame, now and here. Frames may be lost, never swapped.
-    ///
-    /// # Errors
-    /// It has not.
+    /// Verifies that the peer sent this frame in this session. Frames may be lost but not
+    /// reordered.
     pub fn check(&mut self, number: u64, tag: &Tag, frame: &[u8]) -> Result<(), BadFrame> {
-        let told = tagged(&self.hears, number, frame).verify_slice(&tag.0);
-        told.map_err(|_differs| BadFrame::Forged)?;
-        if number <= self.heard {
+        let verified = mac(&self.receive_key, number, frame).verify_slice(&tag.0);
+        verified.map_err(|_mismatch| BadFrame::Forged)?;
+        if number <= self.received {
             return Err(BadFrame::Repeated);
         }
-        self.heard = number;
+        self.received = number;
         Ok(())
     }
 }
 
-fn tagged(key: &Hmac<Sha256>, number: u64, frame: &[u8]) -> Hmac<Sha256> {
+fn mac(key: &Hmac<Sha256>, number: u64, frame: &[u8]) -> Hmac<Sha256> {
     key.clone().chain_update(number.to_be_bytes()).chain_update(frame)
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, reason = "a failed step is a failed test")]
+    #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
     use super::*;
 
-    const LINE: Line = Line {
+    const CONTEXT: Line = Line {
         council: Digest([1; 32]),
         lane: 1,
         own: (VoteKey([2; 32]), [4; 16]),
@@ -177,22 +183,26 @@ mod tests {
         LinkSecret::from_seed([seed; 32])
     }
 
-    /// Both ends of a connection.
-    fn ends(line: Line) -> [Session; 2] {
-        let back = Line { own: line.other, other: line.own, ..line };
+    /// Both sides of a connection.
+    fn sessions(context: Line) -> [Session; 2] {
+        let back = Line { own: context.other, other: context.own, ..context };
         [
-            Session::new(&secret(7), secret(8).key(), &line).unwrap(),
+            Session::new(&secret(7), secret(8).key(), &context).unwrap(),
             Session::new(&secret(8), secret(7).key(), &back).unwrap(),
         ]
     }
 
     #[test]
-    fn a_frame_is_taken_once_from_whom_it_is_and_as_it_was() {
-        let [mut one, mut other] = ends(LINE);
+    fn frame_is_accepted_once_and_only_unmodified() {
+        let [mut one, mut other] = sessions(CONTEXT);
         let (first, tag) = one.tag(b"vote");
         assert_eq!(other.check(first, &tag, b"veto"), Err(BadFrame::Forged));
         assert_eq!(other.check(first + 1, &tag, b"vote"), Err(BadFrame::Forged));
-        assert_eq!(one.check(first, &tag, b"vote"), Err(BadFrame::Forged), "sent back");
+        assert_eq!(
+            one.check(first, &tag, b"vote"),
+            Err(BadFrame::Forged),
+            "reflected to its sender"
+        );
         assert_eq!(other.check(first, &tag, b"vote"), Ok(()));
         assert_eq!(other.check(first, &tag, b"vote"), Err(BadFrame::Repeated));
         let _lost = one.tag(b"lost");
@@ -201,41 +211,41 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_counts_on_no_other_line() {
-        let (number, tag) = ends(LINE)[0].tag(b"vote");
-        for line in [
-            Line { council: Digest([2; 32]), ..LINE },
-            Line { lane: 2, ..LINE },
-            Line { own: (LINE.own.0, [6; 16]), ..LINE },
-            Line { other: (VoteKey([4; 32]), LINE.other.1), ..LINE },
-            Line { other: (LINE.other.0, [6; 16]), ..LINE },
+    fn frame_is_rejected_in_another_context() {
+        let (number, tag) = sessions(CONTEXT)[0].tag(b"vote");
+        for context in [
+            Line { council: Digest([2; 32]), ..CONTEXT },
+            Line { lane: 2, ..CONTEXT },
+            Line { own: (CONTEXT.own.0, [6; 16]), ..CONTEXT },
+            Line { other: (VoteKey([4; 32]), CONTEXT.other.1), ..CONTEXT },
+            Line { other: (CONTEXT.other.0, [6; 16]), ..CONTEXT },
         ] {
-            let [_one, mut other] = ends(line);
-            assert_eq!(other.check(number, &tag, b"vote"), Err(BadFrame::Forged), "{line:?}");
+            let [_one, mut other] = sessions(context);
+            assert_eq!(other.check(number, &tag, b"vote"), Err(BadFrame::Forged), "{context:?}");
         }
     }
 
     #[test]
-    fn a_greeting_is_of_one_member_one_node_and_one_council() {
+    fn greeting_is_bound_to_its_keys_node_and_council() {
         let (signer, council) = (Signer::from_seed([9; 32]), Digest([1; 32]));
         let greeting = Greeting::new(&signer, secret(7).key(), &council, 3);
         assert!(greeting.is_true(&council, 3));
-        assert!(!greeting.is_true(&council, 4), "passed on by another node");
+        assert!(!greeting.is_true(&council, 4), "relayed by another node");
         assert!(!greeting.is_true(&Digest([2; 32]), 3));
         let other = Greeting { link: secret(8).key(), ..greeting };
-        assert!(!other.is_true(&council, 3), "another link key under its name");
-        let thief = Greeting { key: Signer::from_seed([8; 32]).key(), ..greeting };
-        assert!(!thief.is_true(&council, 3));
+        assert!(!other.is_true(&council, 3), "substituted exchange key");
+        let impostor = Greeting { key: Signer::from_seed([8; 32]).key(), ..greeting };
+        assert!(!impostor.is_true(&council, 3));
     }
 
     #[test]
-    fn a_secret_shows_its_key_alone() {
+    fn debug_hides_the_secret() {
         let secret = secret(7);
-        assert_eq!(format!("{secret:?}"), format!("LinkSecret of {:?}", secret.key()));
+        assert_eq!(format!("{secret:?}"), format!("ExchangeSecret of {:?}", secret.key()));
     }
 
     #[test]
-    fn a_key_that_anybody_can_guess_the_secret_of_makes_no_session() {
-        assert!(Session::new(&secret(7), LinkKey([0; 32]), &LINE).is_none());
+    fn small_order_key_yields_no_session() {
+        assert!(Session::new(&secret(7), LinkKey([0; 32]), &CONTEXT).is_none());
     }
 }

@@ -1,22 +1,24 @@
-//! Signed statements, and their checks.
+//! Signed data and its verification.
 //!
-//! * [`council`]: votes, certificates and evidence of a BFT council.
-//! * [`members`]: who votes in it, and by whose word that changes.
-//! * [`decision`]: what it has decided, with the proof.
-//! * [`finding`]: what a node's agent has found, where results are compared.
-//! * [`link`]: tags between two of its members.
-//! * [`mod@seal`]: a component that carries its publisher's manifest.
+//! * [`council`]: votes, certificates and equivocation evidence of a BFT council.
+//! * [`members`]: the validator set and its reconfiguration.
+//! * [`decision`]: decided batches with their proofs.
+//! * [`attestation`]: task results signed by the node that produced them.
+//! * [`frame_auth`]: authentication of frames between two validators.
+//! * [`plugin_signature`]: a signed manifest embedded in a component.
 //!
-//! Signatures are ed25519 (RFC 8032), checked strictly: one message has one signature that
-//! is taken, and no key of small order signs for everybody.
+//! All signatures are ed25519 (RFC 8032). Plugin signatures are verified strictly, which rejects
+//! malleable signatures and small-order keys. The others follow ZIP-215; see [`council`].
 
 #![forbid(unsafe_code)]
 
+pub mod attestation;
 pub mod council;
 pub mod decision;
-pub mod finding;
-pub mod link;
+pub mod frame_auth;
 pub mod members;
-pub mod seal;
+pub mod plugin_signature;
 
-pub use seal::{BadSeal, open, publisher_of, seal};
+#[doc(hidden)]
+pub use self::{attestation as finding, frame_auth as link};
+pub use plugin_signature::{BadSeal, open, publisher_of, seal};

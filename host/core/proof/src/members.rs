@@ -1,14 +1,15 @@
-//! Who votes and what the cluster's slots take, and how that changes: by a decision of those who vote.
+//! A council's validator set and policy pins, and the rules for reconfiguring them.
 //!
-//! A council begins with its *genesis*, and each change of it is decided like anything else and holds from
-//! the next height on. So whoever trusts the genesis can follow the changes, and check any certificate.
+//! A council starts from its *genesis*. Each reconfiguration is decided like any other value and
+//! takes effect at the next height. A reader that trusts the genesis can therefore follow every
+//! change and verify any certificate.
 //!
-//! The order of changes is the council's; whether there is to be one is not, or its liars would propose to
-//! evict the honest. A change needs a warrant that everybody can check: a quorum of the operators has signed
-//! it for this epoch, or the member that goes has said two things on one step.
+//! The council orders reconfigurations but cannot authorise them, or Byzantine validators could
+//! propose evicting honest ones. A change needs a verifiable authorisation: the signatures of a
+//! quorum of operators for this epoch, or evidence that the evicted validator equivocated.
 //!
-//! The cluster's ledger follows these changes too, and must come to the same on every node: what is taken
-//! here, and what is not, changes only with its feature level.
+//! The cluster's ledger applies these rules too and must reach the same state on every node, so
+//! they may change only with a new feature level.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,138 +22,152 @@ use crate::council::{
 };
 use crate::decision::{Batch, Decision};
 
-/// The sizes that a council may begin with: of any other a smaller one survives as many liars.
+/// The valid initial sizes. Any other size tolerates no more Byzantine nodes than a smaller one.
 pub const SIZES: [usize; 3] = [4, 7, 10];
-/// Slots that take what was decided; with the bounds below, all together fit a snapshot's record.
-const MANDATES_MAX: usize = 64;
-/// A slot's name, and what its policy is opened with, bytes.
+/// Maximum pinned slots. With the limits below, all pins fit in one snapshot record.
+const PINS_MAX: usize = 64;
 const SLOT_BYTES_MAX: usize = 128;
 const CONFIG_BYTES_MAX: usize = 4096;
-const FEWEST: usize = 4;
-const MOST: usize = 10;
+const MEMBERS_MIN: usize = 4;
+const MEMBERS_MAX: usize = 10;
 
-/// What a council begins with. Its SHA-256 is the council's id.
+/// A council's initial configuration. Its SHA-256 is the council's id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Genesis {
-    /// The cluster that it is of, so that no two are alike.
+    /// The cluster's name, which makes the id unique.
     pub cluster: String,
-    /// The keys of its first members, by seat.
+    /// The initial validators' keys, by index.
     pub members: Vec<VoteKey>,
-    /// Of these a quorum has the members changed.
+    /// The operators' keys. A quorum of them authorises a reconfiguration.
     pub operators: Vec<VoteKey>,
 }
 
-/// Why no council begins with that.
+/// An invalid genesis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: GenesisError
 pub enum BadGenesis {
-    /// So many members.
+    /// The number of validators is not in [`SIZES`].
     #[error(
-        "a council of {0} is none: it begins with 4, 7 or 10 members, of which 1, 2 or 3 may lie; with any \
-         other number it survives no more liars than with the next smaller one"
+        "invalid council size {0}: use 4, 7 or 10 members to tolerate 1, 2 or 3 Byzantine nodes; \
+         other sizes tolerate no more than the next smaller one"
     )]
     Size(usize),
-    /// A key is there twice.
-    #[error("one key is named twice, so that one voice would count as two")]
+    /// A key is listed twice.
+    #[error("duplicate key in the genesis; list each key once")]
+    // RENAME: DuplicateKey
     Twice,
-    /// Nobody could ever change it.
-    #[error("no operator is named, so that a member that is lost could never be replaced")]
+    /// The council could never be reconfigured.
+    #[error(
+        "the genesis has no operator; name at least one, or a lost member can never be replaced"
+    )]
     NoOperator,
 }
 
-/// The members of an epoch, and by whose word they change.
+/// The validators, operators and policy pins of one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Members {
     council: Council,
     operators: Vec<VoteKey>,
-    /// Who was a member and is none any more. What such a key has signed is out of its owner's hands.
+    /// Keys of former validators. These may have leaked, so they are never readmitted.
     former: BTreeSet<VoteKey>,
-    /// What slots take that take nothing else.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    mandates: BTreeMap<String, Mandate>,
+    #[serde(rename = "mandates", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pins: BTreeMap<String, Mandate>,
 }
 
-/// A change, one at a time.
+/// A single change to the council.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// One more.
+    /// Adds a validator.
     Admit(VoteKey),
-    /// One less.
+    /// Removes a validator.
     Evict(VoteKey),
-    /// Another in the place of one: also how a member gets a new key.
+    /// Replaces the first key with the second. Key rotation uses this too.
     Replace(VoteKey, VoteKey),
-    /// A slot of the cluster takes this and nothing else, or is free again.
+    /// Pins or unpins a policy slot.
+    #[serde(rename = "Mandate")]
+    // RENAME: Pin
     Mandate(Mandate),
 }
 
-/// Why there is to be a change.
+/// The authorisation for a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: Authorization
 pub enum Warrant {
-    /// The operators have signed it.
+    /// A quorum of operators signed the change.
     Operators(Certificate),
-    /// The member that goes has lied, in this epoch.
+    /// The validator to evict equivocated in this epoch.
+    #[serde(rename = "Liar")]
+    // RENAME: Equivocation
     Liar(Evidence),
 }
 
-/// A change with its warrant.
+/// A change with its authorisation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: Reconfiguration
 pub struct Amendment {
-    /// What is to change.
+    /// The change.
     pub change: Change,
-    /// Why.
+    /// The authorisation.
+    #[serde(rename = "warrant")]
+    // RENAME: authorization
     pub warrant: Warrant,
 }
 
-/// Why the members do not change like that.
+/// A rejected reconfiguration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: ReconfigureError
 pub enum BadChange {
-    /// The operators have not signed it, or for another epoch.
-    #[error("it is not signed by a quorum of the operators for this epoch: {0}")]
+    /// The operators' certificate is invalid or belongs to another epoch.
+    #[error("the change is not signed by a quorum of the operators for this epoch: {0}")]
     Unsigned(BadCertificate),
-    /// That member has not lied, or not in this epoch.
-    #[error("this does not show that the member which is to go has lied in this epoch")]
+    /// The evidence is invalid, or does not justify this change.
+    #[error("the evidence does not prove that the evicted member equivocated in this epoch")]
     Unproven,
-    /// It is a member.
-    #[error("this key is a member already")]
+    /// The key to add is already a validator's.
+    #[error("this key is already a member")]
     Present,
-    /// It is none.
-    #[error("this key is no member")]
+    /// The key to remove is not a validator's.
+    #[error("this key is not a member")]
     Absent,
-    /// It was one.
-    #[error("this key was a member before, and comes back only as a new one")]
+    /// The key to add was removed earlier.
+    #[error("a former member's key cannot be readmitted; generate a new key")]
     Former,
-    /// Too few would be left.
-    #[error("fewer than 4 members survive no liar: replace this one instead")]
+    /// Too few validators would remain.
+    #[error("a council needs 4 members to tolerate a Byzantine node; replace this member instead")]
+    // RENAME: TooFewMembers
     Few,
-    /// Too many would be there.
-    #[error("there are 10 members, and no more may be")]
+    /// The council is at its maximum size.
+    #[error("the council already has the maximum of 10 members; replace a member instead")]
+    // RENAME: TooManyMembers
     Many,
-    /// Its names are too long, or a slot has none.
-    #[error(
-        "a slot has a name of up to 128 bytes, and what it takes a configuration of up to 4,096"
-    )]
+    /// A pin's slot name is empty or too long, or its configuration is too long.
+    #[error("invalid pin: the slot name must have 1 to 128 bytes, and the config at most 4,096")]
+    // RENAME: InvalidPin
     Long,
-    /// Too many slots.
-    #[error("64 slots take what was decided, and no more may")]
+    /// Too many slots are pinned.
+    #[error("the maximum of 64 slots is already pinned; unpin one first")]
+    // RENAME: TooManyPins
     Crowded,
-    /// Another change waits to be decided.
-    #[error("another change of the members is under way; try again when it is decided")]
+    /// Another change is awaiting a decision.
+    #[error("another reconfiguration is in progress; try again when it is decided")]
     Busy,
 }
 
-/// Why a decision does not follow.
+/// An error from verifying a decision against a validator set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: ChainError
 pub enum BadChain {
-    /// Its certificate shows nothing.
-    #[error("its certificate does not hold: {0}")]
+    /// The certificate is invalid.
+    #[error("invalid certificate: {0}")]
     Certificate(#[from] BadCertificate),
-    /// Its content is another one.
-    #[error("its content is not what the certificate names")]
+    /// The body does not match the certificate, or does not decode.
+    #[error("the decision's content does not match its certificate")]
     Content,
-    /// Its change of the members is none.
-    #[error("it changes the members as they cannot be: {0}")]
+    /// The decision contains an invalid reconfiguration.
+    #[error("invalid reconfiguration: {0}")]
     Change(BadChange),
 }
 
@@ -162,10 +177,8 @@ impl Genesis {
         Digest::of(&cbor::encode(self))
     }
 
-    /// The members of the first epoch.
-    ///
-    /// # Errors
-    /// They make no council.
+    /// Validates the genesis and returns the members of epoch 0.
+    // RENAME: initial_members
     pub fn begin(&self) -> Result<Members, BadGenesis> {
         let Self { members, operators, .. } = self;
         if !SIZES.contains(&members.len()) {
@@ -180,58 +193,59 @@ impl Genesis {
             }
         }
         let council = Council { id: self.id(), epoch: 0, members: members.clone() };
-        let (former, mandates) = (BTreeSet::new(), BTreeMap::new());
-        Ok(Members { council, operators: operators.clone(), former, mandates })
+        let (former, pins) = (BTreeSet::new(), BTreeMap::new());
+        Ok(Members { council, operators: operators.clone(), former, pins })
     }
 }
 
 impl Members {
-    /// The council that they are.
+    /// The validator set.
     pub const fn council(&self) -> &Council {
         &self.council
     }
 
-    /// The seat of a key, if it is a member's.
+    /// The index of the validator with this key, if any.
+    // RENAME: index_of
     pub fn seat_of(&self, key: VoteKey) -> Option<Seat> {
-        let place = self.council.members.iter().position(|member| *member == key)?;
-        u8::try_from(place).ok().map(Seat)
+        let position = self.council.members.iter().position(|member| *member == key)?;
+        u8::try_from(position).ok().map(Seat)
     }
 
-    /// The key at a seat.
+    /// The key of the validator at this index.
     pub fn key_at(&self, seat: Seat) -> Option<VoteKey> {
         self.council.members.get(usize::from(seat.0)).copied()
     }
 
-    /// What slots take that take nothing else, by their names.
+    /// The policy pins, by slot name.
+    // RENAME: pins
     pub const fn mandates(&self) -> &BTreeMap<String, Mandate> {
-        &self.mandates
+        &self.pins
     }
 
-    /// The operators sign as a council of their own, which decides nothing but changes of this epoch.
+    /// The operators as a separate council, which signs only changes to this epoch.
     fn operators(&self) -> Council {
         let id = Digest::of(&[b"operators of ", &self.council.id.0[..]].concat());
         Council { id, epoch: self.council.epoch, members: self.operators.clone() }
     }
 
-    /// An operator's word that there is to be this change; none of who is no operator.
+    /// Signs a change as an operator. Returns `None` if the signer is not an operator.
     pub fn sign(&self, change: &Change, operator: &Signer) -> Option<Signed> {
-        let place = self.operators.iter().position(|key| *key == operator.key())?;
-        let seat = Seat(u8::try_from(place).ok()?);
+        let position = self.operators.iter().position(|key| *key == operator.key())?;
+        let seat = Seat(u8::try_from(position).ok()?);
         let value = Some(change.digest());
         let step = Step::Precommit;
-        let said = Statement { seat, height: 0, round: 0, step, value, lock: None };
-        Some(self.operators().sign(operator, said))
+        let statement = Statement { seat, height: 0, round: 0, step, value, lock: None };
+        Some(self.operators().sign(operator, statement))
     }
 
-    /// The warrant that these words of operators make; none where there are none.
+    /// Combines operators' signatures into an authorisation. Returns `None` without signatures.
+    // RENAME: authorize
     pub fn warrant(&self, change: &Change, signed: &[Signed]) -> Option<Warrant> {
         Certificate::of(self.council.epoch, change.digest(), signed).map(Warrant::Operators)
     }
 
-    /// The members of the next epoch.
-    ///
-    /// # Errors
-    /// There is to be no such change.
+    /// Verifies a reconfiguration and returns the members of the next epoch.
+    // RENAME: reconfigured
     pub fn amended(&self, amendment: &Amendment) -> Result<Self, BadChange> {
         let Amendment { change, warrant } = amendment;
         let mut next = self.changed(change)?;
@@ -256,15 +270,15 @@ impl Members {
     }
 
     fn changed(&self, change: &Change) -> Result<Self, BadChange> {
-        let (goes, comes) = match change {
+        let (removed, added) = match change {
             Change::Admit(key) => (None, Some(*key)),
             Change::Evict(key) => (Some(*key), None),
             Change::Replace(old, new) => (Some(*old), Some(*new)),
-            Change::Mandate(mandate) => return self.mandated(mandate),
+            Change::Mandate(pin) => return self.with_pin(pin),
         };
         let mut next = self.clone();
         let members = &mut next.council.members;
-        if let Some(key) = comes {
+        if let Some(key) = added {
             if members.contains(&key) {
                 return Err(BadChange::Present);
             }
@@ -272,52 +286,49 @@ impl Members {
                 return Err(BadChange::Former);
             }
         }
-        let place = match goes {
+        let position = match removed {
             Some(key) => {
                 next.former.insert(key);
-                let place = members.iter().position(|member| *member == key);
-                Some(place.ok_or(BadChange::Absent)?)
+                let position = members.iter().position(|member| *member == key);
+                Some(position.ok_or(BadChange::Absent)?)
             }
             None => None,
         };
-        match (place, comes) {
-            (Some(place), Some(key)) => members[place] = key,
-            (Some(place), None) => drop(members.remove(place)),
+        match (position, added) {
+            (Some(position), Some(key)) => members[position] = key,
+            (Some(position), None) => drop(members.remove(position)),
             (None, Some(key)) => members.push(key),
             (None, None) => {}
         }
         match members.len() {
-            ..FEWEST => Err(BadChange::Few),
-            FEWEST..=MOST => Ok(next),
+            ..MEMBERS_MIN => Err(BadChange::Few),
+            MEMBERS_MIN..=MEMBERS_MAX => Ok(next),
             _more => Err(BadChange::Many),
         }
     }
 
-    fn mandated(&self, mandate: &Mandate) -> Result<Self, BadChange> {
-        let Mandate { slot, component, config } = mandate;
+    fn with_pin(&self, pin: &Mandate) -> Result<Self, BadChange> {
+        let Mandate { slot, component, config } = pin;
         if slot.is_empty() || slot.len() > SLOT_BYTES_MAX || config.len() > CONFIG_BYTES_MAX {
             return Err(BadChange::Long);
         }
         let mut next = self.clone();
         match component {
-            Some(_component) => next.mandates.insert(slot.clone(), mandate.clone()),
-            None => next.mandates.remove(slot),
+            Some(_component) => next.pins.insert(slot.clone(), pin.clone()),
+            None => next.pins.remove(slot),
         };
-        if next.mandates.len() > MANDATES_MAX { Err(BadChange::Crowded) } else { Ok(next) }
+        if next.pins.len() > PINS_MAX { Err(BadChange::Crowded) } else { Ok(next) }
     }
 
-    /// The members after a decision, for who knows those before it: from the genesis on, over the decisions
-    /// that changed them, anybody comes to the members of any epoch.
-    ///
-    /// # Errors
-    /// These members have not decided it.
+    /// Verifies that these members made a decision, and returns the members after it. Applying
+    /// every reconfiguring decision from the genesis on yields the members of any epoch.
     pub fn after(&self, decision: &Decision) -> Result<Self, BadChain> {
         let Decision { certificate, body } = decision;
         certificate.check(&self.council)?;
         if certificate.value != Digest::of(body) {
             return Err(BadChain::Content);
         }
-        // What cannot be read may be a change that this program does not know.
+        // A batch that does not decode may hold a change that this binary does not know.
         match Batch::read(body).ok_or(BadChain::Content)?.amendment {
             Some(amendment) => self.amended(&amendment).map_err(BadChain::Change),
             None => Ok(self.clone()),
@@ -353,110 +364,117 @@ mod tests {
     }
 
     fn members(count: u8) -> Members {
-        genesis(count).begin().expect("a council")
+        genesis(count).begin().expect("valid genesis")
     }
 
-    /// With the words of these operators.
+    /// Authorises a change with these operators' signatures.
     fn signed(members: &Members, change: Change, operators: &[u8]) -> Amendment {
-        let words = operators.iter().map(|seed| members.sign(&change, &signer(*seed)));
-        let words: Vec<Signed> = words.map(|word| word.expect("an operator")).collect();
-        let warrant = members.warrant(&change, &words).expect("somebody signed");
+        let votes = operators.iter().map(|seed| members.sign(&change, &signer(*seed)));
+        let votes: Vec<Signed> = votes.map(|vote| vote.expect("an operator")).collect();
+        let warrant = members.warrant(&change, &votes).expect("at least one signature");
         Amendment { change, warrant }
     }
 
-    fn amend(members: &Members, change: Change) -> Result<Members, BadChange> {
+    fn reconfigure(members: &Members, change: Change) -> Result<Members, BadChange> {
         members.amended(&signed(members, change, &[101, 102, 103]))
     }
 
     #[test]
-    fn a_council_begins_with_four_seven_or_ten_and_with_nobody_twice() {
+    fn genesis_needs_a_valid_size_unique_keys_and_an_operator() {
         for count in 0..=13 {
-            let begun = genesis(count).begin();
-            let sound = [4, 7, 10].contains(&count);
-            assert_eq!(begun.is_ok(), sound, "{count}: {begun:?}");
+            let initial = genesis(count).begin();
+            let valid = [4, 7, 10].contains(&count);
+            assert_eq!(initial.is_ok(), valid, "{count}: {initial:?}");
         }
         let mut twice = genesis(4);
         twice.members[3] = twice.members[0];
         assert_eq!(twice.begin(), Err(BadGenesis::Twice));
         let alone = Genesis { operators: Vec::new(), ..genesis(4) };
         assert_eq!(alone.begin(), Err(BadGenesis::NoOperator));
-        let elsewhere = Genesis { cluster: "there".to_owned(), ..genesis(4) };
-        assert_ne!(elsewhere.id(), genesis(4).id());
+        let other_cluster = Genesis { cluster: "there".to_owned(), ..genesis(4) };
+        assert_ne!(other_cluster.id(), genesis(4).id());
     }
 
     #[test]
     fn members_change_one_at_a_time_between_four_and_ten() {
         let mut now = members(4);
-        assert_eq!(amend(&now, Change::Evict(key(1))), Err(BadChange::Few));
+        assert_eq!(reconfigure(&now, Change::Evict(key(1))), Err(BadChange::Few));
         for next in 5..=10 {
-            now = amend(&now, Change::Admit(key(next))).expect("there is room");
+            now = reconfigure(&now, Change::Admit(key(next))).expect("below the maximum");
             assert_eq!(now.council().members.len(), usize::from(next));
         }
         assert_eq!((now.council().epoch, now.seat_of(key(10))), (6, Some(Seat(9))));
         assert_eq!([9, 10].map(|seat| now.key_at(Seat(seat))), [Some(key(10)), None]);
-        assert_eq!(amend(&now, Change::Admit(key(11))), Err(BadChange::Many));
-        assert_eq!(amend(&now, Change::Admit(key(3))), Err(BadChange::Present));
-        assert_eq!(amend(&now, Change::Evict(key(11))), Err(BadChange::Absent));
-        let now = amend(&now, Change::Replace(key(2), key(12))).expect("another key");
+        assert_eq!(reconfigure(&now, Change::Admit(key(11))), Err(BadChange::Many));
+        assert_eq!(reconfigure(&now, Change::Admit(key(3))), Err(BadChange::Present));
+        assert_eq!(reconfigure(&now, Change::Evict(key(11))), Err(BadChange::Absent));
+        let now = reconfigure(&now, Change::Replace(key(2), key(12))).expect("valid replacement");
         assert_eq!((now.seat_of(key(12)), now.seat_of(key(2))), (Some(Seat(1)), None));
-        let now = amend(&now, Change::Evict(key(5))).expect("enough are left");
-        assert_eq!(now.seat_of(key(6)), Some(Seat(4)), "the others move up");
+        let now = reconfigure(&now, Change::Evict(key(5))).expect("above the minimum");
+        assert_eq!(now.seat_of(key(6)), Some(Seat(4)), "later indices shift down");
         for former in [2, 5] {
-            assert_eq!(amend(&now, Change::Admit(key(former))), Err(BadChange::Former));
+            assert_eq!(reconfigure(&now, Change::Admit(key(former))), Err(BadChange::Former));
         }
     }
 
     #[test]
-    fn a_slot_takes_what_the_operators_want_and_the_members_decide() {
-        let takes = |component: Option<&[u8]>| {
+    fn operators_pin_and_unpin_a_slot() {
+        let pin_change = |component: Option<&[u8]>| {
             let (slot, config) = ("balancer".to_owned(), String::new());
             Change::Mandate(Mandate { slot, component: component.map(Digest::of), config })
         };
         let now = members(4);
-        let one = amend(&now, takes(Some(b"one"))).expect("they want it");
+        let one = reconfigure(&now, pin_change(Some(b"one"))).expect("authorised");
         assert_eq!((one.council().epoch, one.mandates().len()), (1, 1));
-        let again = one.amended(&signed(&now, takes(Some(b"two")), &[101, 102, 103]));
-        assert!(matches!(again, Err(BadChange::Unsigned(_))), "that was for another epoch");
-        let free = amend(&one, takes(None)).expect("they want it");
-        assert_eq!((free.council().members.len(), free.mandates().len()), (4, 0));
+        let again = one.amended(&signed(&now, pin_change(Some(b"two")), &[101, 102, 103]));
+        assert!(matches!(again, Err(BadChange::Unsigned(_))), "signed for another epoch");
+        let unpinned = reconfigure(&one, pin_change(None)).expect("authorised");
+        assert_eq!((unpinned.council().members.len(), unpinned.mandates().len()), (4, 0));
     }
 
     #[test]
-    fn slots_have_names_and_bounds() {
-        let takes = |slot: String, config: usize| {
+    fn pins_respect_size_and_count_limits() {
+        let pin_change = |slot: String, config: usize| {
             let component = Some(Digest::of(b"one"));
             Change::Mandate(Mandate { slot, component, config: "c".repeat(config) })
         };
         let mut now = members(4);
-        for (name, config, is_sound) in
+        for (name, config, is_valid) in
             [(0, 0, false), (128, 4096, true), (129, 0, false), (1, 4097, false)]
         {
-            let amended = amend(&now, takes("s".repeat(name), config));
-            assert_eq!(amended.err(), (!is_sound).then_some(BadChange::Long), "{name}, {config}");
+            let amended = reconfigure(&now, pin_change("s".repeat(name), config));
+            assert_eq!(amended.err(), (!is_valid).then_some(BadChange::Long), "{name}, {config}");
         }
         for slot in 1..=64 {
-            now = amend(&now, takes(format!("slot {slot}"), 0)).expect("there is room");
+            now = reconfigure(&now, pin_change(format!("slot {slot}"), 0))
+                .expect("below the maximum");
         }
-        assert_eq!(amend(&now, takes("one more".to_owned(), 0)), Err(BadChange::Crowded));
-        assert!(amend(&now, takes("slot 9".to_owned(), 5)).is_ok(), "another in the place of one");
+        assert_eq!(
+            reconfigure(&now, pin_change("one more".to_owned(), 0)),
+            Err(BadChange::Crowded)
+        );
+        assert!(
+            reconfigure(&now, pin_change("slot 9".to_owned(), 5)).is_ok(),
+            "replacing a pin is allowed"
+        );
     }
 
     #[test]
-    fn whoever_trusts_the_genesis_follows_what_was_decided() {
+    fn decisions_verify_in_a_chain_from_the_genesis() {
         let decided = |members: &Members, amendment: Option<Amendment>| {
             let commands = vec![b"some".to_vec().into(), b"more".to_vec().into()];
             let batch = Batch { parent: Digest::default(), commands, amendment };
             let body = cbor::encode(&batch);
-            let words = (1..=4).filter_map(|seed| {
+            let votes = (1..=4).filter_map(|seed| {
                 let seat = members.seat_of(key(seed))?;
                 let value = Some(Digest::of(&body));
                 let step = Step::Precommit;
-                let said = Statement { seat, height: 5, round: 0, step, value, lock: None };
-                Some(members.council().sign(&signer(seed), said))
+                let statement = Statement { seat, height: 5, round: 0, step, value, lock: None };
+                Some(members.council().sign(&signer(seed), statement))
             });
-            let words: Vec<Signed> = words.collect();
+            let votes: Vec<Signed> = votes.collect();
             let epoch = members.council().epoch;
-            let certificate = Certificate::of(epoch, Digest::of(&body), &words).expect("signed");
+            let certificate = Certificate::of(epoch, Digest::of(&body), &votes).expect("signed");
             Decision { certificate, body: body.into() }
         };
         let first = members(4);
@@ -466,9 +484,9 @@ mod tests {
         let amendment = signed(&first, Change::Admit(key(5)), &[101, 102, 103]);
         let admits = decided(&first, Some(amendment.clone()));
         assert_eq!(admits.amendment(), Some(amendment.clone()));
-        let next = first.after(&admits).expect("they have decided it");
+        let next = first.after(&admits).expect("valid decision");
         assert_eq!((next.council().epoch, next.seat_of(key(5))), (1, Some(Seat(4))));
-        assert!(matches!(next.after(&admits), Err(BadChain::Certificate(_))), "of another epoch");
+        assert!(matches!(next.after(&admits), Err(BadChain::Certificate(_))), "wrong epoch");
         let again = next.after(&decided(&next, Some(amendment)));
         assert_eq!(again, Err(BadChain::Change(BadChange::Present)));
         let swapped = Decision { body: plain.body.clone(), ..admits };
@@ -476,17 +494,17 @@ mod tests {
     }
 
     #[test]
-    fn a_change_needs_a_quorum_of_the_operators_and_is_for_one_epoch() {
+    fn change_needs_an_operator_quorum_for_the_current_epoch() {
         let now = members(7);
         let change = Change::Evict(key(1));
         let few = now.amended(&signed(&now, change.clone(), &[101, 103]));
-        let wanted = BadCertificate::TooFew { found: 2, wanted: 3 };
-        assert_eq!(few, Err(BadChange::Unsigned(wanted)));
-        assert_eq!(now.sign(&change, &signer(1)), None, "a member is no operator");
+        let expected_error = BadCertificate::TooFew { found: 2, wanted: 3 };
+        assert_eq!(few, Err(BadChange::Unsigned(expected_error)));
+        assert_eq!(now.sign(&change, &signer(1)), None, "a member is not an operator");
         let amendment = signed(&now, change, &[101, 102, 103]);
         let other = Amendment { change: Change::Evict(key(2)), ..amendment.clone() };
         assert_eq!(now.amended(&other), Err(BadChange::Unsigned(BadCertificate::Forged)));
-        let next = amend(&now, Change::Admit(key(8))).expect("there is room");
+        let next = reconfigure(&now, Change::Admit(key(8))).expect("below the maximum");
         assert!(matches!(
             next.amended(&amendment),
             Err(BadChange::Unsigned(BadCertificate::Epoch { found: 0, wanted: 1 }))
@@ -494,25 +512,21 @@ mod tests {
     }
 
     #[test]
-    fn who_has_lied_may_be_evicted_and_nobody_else() {
+    fn evidence_authorises_only_evicting_the_equivocator() {
         let now = members(7);
-        let word = |by: u8, value: &[u8]| {
+        let vote = |by: u8, value: &[u8]| {
             let value = Some(Digest::of(value));
             let (seat, step) = (Seat(by - 1), Step::Prevote);
-            let said = Statement { seat, height: 3, round: 0, step, value, lock: None };
-            now.council().sign(&signer(by), said)
+            let statement = Statement { seat, height: 3, round: 0, step, value, lock: None };
+            now.council().sign(&signer(by), statement)
         };
-        let lied = Warrant::Liar(Evidence { one: word(3, b"x"), other: word(3, b"y") });
+        let evidence = Warrant::Liar(Evidence { one: vote(3, b"x"), other: vote(3, b"y") });
         let evict =
-            |key| now.amended(&Amendment { change: Change::Evict(key), warrant: lied.clone() });
+            |key| now.amended(&Amendment { change: Change::Evict(key), warrant: evidence.clone() });
         assert_eq!(evict(key(3)).map(|next| next.council().members.len()), Ok(6));
         assert_eq!(evict(key(4)), Err(BadChange::Unproven));
         let replace = Change::Replace(key(3), key(9));
-        let replaced = now.amended(&Amendment { change: replace, warrant: lied.clone() });
-        assert_eq!(
-            replaced,
-            Err(BadChange::Unproven),
-            "whom to take instead is the operators' word"
-        );
+        let replaced = now.amended(&Amendment { change: replace, warrant: evidence.clone() });
+        assert_eq!(replaced, Err(BadChange::Unproven), "only operators choose a replacement");
     }
 }

@@ -1,87 +1,87 @@
-//! A component that carries its manifest, in a custom section that is its last: the
-//! signature (64 bytes), then the manifest in CBOR. Signed is a label, the SHA-256 of all
-//! that goes before the section, and the manifest as it lies there. So one file is
-//! the whole plugin, whoever passes it on, and every toolchain and host that knows nothing
-//! of this passes the section over.
+//! Plugin signatures, embedded in the component's last custom section.
+//!
+//! The section holds the signature (64 bytes), then the manifest in CBOR. The signature covers a
+//! label, the SHA-256 of everything before the section, and the manifest's bytes. A signed plugin
+//! is therefore a single file, and tools that do not know the section ignore it.
 
 use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 use quorate_types::plugin::{Manifest, PublisherKey};
 use quorate_types::{Digest, cbor};
 
 const SECTION: &[u8] = b"quorate:plugin";
-/// Before everything that is signed: a new format is a new label.
+/// The domain separator. A new format needs a new label.
 const LABEL: &[u8] = b"quorate plugin 1\n";
 /// Magic number, version and layer of a WebAssembly binary.
 const HEADER_BYTES: usize = 8;
 const SIGNATURE_BYTES: usize = 64;
-/// A name, a version and the names of some grants take some hundred bytes.
+/// A manifest with a name, a version and a few grants takes a few hundred bytes.
 const MANIFEST_BYTES_MAX: usize = 16 << 10;
 
-/// Why a manifest is worth nothing.
+/// An error from verifying a plugin's signature.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: SignatureError
 pub enum BadSeal {
-    /// It cannot be read.
-    #[error("its manifest cannot be read: {0}")]
+    /// The manifest does not decode.
+    #[error("cannot decode the plugin's manifest: {0}")]
     Manifest(String),
-    /// Its publisher has not signed this.
-    #[error("its signature is not of this content: it was changed after it was signed")]
+    /// The signature does not match the content.
+    #[error("invalid plugin signature: the file was changed after it was signed")]
     Forged,
 }
 
-/// The publisher that signs with this seed.
+/// The publisher key derived from this seed.
 pub fn publisher_of(seed: &[u8; 32]) -> PublisherKey {
     PublisherKey::new(SigningKey::from_bytes(seed).verifying_key().to_bytes())
 }
 
-/// The component with its manifest, signed with this seed in the place of any signature before.
-/// The manifest's publisher is the seed's.
+/// Embeds a signed manifest in a component, replacing any earlier one. The manifest's publisher is
+/// set to the seed's key.
+// RENAME: sign_plugin
 pub fn seal(component: &[u8], manifest: Manifest, seed: &[u8; 32]) -> Vec<u8> {
     let key = SigningKey::from_bytes(seed);
-    let body = split(component).map_or(component, |(body, _sealed)| body);
+    let body = split(component).map_or(component, |(body, _payload)| body);
     let manifest = cbor::encode(&Manifest { publisher: publisher_of(seed), ..manifest });
     let signature = key.sign(&message(body, &manifest)).to_bytes();
     [body, &section(&[&signature[..], &manifest].concat())].concat()
 }
 
-/// Our section with this in it, as WebAssembly writes it shortest.
-fn section(sealed: &[u8]) -> Vec<u8> {
+/// Encodes the custom section around `payload`, with minimal length encodings.
+fn section(payload: &[u8]) -> Vec<u8> {
     let mut content = Vec::new();
     write_length(&mut content, SECTION.len());
     content.extend_from_slice(SECTION);
-    content.extend_from_slice(sealed);
+    content.extend_from_slice(payload);
     let mut section = vec![0];
     write_length(&mut section, content.len());
     section.extend_from_slice(&content);
     section
 }
 
-/// The manifest that a component carries, truly signed by its publisher; none where it has none.
-///
-/// # Errors
-/// It carries one that is worth nothing.
+/// Verifies a component's signature and returns its manifest, or `None` if it is unsigned.
+// RENAME: verify_plugin
 pub fn open(component: &[u8]) -> Result<Option<Manifest>, BadSeal> {
-    let Some((body, sealed)) = split(component) else { return Ok(None) };
-    let Some((signature, stated)) = sealed.split_first_chunk::<SIGNATURE_BYTES>() else {
-        return Err(BadSeal::Manifest(format!("it has {} bytes", sealed.len())));
+    let Some((body, payload)) = split(component) else { return Ok(None) };
+    let Some((signature, encoded)) = payload.split_first_chunk::<SIGNATURE_BYTES>() else {
+        return Err(BadSeal::Manifest(format!("the section has only {} bytes", payload.len())));
     };
-    let manifest: Manifest = cbor::decode(stated, MANIFEST_BYTES_MAX)
+    let manifest: Manifest = cbor::decode(encoded, MANIFEST_BYTES_MAX)
         .map_err(|error| BadSeal::Manifest(error.to_string()))?;
-    // A length can be written in several ways, and each would be a component of another digest.
-    if component[body.len()..] != section(sealed) {
+    // Reject non-minimal length encodings, which would give one signed plugin several digests.
+    if component[body.len()..] != section(payload) {
         return Err(BadSeal::Forged);
     }
-    let signed = message(body, stated);
+    let signed = message(body, encoded);
     let key = VerifyingKey::from_bytes(manifest.publisher.bytes());
-    let is_true =
+    let is_valid =
         key.is_ok_and(|key| key.verify_strict(&signed, &Signature::from_bytes(signature)).is_ok());
-    if is_true { Ok(Some(manifest)) } else { Err(BadSeal::Forged) }
+    if is_valid { Ok(Some(manifest)) } else { Err(BadSeal::Forged) }
 }
 
 fn message(body: &[u8], manifest: &[u8]) -> Vec<u8> {
     [LABEL, &Digest::of(body).0, manifest].concat()
 }
 
-/// What goes before our section, and what is in it, where that is the last one.
+/// Splits a component into its body and the payload of a final signature section.
 fn split(component: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut at = HEADER_BYTES;
     while at < component.len() {
@@ -93,15 +93,15 @@ fn split(component: &[u8]) -> Option<(&[u8], &[u8])> {
         if *id == 0 && rest.len() == length {
             let mut named = content;
             let name = read_length(&mut named)?;
-            let sealed = (named.get(..name)? == SECTION).then(|| &named[name..])?;
-            return Some((&component[..at], sealed));
+            let payload = (named.get(..name)? == SECTION).then(|| &named[name..])?;
+            return Some((&component[..at], payload));
         }
         at = component.len() - (rest.len() - length);
     }
     None
 }
 
-/// A length as WebAssembly writes it: LEB128, at most 32 bits.
+/// Writes a WebAssembly length: LEB128, at most 32 bits.
 fn write_length(out: &mut Vec<u8>, length: usize) {
     let mut rest = length;
     loop {
@@ -145,7 +145,7 @@ mod tests {
         }
     }
 
-    /// A component of two custom sections, the second longer than one byte of length can say.
+    /// A component with two custom sections, the second of which needs a two-byte length.
     fn component() -> Vec<u8> {
         let mut bytes = b"\0asm\x0d\0\x01\0".to_vec();
         for length in [5, 300] {
@@ -158,47 +158,51 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_is_opened_and_sealed_again_it_has_one_manifest() {
-        let sealed = seal(&component(), manifest(), &SEED);
-        let opened = open(&sealed).expect("true").expect("there is one");
+    fn signed_plugin_verifies_and_signing_again_replaces_the_manifest() {
+        let signed = seal(&component(), manifest(), &SEED);
+        let opened = open(&signed).expect("valid").expect("signed");
         assert_eq!(opened, Manifest { publisher: publisher_of(&SEED), ..manifest() });
-        assert!(sealed.starts_with(&component()), "all that was there stays as it was");
-        assert_eq!(seal(&sealed, manifest(), &SEED), sealed);
-        let other = seal(&sealed, manifest(), &[4; 32]);
-        assert_eq!(open(&other).expect("true").expect("one").publisher, publisher_of(&[4; 32]));
+        assert!(signed.starts_with(&component()), "the body is unchanged");
+        assert_eq!(seal(&signed, manifest(), &SEED), signed);
+        let other = seal(&signed, manifest(), &[4; 32]);
+        assert_eq!(open(&other).expect("valid").expect("signed").publisher, publisher_of(&[4; 32]));
         assert_eq!(open(&component()), Ok(None));
     }
 
     #[test]
-    fn a_flip_anywhere_is_noticed() {
-        let sealed = seal(&component(), manifest(), &SEED);
-        for place in HEADER_BYTES..sealed.len() {
-            let mut flipped = sealed.clone();
-            flipped[place] ^= 1;
+    fn bit_flip_in_any_byte_is_detected() {
+        let signed = seal(&component(), manifest(), &SEED);
+        for index in HEADER_BYTES..signed.len() {
+            let mut flipped = signed.clone();
+            flipped[index] ^= 1;
             let opened = open(&flipped);
-            assert!(!matches!(opened, Ok(Some(_))), "byte {place}: {opened:?}");
+            assert!(!matches!(opened, Ok(Some(_))), "byte {index}: {opened:?}");
         }
-        assert_eq!(open(&sealed[..sealed.len() - 1]), Ok(None), "a cut section is none");
+        assert_eq!(
+            open(&signed[..signed.len() - 1]),
+            Ok(None),
+            "a truncated section counts as unsigned"
+        );
     }
 
     #[test]
-    fn a_length_that_is_written_longer_is_forged() {
-        let sealed = seal(&component(), manifest(), &SEED);
-        let (body, seal) = sealed.split_at(component().len());
-        let end = 1 + seal[1..].iter().take_while(|byte| **byte >= 0x80).count();
-        let mut padded = [body, seal].concat();
+    fn non_minimal_length_encoding_is_rejected() {
+        let signed = seal(&component(), manifest(), &SEED);
+        let (body, section) = signed.split_at(component().len());
+        let end = 1 + section[1..].iter().take_while(|byte| **byte >= 0x80).count();
+        let mut padded = [body, section].concat();
         padded[body.len() + end] |= 0x80;
         padded.insert(body.len() + end + 1, 0);
         assert_eq!(open(&padded), Err(BadSeal::Forged));
     }
 
     #[test]
-    fn a_manifest_of_other_content_is_forged() {
-        let sealed = seal(&component(), manifest(), &SEED);
-        let (_body, seal) = sealed.split_at(component().len());
+    fn signature_of_another_body_is_rejected() {
+        let signed = seal(&component(), manifest(), &SEED);
+        let (_body, section) = signed.split_at(component().len());
         let mut other = component();
         let last = other.len() - 1;
         other[last] = 8;
-        assert_eq!(open(&[&other, seal].concat()), Err(BadSeal::Forged));
+        assert_eq!(open(&[&other, section].concat()), Err(BadSeal::Forged));
     }
 }

@@ -1,4 +1,4 @@
-//! CBOR (RFC 8949) for control messages and records, with sizes checked first.
+//! CBOR (RFC 8949) encoding of messages and records. Decoding checks the size first.
 
 use std::convert::Infallible;
 
@@ -7,48 +7,45 @@ use minicbor::encode::Write;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Why bytes could not be read as a value.
+/// An error from decoding CBOR.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Longer than the place allows.
-    #[error("{got} bytes of CBOR where at most {limit} are allowed")]
+    /// The input exceeds the caller's limit.
+    #[error("CBOR value too large: {got} bytes, limit {limit}")]
     TooLarge {
         /// Bytes given.
         got: usize,
         /// Bytes allowed.
         limit: usize,
     },
-    /// Not CBOR, or not of this shape.
-    #[error("not the expected CBOR: {0}")]
+    /// The input is not CBOR, or does not match the expected type.
+    #[error("malformed CBOR: {0}")]
     Malformed(String),
-    /// A value, and then more.
-    #[error("{0} bytes follow the CBOR value")]
+    /// This many bytes follow the value.
+    #[error("{0} trailing bytes after the CBOR value")]
     Trailing(usize),
 }
 
-/// The CBOR of `value`.
+/// Encodes `value`.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
     write(value, &mut bytes);
     bytes
 }
 
-/// Appends the CBOR of `value`.
+/// Appends the encoding of `value` to `out`.
 pub fn append<T: Serialize>(out: &mut BytesMut, value: &T) {
-    write(value, End(out));
+    write(value, BufferWriter(out));
 }
 
-/// How long the CBOR of `value` is, bytes. Nothing is allocated.
+/// Returns the encoded length of `value` in bytes, without allocating.
 pub fn length<T: Serialize>(value: &T) -> usize {
     let mut length = 0;
-    write(value, Count(&mut length));
+    write(value, LengthCounter(&mut length));
     length
 }
 
-/// The value that `bytes` (at most `limit`) hold, whole and alone.
-///
-/// # Errors
-/// What is wrong with them. A length inside is believed no further than the bytes go.
+/// Decodes exactly one value from at most `limit` bytes, never trusting a length beyond the input.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     if bytes.len() > limit {
         return Err(DecodeError::TooLarge { got: bytes.len(), limit });
@@ -58,10 +55,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, Deco
     if rest.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(rest.len())) }
 }
 
-/// The first of the values that `rest` holds, which then begins after it.
-///
-/// # Errors
-/// `Malformed`; `rest` is as it was.
+/// Decodes the first value and advances `rest` past it. On error, `rest` is unchanged.
 pub fn decode_first<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, DecodeError> {
     let mut deserializer = minicbor_serde::Deserializer::new(rest);
     let value = T::deserialize(&mut deserializer)
@@ -73,14 +67,13 @@ pub fn decode_first<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, DecodeEr
 
 fn write<T: Serialize, W: Write<Error = Infallible>>(value: &T, out: W) {
     if let Err(error) = value.serialize(&mut minicbor_serde::Serializer::new(out)) {
-        unreachable!("memory takes any value of our own types: {error}");
+        unreachable!("encoding to memory cannot fail: {error}");
     }
 }
 
-/// The end of a buffer.
-struct End<'a>(&'a mut BytesMut);
+struct BufferWriter<'a>(&'a mut BytesMut);
 
-impl Write for End<'_> {
+impl Write for BufferWriter<'_> {
     type Error = Infallible;
 
     fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
@@ -89,10 +82,9 @@ impl Write for End<'_> {
     }
 }
 
-/// Keeps nothing but the length.
-struct Count<'a>(&'a mut usize);
+struct LengthCounter<'a>(&'a mut usize);
 
-impl Write for Count<'_> {
+impl Write for LengthCounter<'_> {
     type Error = Infallible;
 
     fn write_all(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
@@ -129,20 +121,20 @@ mod tests {
     }
 
     #[test]
-    fn another_library_reads_and_writes_the_same_bytes() {
-        let mut theirs = Vec::new();
-        ciborium::into_writer(&kinds(), &mut theirs).expect("memory takes it");
-        assert_eq!(encode(&kinds()), theirs);
-        assert_eq!(length(&kinds()), theirs.len());
-        let read: BTreeMap<u32, Vec<Kind>> = decode(&theirs, 1 << 10).expect("it is whole");
+    fn encoding_matches_ciborium() {
+        let mut reference = Vec::new();
+        ciborium::into_writer(&kinds(), &mut reference).expect("encodes");
+        assert_eq!(encode(&kinds()), reference);
+        assert_eq!(length(&kinds()), reference.len());
+        let read: BTreeMap<u32, Vec<Kind>> = decode(&reference, 1 << 10).expect("decodes");
         assert_eq!(read, kinds());
         let mut appended = BytesMut::from(&b"before"[..]);
         append(&mut appended, &kinds());
-        assert_eq!(appended.strip_prefix(b"before"), Some(theirs.as_slice()));
+        assert_eq!(appended.strip_prefix(b"before"), Some(reference.as_slice()));
     }
 
     #[test]
-    fn a_cut_value_is_refused_at_every_length() {
+    fn truncated_value_is_rejected_at_every_length() {
         let bytes = encode(&kinds());
         for length in 0..bytes.len() {
             let cut = bytes.get(..length).unwrap_or_default();
@@ -152,8 +144,8 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_lies_takes_no_memory() {
-        // An array of 2^60 numbers, and a text of 2^60 bytes.
+    fn oversized_length_prefix_is_rejected_without_allocating() {
+        // An array of 2^60 numbers, and a string of 2^60 bytes.
         for head in [0x9b, 0x7b] {
             let bytes = [&[head][..], &(1_u64 << 60).to_be_bytes(), &[1]].concat();
             assert!(matches!(decode::<Vec<u64>>(&bytes, 64), Err(DecodeError::Malformed(_))));
@@ -162,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn values_follow_one_another() {
+    fn decode_first_reads_consecutive_values() {
         let bytes = [encode(&1_u8), encode(&"two")].concat();
         let mut rest = bytes.as_slice();
         assert_eq!(decode_first::<u8>(&mut rest).ok(), Some(1));
@@ -172,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deep_value_in_a_field_of_tomorrow_is_passed_over_without_a_deep_stack() {
+    fn deeply_nested_unknown_field_does_not_overflow_the_stack() {
         #[derive(Debug, Deserialize)]
         struct Known {
             known: u8,
@@ -180,15 +172,18 @@ mod tests {
         let deep = [&[0x81; 1 << 20][..], &[0]].concat();
         let head = [encode(&"known"), encode(&9_u8), encode(&"new")].concat();
         let bytes = [&[0xa2][..], &head, &deep].concat();
-        let read: Known = decode(&bytes, 2 << 20).expect("what is not known is passed over");
+        let read: Known = decode(&bytes, 2 << 20).expect("unknown fields are skipped");
         assert_eq!(read.known, 9);
     }
 
     #[test]
-    fn sizes_and_trailing_bytes_are_refused() {
+    fn oversized_input_and_trailing_bytes_are_rejected() {
         let bytes = encode(&(1_u8, "two"));
         assert_eq!(decode::<(u8, String)>(&bytes, 64).ok(), Some((1, "two".to_owned())));
-        assert!(decode::<(u8, String)>(&bytes, bytes.len()).is_ok_and(|read| read.0 == 1), "at it");
+        assert!(
+            decode::<(u8, String)>(&bytes, bytes.len()).is_ok_and(|read| read.0 == 1),
+            "at the limit"
+        );
         assert!(matches!(
             decode::<(u8, String)>(&bytes, 2),
             Err(DecodeError::TooLarge { got: 6, limit: 2 })

@@ -1,69 +1,74 @@
-//! One clock for each of many things, and which runs out next.
+//! A deadline queue: one deadline per key, ordered by expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
 
 use crate::time::Time;
 
-/// Times by key, and keys by time. A key has one clock or none.
+/// Deadlines indexed both by key and by time. A key has at most one deadline.
 #[derive(Clone, Debug)]
+// RENAME: Deadlines
 pub struct Clocks<K> {
-    until: BTreeMap<K, Time>,
+    deadline: BTreeMap<K, Time>,
     by_time: BTreeSet<(Time, K)>,
 }
 
 impl<K> Default for Clocks<K> {
     fn default() -> Self {
-        Self { until: BTreeMap::new(), by_time: BTreeSet::new() }
+        Self { deadline: BTreeMap::new(), by_time: BTreeSet::new() }
     }
 }
 
 impl<K: Copy + Ord> Clocks<K> {
-    /// When the first one runs out.
+    /// The earliest deadline.
+    // RENAME: earliest
     pub fn first(&self) -> Option<Time> {
         self.by_time.first().map(|(time, _key)| *time)
     }
 
-    /// How many there are.
+    /// The number of deadlines.
     pub fn len(&self) -> usize {
-        self.until.len()
+        self.deadline.len()
     }
 
-    /// Whether there is none.
+    /// Whether no deadline is set.
     pub fn is_empty(&self) -> bool {
-        self.until.is_empty()
+        self.deadline.is_empty()
     }
 
-    /// Stops all but these.
-    pub fn retain(&mut self, mut is_kept: impl FnMut(K) -> bool) {
-        self.until.retain(|key, _until| is_kept(*key));
-        self.by_time.retain(|(_until, key)| self.until.contains_key(key));
+    /// Cancels the deadline of every key for which `keep` returns false.
+    pub fn retain(&mut self, mut keep: impl FnMut(K) -> bool) {
+        self.deadline.retain(|key, _deadline| keep(*key));
+        self.by_time.retain(|(_deadline, key)| self.deadline.contains_key(key));
     }
 
-    /// Sets a clock, whether there is one or not.
-    pub fn set(&mut self, key: K, until: Time) {
-        if let Some(before) = self.until.insert(key, until) {
-            self.by_time.remove(&(before, key));
+    /// Sets or replaces the deadline of `key`.
+    pub fn set(&mut self, key: K, deadline: Time) {
+        if let Some(previous) = self.deadline.insert(key, deadline) {
+            self.by_time.remove(&(previous, key));
         }
-        self.by_time.insert((until, key));
+        self.by_time.insert((deadline, key));
     }
 
-    /// Stops a clock, if there is one.
+    /// Cancels the deadline of `key`, if any.
+    // RENAME: cancel
     pub fn stop(&mut self, key: K) {
-        if let Some(until) = self.until.remove(&key) {
-            self.by_time.remove(&(until, key));
+        if let Some(deadline) = self.deadline.remove(&key) {
+            self.by_time.remove(&(deadline, key));
         }
     }
 
-    /// Stops the clocks of every key in the range.
+    /// Cancels the deadline of every key in the range.
+    // RENAME: cancel_range
     pub fn stop_range(&mut self, keys: impl RangeBounds<K>) {
-        let stopped: Vec<K> = self.until.range(keys).map(|(key, _until)| *key).collect();
-        for key in stopped {
+        let cancelled: Vec<K> = self.deadline.range(keys).map(|(key, _deadline)| *key).collect();
+        for key in cancelled {
             self.stop(key);
         }
     }
 
-    /// The first whose clock has run out at `now`; it has none any more.
+    /// Removes and returns the key with the earliest deadline, if that deadline has passed.
+    // RENAME: pop_expired
     pub fn take(&mut self, now: Time) -> Option<K> {
         let (time, key) = self.by_time.first().copied()?;
         (time <= now).then(|| {
@@ -72,21 +77,21 @@ impl<K: Copy + Ord> Clocks<K> {
         })
     }
 
-    /// Up to `limit` of those whose clocks have run out. They run out once more at `again`, unless
-    /// they are stopped before.
+    /// Returns up to `limit` expired keys and moves their deadlines to `retry_at`.
     ///
     /// # Panics
-    /// `again` is not after `now`.
-    pub fn run_out(&mut self, now: Time, again: Time, limit: usize) -> Vec<K> {
-        assert!(again > now, "a clock that runs out for ever");
-        let mut out = Vec::new();
-        while out.len() < limit
+    /// If `retry_at` is not after `now`.
+    // RENAME: rearm_expired
+    pub fn run_out(&mut self, now: Time, retry_at: Time, limit: usize) -> Vec<K> {
+        assert!(retry_at > now, "the new deadline must be in the future");
+        let mut expired = Vec::new();
+        while expired.len() < limit
             && let Some(key) = self.take(now)
         {
-            self.set(key, again);
-            out.push(key);
+            self.set(key, retry_at);
+            expired.push(key);
         }
-        out
+        expired
     }
 }
 
@@ -95,38 +100,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_run_out_in_order_and_again_until_they_are_stopped() {
-        let mut clocks = Clocks::default();
-        for (key, until) in [((1, 1), 30), ((2, 2), 10), ((1, 3), 20), ((3, 4), 99)] {
-            clocks.set(key, Time(until));
+    fn deadlines_expire_in_order_and_repeat_until_cancelled() {
+        let mut deadlines = Clocks::default();
+        for (key, deadline) in [((1, 1), 30), ((2, 2), 10), ((1, 3), 20), ((3, 4), 99)] {
+            deadlines.set(key, Time(deadline));
         }
-        clocks.set((2, 2), Time(15));
-        assert_eq!(clocks.first(), Some(Time(15)));
-        let out = clocks.run_out(Time(30), Time(40), 2);
-        assert_eq!(out, [(2, 2), (1, 3)], "the first two by time");
-        assert_eq!(clocks.run_out(Time(30), Time(40), 9), [(1, 1)], "and what was left");
-        clocks.stop_range((1, 0)..=(1, 9));
-        assert_eq!(clocks.run_out(Time(40), Time(50), 9), [(2, 2)], "once more, but stopped");
-        clocks.stop((2, 2));
-        assert_eq!(clocks.first(), Some(Time(99)));
+        deadlines.set((2, 2), Time(15));
+        assert_eq!(deadlines.first(), Some(Time(15)));
+        let expired = deadlines.run_out(Time(30), Time(40), 2);
+        assert_eq!(expired, [(2, 2), (1, 3)], "the first two by time");
+        assert_eq!(deadlines.run_out(Time(30), Time(40), 9), [(1, 1)], "the remaining key");
+        deadlines.stop_range((1, 0)..=(1, 9));
+        assert_eq!(
+            deadlines.run_out(Time(40), Time(50), 9),
+            [(2, 2)],
+            "cancelled keys do not repeat"
+        );
+        deadlines.stop((2, 2));
+        assert_eq!(deadlines.first(), Some(Time(99)));
     }
 
     #[test]
-    fn what_is_not_retained_never_runs_out() {
-        let mut clocks = Clocks::default();
-        (0..10).for_each(|key| clocks.set(key, Time(100 - key)));
-        clocks.retain(|key| key % 5 == 0);
-        assert_eq!((clocks.len(), clocks.is_empty()), (2, false));
-        assert_eq!(clocks.run_out(Time(100), Time(200), 9), [5, 0]);
+    fn retain_cancels_other_deadlines() {
+        let mut deadlines = Clocks::default();
+        (0..10).for_each(|key| deadlines.set(key, Time(100 - key)));
+        deadlines.retain(|key| key % 5 == 0);
+        assert_eq!((deadlines.len(), deadlines.is_empty()), (2, false));
+        assert_eq!(deadlines.run_out(Time(100), Time(200), 9), [5, 0]);
     }
 
     #[test]
-    fn what_is_taken_is_taken_once() {
-        let mut clocks = Clocks::default();
-        clocks.set('b', Time(5));
-        clocks.set('a', Time(7));
-        assert_eq!(clocks.take(Time(4)), None);
-        assert_eq!([(); 3].map(|()| clocks.take(Time(7))), [Some('b'), Some('a'), None]);
-        assert_eq!(clocks.first(), None);
+    fn expired_key_is_popped_once() {
+        let mut deadlines = Clocks::default();
+        deadlines.set('b', Time(5));
+        deadlines.set('a', Time(7));
+        assert_eq!(deadlines.take(Time(4)), None);
+        assert_eq!([(); 3].map(|()| deadlines.take(Time(7))), [Some('b'), Some('a'), None]);
+        assert_eq!(deadlines.first(), None);
     }
 }

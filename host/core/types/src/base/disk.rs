@@ -1,46 +1,47 @@
-//! The seam to durable storage. `node` supplies files, `sim` a disk that loses
-//! unsynced writes, tears them and counts time.
+//! The interface to durable storage. `node` implements it with files. `sim` implements it with a
+//! disk that loses unsynced writes, tears writes and models latency.
 //!
-//! Paths are relative to the node's data directory, `/`-separated, and never
-//! leave it; the directory itself is the empty path. All calls are asynchronous: a disk may stall and a step may not.
+//! Paths are `/`-separated, relative to the data directory (the empty path), and never leave it.
+//! Every call is asynchronous, because a stalled disk must not block the event loop.
 
 use std::future::Future;
 use std::io;
 
 use bytes::Bytes;
 
-/// How to open a file.
+/// The way to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: OpenMode
 pub enum Open {
-    /// It must exist.
+    /// Open an existing file.
     Existing,
-    /// It must not exist; its name is durable only after `sync_dir` of its folder.
+    /// Create a new file. The name is durable only after `sync_dir` of its directory.
     New,
-    /// Make it when it is absent.
+    /// Open the file, creating it if needed.
     Any,
 }
 
-/// One node's directory.
+/// A node's data directory.
 pub trait Disk: Clone + Send + Sync + 'static {
     /// An open file.
     type File: DiskFile;
 
     /// Opens the file at `path` for reading and writing.
-    fn open(&self, path: &str, how: Open) -> impl Future<Output = io::Result<Self::File>> + Send;
+    fn open(&self, path: &str, mode: Open) -> impl Future<Output = io::Result<Self::File>> + Send;
 
-    /// The names of files in `dir`, sorted; an absent folder has none.
+    /// Lists the file names in `dir`, sorted. A missing directory is empty.
     fn list(&self, dir: &str) -> impl Future<Output = io::Result<Vec<String>>> + Send;
 
-    /// Makes `dir` and those above it.
+    /// Creates `dir` and its parents.
     fn create_dir(&self, dir: &str) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Puts `from` in place of `to`, at once or not at all; durable after `sync_dir`.
+    /// Atomically replaces `to` with `from`; durable after `sync_dir`.
     fn rename(&self, from: &str, to: &str) -> impl Future<Output = io::Result<()>> + Send;
 
     /// Removes the file at `path`; durable after `sync_dir`.
     fn remove(&self, path: &str) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Bytes that are free, and how many there are in all; none where nobody knows.
+    /// Returns the free and total bytes, or `None` if they are unknown.
     fn space(&self) -> impl Future<Output = io::Result<Option<[u64; 2]>>> + Send {
         std::future::ready(Ok(None))
     }
@@ -49,22 +50,23 @@ pub trait Disk: Clone + Send + Sync + 'static {
     fn sync_dir(&self, dir: &str) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// An open file. Calls on one file may overlap; their order is the caller's to keep by awaiting.
-#[expect(clippy::len_without_is_empty, reason = "nobody asks a disk whether a file is empty")]
+/// An open file. Calls may overlap, so a caller that needs an order must await each call.
+#[expect(clippy::len_without_is_empty, reason = "no caller checks for an empty file")]
 pub trait DiskFile: Send + Sync + 'static {
-    /// Up to `len` bytes from `offset`; fewer only at the end of the file.
+    /// Reads `len` bytes at `offset`, or fewer at the end of the file.
     fn read_at(&self, offset: u64, len: usize) -> impl Future<Output = io::Result<Bytes>> + Send;
 
     /// Writes all of `data` at `offset`, extending the file if needed. Not durable until `sync`.
     fn write_at(&self, offset: u64, data: Bytes) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// Makes all that was written before the call durable. An error is final:
-    /// the caller must stop acknowledging and never try again as if it had worked. Its kind is
-    /// never `StorageFull` or `QuotaExceeded`, whatever the system said: those mean that a write
-    /// was refused, which may be tried again.
+    /// Makes all earlier writes durable.
+    ///
+    /// An error is fatal: the caller must stop acknowledging writes and must not retry. The error
+    /// kind is never `StorageFull` or `QuotaExceeded`, even if the OS reported that, because those
+    /// kinds mean a rejected write that may be retried.
     fn sync(&self) -> impl Future<Output = io::Result<()>> + Send;
 
-    /// `write_at`, then `sync`; drivers make it one hop.
+    /// Runs `write_at`, then `sync`. Implementations can do both in one thread hand-off.
     fn write_and_sync(
         &self,
         offset: u64,
@@ -79,6 +81,6 @@ pub trait DiskFile: Send + Sync + 'static {
     /// The file's length, bytes.
     fn len(&self) -> impl Future<Output = io::Result<u64>> + Send;
 
-    /// Cuts the file, or extends it with zeroes that are really allocated.
+    /// Truncates the file, or extends it with zeroes that are allocated on disk.
     fn set_len(&self, len: u64) -> impl Future<Output = io::Result<()>> + Send;
 }

@@ -1,7 +1,8 @@
-//! Planted faults: bugs that the harness must find. A value given at
-//! construction, `Faults::none()` in `quorate`; no feature, no variable.
+//! Injected bugs, which prove that the test harness detects real ones. They are passed to
+//! constructors as a value, with no Cargo feature or environment variable. The `quorate` binary
+//! always passes `Faults::none()`.
 
-/// Which bugs to have. Each field names the room that obeys it.
+/// The set of injected bugs. Each field's comment names the crate that implements the bug.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     /// storage: a vote is acknowledged before it is durable.
@@ -10,23 +11,23 @@ pub struct Faults {
     pub append_acked_early: bool,
     /// storage: recovery drops the last durable entry.
     pub recovery_drops_last: bool,
-    /// storage: a vote is kept in memory alone.
+    /// storage: a vote is never persisted.
     pub vote_dropped: bool,
-    /// storage: the newest vote is not written again before its segment is used anew.
+    /// storage: the latest vote is not rewritten before its segment is recycled.
     pub vote_not_carried: bool,
     /// storage: every group's vote is written as the system group's.
     pub groups_mixed: bool,
-    /// storage: one entry more than was asked is cut off on the disk.
+    /// storage: truncation removes one entry too many on disk.
     pub truncated_too_far: bool,
-    /// storage: entries are cut off in memory, and stay on the disk.
+    /// storage: truncation removes entries in memory but not on disk.
     pub truncated_too_little: bool,
-    /// storage: a start takes for durable what only the kernel may have.
+    /// storage: recovery treats data that may only be in the page cache as durable.
     pub cache_trusted: bool,
-    /// storage: a start goes on into what an earlier use of a segment has left in it.
+    /// storage: recovery reads on into stale data in a recycled segment.
     pub recycled_as_new: bool,
-    /// storage: a node whose disk was emptied is taken back under its old id.
+    /// storage: a node with a wiped disk is readmitted under its old id.
     pub wiped_returns: bool,
-    /// sim's wire, in place of transport: who was cut off is dialled again much too late.
+    /// sim's network, in place of transport: a disconnected peer is redialled much too late.
     pub redialled_late: bool,
     /// sim's disk, in place of storage: the log is never synced.
     pub log_unsynced: bool,
@@ -36,27 +37,30 @@ pub struct Faults {
     pub blob_unsynced: bool,
     /// sim's disk, in place of storage: directories are never synced.
     pub names_unsynced: bool,
-    /// raft: a snapshot is without its membership.
+    /// raft: a snapshot omits the membership.
     pub snapshot_forgets_members: bool,
-    /// raft: a read asks no quorum whether this node still leads.
+    /// raft: a read does not confirm leadership with a quorum.
     pub read_unconfirmed: bool,
-    /// raft: the last two commands of a batch are applied in each other's place.
+    /// raft: the last two commands of a batch are applied in reverse order.
     pub apply_swapped: bool,
-    /// raft: a command is stamped anew, by this node's clock, when it is applied.
+    /// raft: applying a command replaces its timestamp with this node's clock.
     pub clock_in_apply: bool,
-    /// raft: the first command of each life is applied twice.
+    /// raft: the first command after each start is applied twice.
     pub applied_twice: bool,
-    /// raft: a start takes all that is in the log for committed.
+    /// raft: recovery treats the whole log as committed.
+    // RENAME: uncommitted_applied
     pub committed_unasked: bool,
-    /// raft: who is to lose its vote keeps it.
+    /// raft: a removed voter keeps its vote.
     pub removed_voter_kept: bool,
     /// raft: openraft's `enable_leader_restore` is on.
     pub leader_restore: bool,
-    /// council: what its members hear from this one are lies of this kind.
+    /// bft-runtime: this validator shows the given Byzantine behaviour.
+    // RENAME: byzantine
     pub character: Option<Character>,
-    /// node: its agents' tasks have other results than they found.
+    /// node: the results of its agents' tasks are falsified.
+    // RENAME: forges_results
     pub forges: bool,
-    /// ledger: it is an older program, which knows feature levels up to this one.
+    /// ledger: the node acts as an older binary that supports feature levels up to this one.
     pub feature_level_known: Option<u32>,
     /// ledger: the n-th completion (from 1) is acknowledged and forgotten.
     pub completion_dropped: Option<u64>,
@@ -68,29 +72,30 @@ pub struct Faults {
     pub fence_ignored: bool,
     /// ledger: every lease of a shard has the same token.
     pub token_reused: bool,
-    /// ledger: tasks are assigned under whatever epoch of the balancer, adopted or not.
+    /// ledger: tasks are assigned under any balancer epoch, even one not yet adopted.
     pub epoch_ignored: bool,
-    /// ledger: a task that is cancelled goes on.
+    /// ledger: a cancelled task keeps running.
     pub cancel_forgotten: bool,
-    /// ledger: the digest does not follow a task that changes.
+    /// ledger: the state digest is not updated when a task changes.
     pub digest_stale: bool,
-    /// ledger: a restored state does not know the idempotency keys of its tasks.
+    /// ledger: restoring a snapshot loses the tasks' idempotency keys.
     pub keys_not_restored: bool,
-    /// ledger: what expects a version of a key gets its way with any.
+    /// ledger: a conditional write ignores the expected version.
     pub version_ignored: bool,
-    /// ledger: a leader hears that a lease of keys lasts half as long as was granted.
+    /// ledger: the leader expires a key-value lease after half its TTL.
     pub lease_halved: bool,
-    /// ledger: whoever asks for a lock or election has it at once.
+    /// ledger: a lock or election is granted even while it is held.
+    // RENAME: lock_stolen
     pub seat_usurped: bool,
-    /// ledger: of several changes a watch is shown the last.
+    /// ledger: a watch receives only the last of several changes.
     pub changes_skipped: bool,
-    /// ledger: a watch that is past what is kept goes on with what is left.
+    /// ledger: a watch on a compacted revision continues without an error.
+    // RENAME: compaction_unreported
     pub compaction_untold: bool,
 }
 
 impl Faults {
-    /// Whether it has one that only the simulator's own disk or wire obeys: a real node
-    /// would run as if it had none.
+    /// Whether the set has a bug of the simulated disk or network, which a real node would ignore.
     pub const fn needs_simulator(&self) -> bool {
         self.redialled_late
             || self.log_unsynced
@@ -99,47 +104,48 @@ impl Faults {
             || self.names_unsynced
     }
 
-    /// None: what ships.
+    /// The empty set, as used in production.
     pub fn none() -> Self {
         Self::default()
     }
 }
 
-/// How a member of a council lies.
+/// A way in which a Byzantine validator misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: ByzantineBehaviour
 pub enum Character {
-    /// It says one thing to some and another to others.
+    /// Sends conflicting messages to different validators.
     Equivocator,
-    /// It says nothing.
+    /// Sends nothing.
     Silent,
-    /// It speaks to half of the members.
+    /// Sends messages to only half of the validators.
     Selective,
-    /// Its signatures are worth nothing.
+    /// Sends invalid signatures.
     Forger,
-    /// It votes in the name of others.
+    /// Votes in the name of other validators.
     Impersonator,
-    /// It says what it said before, again and again.
+    /// Resends its earlier messages repeatedly.
     Replayer,
-    /// It speaks when it is too late.
+    /// Sends its messages too late.
     Late,
-    /// It proposes one thing and sends another.
+    /// Sends content that does not match the proposed digest.
     Misdigest,
-    /// It proposes more than may be.
+    /// Proposes batches above the size limit.
     Oversize,
-    /// It leads, and tells one member alone.
+    /// Sends its proposals to only one validator.
     Withholder,
-    /// It votes in rounds that are over, or far away.
+    /// Votes in past or far-future rounds.
     Stale,
-    /// It puts into its votes what makes certificates worthless.
+    /// Adds data to its votes that would invalidate a certificate.
     Spoiler,
-    /// It forgets all that it has said whenever it starts.
+    /// Forgets its signed votes at every restart.
     Amnesiac,
-    /// It runs twice with one key. As a process it is two, to which somebody gave the same key.
+    /// Runs twice with one key. Outside the simulator, two processes share the key.
     Twin,
 }
 
 impl Character {
-    /// All of them.
+    /// Every behaviour.
     pub const ALL: [Self; 14] = [
         Self::Equivocator,
         Self::Silent,
@@ -157,7 +163,7 @@ impl Character {
         Self::Twin,
     ];
 
-    /// What it is called.
+    /// The name used on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Equivocator => "equivocator",
@@ -177,9 +183,10 @@ impl Character {
         }
     }
 
-    /// The one of this name.
+    /// Looks up a behaviour by name.
+    // RENAME: from_name
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|one| one.name() == name)
+        Self::ALL.into_iter().find(|behaviour| behaviour.name() == name)
     }
 }
 
@@ -188,27 +195,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_of_the_simulators_own_parts_need_it() {
+    fn simulated_disk_and_network_bugs_need_the_simulator() {
         assert!(!Faults::none().needs_simulator());
         assert!(!Faults { fence_ignored: true, ..Faults::none() }.needs_simulator());
-        let theirs: [fn(&mut Faults) -> &mut bool; 5] = [
+        let simulated: [fn(&mut Faults) -> &mut bool; 5] = [
             |faults| &mut faults.redialled_late,
             |faults| &mut faults.log_unsynced,
             |faults| &mut faults.snapshot_unsynced,
             |faults| &mut faults.blob_unsynced,
             |faults| &mut faults.names_unsynced,
         ];
-        for (at, part) in theirs.into_iter().enumerate() {
+        for (index, field) in simulated.into_iter().enumerate() {
             let mut faults = Faults::none();
-            *part(&mut faults) = true;
-            assert!(faults.needs_simulator(), "fault {at}");
+            *field(&mut faults) = true;
+            assert!(faults.needs_simulator(), "fault {index}");
         }
     }
 
     #[test]
-    fn each_liar_is_found_by_a_name_of_its_own() {
-        for one in Character::ALL {
-            assert_eq!(Character::named(one.name()), Some(one));
+    fn byzantine_behaviours_round_trip_by_name() {
+        for behaviour in Character::ALL {
+            assert_eq!(Character::named(behaviour.name()), Some(behaviour));
         }
         assert_eq!(Character::named("honest"), None);
     }

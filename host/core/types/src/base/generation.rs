@@ -1,6 +1,6 @@
-//! Which life of a cluster: a cluster that is begun anew, from a backup or from what
-//! is left of it, is another one under the same name. What nodes of one era promised
-//! binds none of another, so they never take part in one log.
+//! Cluster generations. Restoring a backup or recovering from quorum loss starts a new generation
+//! under the same cluster name. Votes and acknowledgements do not carry over, so nodes of different
+//! generations never share a log.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,20 +9,22 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::id::BadId;
 
-/// An era. Shown and parsed as its number, and its mark behind a colon: `0`, `1:3f…`.
+/// A cluster generation. The text form is the number, then a colon and the nonce: `0`, `1:3f…`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+// RENAME: Generation
 pub struct Era {
-    /// 0 from the founding on; one more each time the cluster is begun anew.
+    /// 0 at bootstrap, incremented by each restore or recovery.
     pub number: u32,
-    /// Drawn at that time, so that two beginnings from one state are two eras. 0 in the first.
+    /// A random value that tells apart two restores of the same state. 0 in the first generation.
+    // RENAME: nonce
     pub mark: u128,
 }
 
 impl Era {
-    /// From the founding on.
+    /// The generation of a newly bootstrapped cluster.
     pub const FIRST: Self = Self { number: 0, mark: 0 };
 
-    /// The one that begins here, with this mark.
+    /// The generation after this one.
     pub const fn next(self, mark: u128) -> Self {
         Self { number: self.number.saturating_add(1), mark }
     }
@@ -41,12 +43,12 @@ impl FromStr for Era {
     type Err = BadId;
 
     fn from_str(text: &str) -> Result<Self, BadId> {
-        let bad = || BadId { kind: "Era", text: text.to_owned() };
+        let bad = || BadId { kind: "cluster generation", text: text.to_owned() };
         let (number, mark) = match text.split_once(':') {
             None => (text, 0),
             Some((number, mark)) => {
-                let whole = mark.len() == 32 && !mark.starts_with('+');
-                let mark = whole.then(|| u128::from_str_radix(mark, 16).ok()).flatten();
+                let well_formed = mark.len() == 32 && !mark.starts_with('+');
+                let mark = well_formed.then(|| u128::from_str_radix(mark, 16).ok()).flatten();
                 (number, mark.filter(|mark| *mark > 0).ok_or_else(bad)?)
             }
         };
@@ -71,16 +73,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_era_survives_text_and_follows_the_one_before() {
+    fn generation_round_trips_and_increases() {
         let second = Era::FIRST.next(0xab);
-        for era in [Era::FIRST, second, second.next(u128::MAX)] {
-            assert_eq!(era.to_string().parse::<Era>().ok(), Some(era));
+        for generation in [Era::FIRST, second, second.next(u128::MAX)] {
+            assert_eq!(generation.to_string().parse::<Era>().ok(), Some(generation));
         }
         assert!(second > Era::FIRST && second.next(1) > second);
         assert_eq!(Era::FIRST.to_string(), "0");
-        let unmarked = format!("1:{:032x}", 0);
+        let zero_nonce = format!("1:{:032x}", 0);
         let plus = "1:+0000000000000000000000000000001";
-        for other in ["", "x", "1:", "1:ab", plus, "-1", &unmarked] {
+        for other in ["", "x", "1:", "1:ab", plus, "-1", &zero_nonce] {
             assert!(other.parse::<Era>().is_err(), "{other}");
         }
         let sent = crate::cbor::encode(&second);

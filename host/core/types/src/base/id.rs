@@ -1,5 +1,5 @@
-//! Identifiers. A number is given once and never used again; a digest names
-//! content by its SHA-256 (FIPS 180-4).
+//! Identifiers. Numeric ids are never reused. A digest identifies content by its SHA-256 (FIPS
+//! 180-4).
 
 use std::fmt;
 use std::str::FromStr;
@@ -36,13 +36,14 @@ macro_rules! number {
     };
 }
 
-/// A text that is not an identifier of the kind asked for.
+/// An error from parsing an identifier.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not {} {kind}", article(kind))]
+// RENAME: ParseIdError
 pub struct BadId {
-    /// The type that was wanted.
+    /// The expected kind of identifier.
     pub kind: &'static str,
-    /// What was given.
+    /// The rejected input.
     pub text: String,
 }
 
@@ -51,7 +52,7 @@ fn article(kind: &str) -> &'static str {
 }
 
 number!(
-    /// A node: one process with one data directory. Given at admission, never reused.
+    /// A node: one process with one data directory. Assigned at admission and never reused.
     NodeId, u64, "n"
 );
 number!(
@@ -59,15 +60,15 @@ number!(
     GroupId, u32, "g"
 );
 number!(
-    /// An agent of record, as the system machine numbered it.
+    /// A registered agent, numbered by the system state machine.
     AgentId, u64, "a"
 );
 number!(
-    /// One life of a node or an agent; a newer one fences every older one.
+    /// One run of a node or an agent. A newer incarnation fences all older ones.
     Incarnation, u64, "i"
 );
 number!(
-    /// One activation of a policy in its slot; grows by one with each.
+    /// One activation of a policy in its slot. Each activation increments the epoch.
     PolicyEpoch, u64, "e"
 );
 number!(
@@ -79,7 +80,7 @@ number!(
     Term, u64, ""
 );
 number!(
-    /// A fencing token: grows with every lease of a shard, so an old holder is recognised.
+    /// A fencing token. Each lease of a shard gets a larger one, which exposes a stale holder.
     Token, u64, ""
 );
 number!(
@@ -88,9 +89,9 @@ number!(
 );
 
 impl GroupId {
-    /// Members, agents of record, slots and keys live here.
+    /// The group that stores members, agent registrations, slots and keys.
     pub const SYSTEM: Self = Self(0);
-    /// No group of Raft's: what the node's council keeps in the node's log.
+    /// A pseudo-group under which the council stores its records in the node's log.
     pub const COUNCIL: Self = Self(u32::MAX);
 }
 
@@ -103,9 +104,9 @@ pub struct TaskId(pub u64);
 impl TaskId {
     const SEQUENCE_BITS: u32 = 48;
 
-    /// The task with this sequence number in this shard; the sequence must fit 48 bits.
+    /// Builds the id of a shard's task. The sequence number must fit 48 bits.
     pub fn new(shard: u16, sequence: u64) -> Self {
-        assert!(sequence < 1 << Self::SEQUENCE_BITS, "a shard never numbers 2^48 tasks");
+        assert!(sequence < 1 << Self::SEQUENCE_BITS, "task sequence exceeds 48 bits");
         Self(u64::from(shard) << Self::SEQUENCE_BITS | sequence)
     }
 
@@ -140,7 +141,7 @@ impl FromStr for TaskId {
     }
 }
 
-/// A trace: one id from the door through log, routing and component (W3C trace-context, 16 bytes).
+/// A trace id that follows a request through API, log and plugins (W3C trace-context, 16 bytes).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TraceId(pub u128);
 
@@ -165,14 +166,14 @@ impl FromStr for TraceId {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub [u8; 32]);
 
-/// Read between two turns: half a millisecond.
-const TURN_BYTES: usize = 1 << 20;
+/// Bytes hashed between two yields: about half a millisecond of work.
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Lets the executor's other tasks run once.
-async fn others_first() {
-    let mut waited = false;
+async fn yield_now() {
+    let mut yielded = false;
     std::future::poll_fn(|context| {
-        if std::mem::replace(&mut waited, true) {
+        if std::mem::replace(&mut yielded, true) {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();
@@ -187,20 +188,21 @@ impl Digest {
         Self(Sha256::digest(content).into())
     }
 
-    /// The same, with the other tasks of the thread in between: a large blob takes tens of
-    /// milliseconds, which heartbeats must not wait for.
+    /// Computes the digest, yielding to other tasks between chunks. A large blob takes tens of
+    /// milliseconds, which must not delay heartbeats.
+    // RENAME: of_yielding
     pub async fn in_turns(content: &[u8]) -> Self {
         let mut hash = Sha256::new();
-        for (at, turn) in content.chunks(TURN_BYTES).enumerate() {
-            if at > 0 {
-                others_first().await;
+        for (index, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
+            if index > 0 {
+                yield_now().await;
             }
-            hash.update(turn);
+            hash.update(chunk);
         }
         Self(hash.finalize().into())
     }
 
-    /// The first twelve hexadecimal digits, for people.
+    /// The first twelve hexadecimal digits, for display.
     pub fn short(&self) -> String {
         self.to_string()[..12].to_owned()
     }
@@ -234,9 +236,8 @@ impl FromStr for Digest {
     }
 }
 
-/// People read text and machines read bytes: each of these is a string in JSON
-/// and compact in CBOR.
-macro_rules! two_forms {
+/// Implements serde with a string in JSON and a compact form in CBOR.
+macro_rules! text_or_compact_serde {
     ($name:ident, $compact:ty, $to:expr, $from:expr) => {
         impl Serialize for $name {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -261,15 +262,16 @@ macro_rules! two_forms {
         }
     };
 }
+pub(crate) use text_or_compact_serde;
 
-two_forms!(TaskId, u64, |id| id.0, TaskId);
-two_forms!(
+text_or_compact_serde!(TaskId, u64, |id| id.0, TaskId);
+text_or_compact_serde!(
     TraceId,
     serde_bytes::ByteArray<16>,
     |id| serde_bytes::ByteArray::new(id.0.to_be_bytes()),
     |bytes| TraceId(u128::from_be_bytes(bytes.into_array()))
 );
-two_forms!(
+text_or_compact_serde!(
     Digest,
     serde_bytes::ByteArray<32>,
     |digest| serde_bytes::ByteArray::new(digest.0),
@@ -284,22 +286,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_taken_in_turns_is_the_same_and_lets_others_run() {
-        let content = vec![7; 3 * TURN_BYTES + 1];
-        let mut taking = pin!(Digest::in_turns(&content));
+    fn yielding_digest_matches_and_yields_between_chunks() {
+        let content = vec![7; 3 * CHUNK_BYTES + 1];
+        let mut hashing = pin!(Digest::in_turns(&content));
         let mut context = Context::from_waker(Waker::noop());
-        let mut turns = 1;
+        let mut polls = 1;
         let digest = loop {
-            match taking.as_mut().poll(&mut context) {
+            match hashing.as_mut().poll(&mut context) {
                 Poll::Ready(digest) => break digest,
-                Poll::Pending => turns += 1,
+                Poll::Pending => polls += 1,
             }
         };
-        assert_eq!((digest, turns), (Digest::of(&content), 4));
+        assert_eq!((digest, polls), (Digest::of(&content), 4));
     }
 
     #[test]
-    fn a_task_id_names_its_shard_and_survives_text() {
+    fn task_id_encodes_its_shard_and_round_trips() {
         let id = TaskId::new(7, 0x1234_5678_9abc);
         assert_eq!((id.shard(), id.sequence()), (7, 0x1234_5678_9abc));
         assert_eq!(id.to_string().parse(), Ok(id));
@@ -307,15 +309,15 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_is_no_id_is_told_what_it_is_not() {
-        let told = "x".parse::<AgentId>().expect_err("no number").to_string();
-        assert_eq!(told, "`x` is not an AgentId");
-        let told = "x".parse::<TaskId>().expect_err("no number").to_string();
-        assert_eq!(told, "`x` is not a task id, which is t and 16 hexadecimal digits");
+    fn parse_error_names_the_expected_kind() {
+        let message = "x".parse::<AgentId>().expect_err("no number").to_string();
+        assert_eq!(message, "`x` is not an AgentId");
+        let message = "x".parse::<TaskId>().expect_err("no number").to_string();
+        assert_eq!(message, "`x` is not a task id, which is t and 16 hexadecimal digits");
     }
 
     #[test]
-    fn a_digest_survives_text_and_refuses_other_text() {
+    fn digest_round_trips_and_rejects_malformed_text() {
         let digest = Digest::of(b"abc");
         assert!(digest.to_string().starts_with("ba7816bf"), "FIPS 180-4 test vector");
         assert_eq!(digest.short(), "ba7816bf8f01");

@@ -1,81 +1,83 @@
-//! Bounds that several rooms must agree on. A bound that only one room needs
-//! stands in that room.
+//! Limits shared by several crates. A limit that only one crate needs is defined there.
 
 use std::time::Duration;
 
-use crate::http::DEADLINE_MS_MAX;
+/// The longest deadline or wait that a request may ask for, milliseconds.
+pub const DEADLINE_MS_MAX: u64 = 300_000;
 
-/// From the moment that a component is asked for until a node has fetched, compiled and tried it: the
-/// slowest has a language's engine in it, and is compiled behind all other work.
+/// Time for a node to fetch, compile and test a component. The slowest components embed a language
+/// runtime and are compiled at the lowest priority.
+// RENAME: PREPARE_TIMEOUT
 pub const PREPARE_WITHIN: Duration = Duration::from_secs(290);
 
-// Whoever has it applied waits that long.
+// The client that applies a policy must be able to wait that long.
 const _: () = assert!(PREPARE_WITHIN.as_secs() * 1000 < DEADLINE_MS_MAX);
 
-/// A frame on any lane, bytes. Holds a 1,024-entry append of small commands or a 64 KiB blob chunk
-/// many times over; a length above it is refused before anything is allocated.
+/// Maximum frame on any lane, bytes. An append of 1,024 small commands or a 64 KiB blob chunk fits
+/// many times over. A longer frame is rejected before anything is allocated.
 pub const FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// Input or result kept inside a task's record, bytes; larger content is a blob.
+/// Maximum input or result stored in a task's record, bytes. Larger content must be a blob.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// A blob, bytes.
+/// Maximum blob, bytes.
 pub const BLOB_BYTES_MAX: u64 = 64 << 20;
 
-/// One blob chunk on the wire, bytes.
+/// Size of a blob chunk sent between nodes, bytes.
 pub const BLOB_CHUNK_BYTES: usize = 64 << 10;
 
-/// A request or reply body of a call, bytes. Leaves a frame room for its head.
+/// Maximum request or reply body of a call, bytes. Leaves space in a frame for the header.
 pub const CALL_BYTES_MAX: usize = 1 << 20;
 
-/// Tasks submitted in one request.
+/// Maximum tasks submitted in one request.
 pub const SUBMIT_BATCH_MAX: usize = 1024;
 
-/// A command as it lies in the log, bytes; the largest is a batch of submissions.
+/// Maximum encoded log command, bytes. The largest command is a batch of submissions.
 pub const COMMAND_BYTES_MAX: usize = 2 << 20;
 
 const _: () = assert!(COMMAND_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(CALL_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(INLINE_BYTES_MAX < CALL_BYTES_MAX);
 
-/// Bytes of text that says why something failed, as a task's record keeps it; longer text is cut.
+/// Maximum failure reason in a task's record, bytes. Longer text is truncated.
 pub const REASON_BYTES_MAX: usize = 4096;
 
-/// A namespace's name, bytes.
+/// Maximum namespace name, bytes.
 pub const NAMESPACE_BYTES_MAX: usize = 128;
 
-/// A key, bytes.
+/// Maximum key, bytes.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
 
-/// What a key holds, bytes; what is larger is a blob, and the key holds its digest.
+/// Maximum value, bytes. For more, store a blob and put its digest in the key.
 pub const KV_VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// Keys that agents of one plugin have in a namespace.
+/// Maximum keys that the agents of one plugin own in a namespace.
 pub const AGENT_KEYS_MAX: usize = 1 << 16;
 
-/// The same with what they hold, bytes: an eighth of what their group holds for all.
+/// Maximum size of those keys and their values, bytes: an eighth of a group's capacity.
 pub const AGENT_KEYS_BYTES_MAX: u64 = 32 << 20;
 
-/// Conditions and acts in one transaction.
+/// Maximum conditions and operations in one transaction.
+// RENAME: TXN_OPS_MAX
 pub const KV_OPS_MAX: usize = 128;
 
-/// Acts in one request. A command holds 16 of the largest; the rest is refused by its size.
+/// Maximum operations in one request. The command size limit admits only 16 of the largest.
+// RENAME: KV_OPERATIONS_MAX
 pub const KV_ACTS_MAX: usize = 128;
 
-/// Questions about keys, leases and seats in one request.
+/// Maximum key-value reads in one request.
 pub const KV_READS_MAX: usize = 128;
 
-/// Requests about keys that one client may number from the oldest that it waits for on. The log
-/// keeps so many answers for it, and refuses more until it says which of them arrived.
+/// Maximum key-value requests of a client, counted from its oldest unacknowledged one. The ledger
+/// stores that many responses and rejects further requests until the client acknowledges some.
+// RENAME: KV_UNACKED_MAX
 pub const KV_OPEN_MAX: u64 = 4096;
 
-/// A lease's time to live, milliseconds: below half a second it would end with one late packet,
-/// beyond an hour it is no sign of life.
+/// Minimum lease TTL, milliseconds. One late packet would expire a shorter lease.
 pub const LEASE_MS_MIN: u64 = 500;
-/// See [`LEASE_MS_MIN`].
+/// Maximum lease TTL, milliseconds. A longer lease says nothing about liveness.
 pub const LEASE_MS_MAX: u64 = 3_600_000;
 
-/// What waits on one lane to one peer, bytes: two of the largest frames, so that one is written
-/// while the next is prepared. A sender that keeps less under way is never told that it is full by
-/// its own doing.
+/// Maximum bytes queued on one lane to one peer: two of the largest frames, so that one is written
+/// while the next is prepared. A sender with less in flight never fills the queue by itself.
 pub const LANE_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;

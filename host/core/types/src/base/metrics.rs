@@ -1,13 +1,12 @@
-//! Numbers for operators, in the text format of Prometheus, version 0.0.4: a family
-//! has one help line, one type, and a sample for each set of labels. Names of
-//! counters end in `_total`, no other's do.
+//! A writer for the Prometheus text format, version 0.0.4. A metric family has one help line, one
+//! type, and a sample per label set. Only counter names end in `_total`, and all of them do.
 
 use std::fmt::{Display, Write as _};
 
 /// A label and its value.
 pub type Label<'a> = (&'a str, &'a str);
 
-/// A page that families are written on, one after the other.
+/// A metrics page, to which families are appended.
 #[derive(Clone, Debug, Default)]
 pub struct Page(String);
 
@@ -24,7 +23,7 @@ impl Page {
         help: &str,
         samples: impl IntoIterator<Item = ([Label<'a>; N], u64)>,
     ) {
-        assert!(name.ends_with("_total"), "the name of the counter `{name}` says that it is one");
+        assert!(name.ends_with("_total"), "counter name `{name}` must end in _total");
         self.family(name, help, "counter", samples);
     }
 
@@ -40,11 +39,12 @@ impl Page {
         help: &str,
         samples: impl IntoIterator<Item = ([Label<'a>; N], V)>,
     ) {
-        assert!(!name.ends_with("_total"), "`{name}` is not a counter");
+        assert!(!name.ends_with("_total"), "gauge name `{name}` must not end in _total");
         self.family(name, help, "gauge", samples);
     }
 
-    /// A counter where the name says so, else a gauge.
+    /// A counter if the name ends in `_total`, and a gauge otherwise.
+    // RENAME: metric
     pub fn figure(&mut self, name: &str, help: &str, value: u64) {
         if name.ends_with("_total") {
             self.counter(name, help, value);
@@ -53,7 +53,7 @@ impl Page {
         }
     }
 
-    /// What was written.
+    /// Returns the page's text.
     pub fn into_text(self) -> String {
         self.0
     }
@@ -81,7 +81,7 @@ impl Page {
 
     fn line(&mut self, line: std::fmt::Arguments<'_>) {
         let written = writeln!(self.0, "{line}");
-        assert!(written.is_ok(), "a string takes every line");
+        assert!(written.is_ok(), "writing to a string cannot fail");
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_family_has_its_help_and_type_once_and_its_labels_escaped() {
+    fn family_has_one_header_and_escaped_labels() {
         let mut page = Page::default();
         page.counters(
             "q_frames_total",
@@ -111,8 +111,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "says that it is one")]
-    fn a_counter_is_named_as_one() {
+    #[should_panic(expected = "must end in _total")]
+    fn counter_name_must_end_in_total() {
         Page::default().counter("q_frames", "Frames.", 1);
     }
 }

@@ -1,8 +1,7 @@
-//! The seam to other nodes: authenticated, ordered lanes of frames.
+//! The interface to other nodes: authenticated, ordered lanes of frames.
 //!
-//! A frame arrives whole, at most once and in its lane's order, or not at all;
-//! a broken connection or a full queue loses frames, so whoever needs an answer
-//! asks with an id and a deadline.
+//! A frame arrives whole, at most once and in its lane's order, or not at all. A broken connection
+//! or a full queue loses frames, so a request that needs a reply carries an id and a deadline.
 
 use std::future::Future;
 
@@ -10,21 +9,20 @@ use bytes::Bytes;
 
 use crate::id::NodeId;
 
-/// One ordered stream of frames to one peer. Lanes never delay each other beyond
-/// the connection they share.
+/// An ordered channel of frames to one peer. Lanes share a connection but do not block each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Raft log replication.
     Append,
-    /// Raft votes, pre-votes, hand-off and liveness; bulk never delays it.
+    /// Raft votes, pre-votes, leader transfer and liveness. Bulk data never delays this lane.
     Vote,
     /// Raft snapshots.
     Snapshot,
-    /// Presence, load readings, anti-entropy.
+    /// Liveness, load samples and anti-entropy.
     Gossip,
     /// Routed calls and their replies.
     Call,
-    /// Requests forwarded to a leader, credits, swap preparation.
+    /// Requests forwarded to a leader, credits, and policy preparation.
     Control,
     /// Blob chunks.
     Blob,
@@ -42,7 +40,7 @@ impl Lane {
         Self::Blob,
     ];
 
-    /// The lane's number on the wire.
+    /// The lane's number in the peer protocol.
     pub const fn number(self) -> u8 {
         match self {
             Self::Append => 0,
@@ -61,36 +59,39 @@ impl Lane {
     }
 }
 
-/// Why a peer is no longer connected.
+/// The cause of a peer's disconnection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: DisconnectReason
 pub enum Gone {
-    /// The connection broke and a new one was refused: the process is not there.
+    /// The connection broke and a new one was refused: the process is not running.
     Refused,
     /// The connection broke, or pings failed, and the peer does not answer.
     Timeout,
-    /// The connection was closed in order.
+    /// The connection was closed gracefully.
     Closed,
 }
 
-/// What arrives from the wire.
+/// An event from the network.
 #[derive(Clone, Debug)]
+// RENAME: NetworkEvent
 pub enum WireEvent {
     /// A frame from an authenticated peer.
     Frame {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
-        /// On which lane.
+        /// The lane.
         lane: Lane,
-        /// Its body, at most `FRAME_BYTES_MAX`.
+        /// The body, at most `FRAME_BYTES_MAX`.
         frame: Bytes,
     },
     /// Frames can be exchanged with this peer from now on.
     PeerUp(NodeId),
-    /// They no longer can.
+    /// The peer is disconnected.
+    // RENAME: PeerDown
     PeerGone(NodeId, Gone),
 }
 
-/// Why a frame was not taken. It is lost; nothing is retried beneath the seam.
+/// An error from queueing a frame. The frame is lost, and the network does not retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// No connection.
@@ -104,15 +105,16 @@ pub enum SendError {
     TooLarge,
 }
 
-/// The sending half.
+/// The sending half of the network.
+// RENAME: Network
 pub trait Wire: Clone + Send + Sync + 'static {
     /// Queues `frame` for `to` and returns at once.
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError>;
 }
 
-/// The receiving half, given to a wire when it is made.
+/// The receiving half, passed to the network when it is created.
 pub trait Inbox: Send + Sync + 'static {
-    /// Takes one event. A future that waits holds back this peer's lane alone.
+    /// Delivers one event. A pending future applies backpressure to this peer's lane only.
     fn deliver(&self, event: WireEvent) -> impl Future<Output = ()> + Send;
 }
 
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lane_is_found_by_its_number() {
+    fn lanes_round_trip_by_number() {
         for lane in Lane::ALL {
             assert_eq!(Lane::from_number(lane.number()), Some(lane));
         }

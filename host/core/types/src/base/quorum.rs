@@ -1,29 +1,26 @@
-//! Quorum arithmetic.
+//! Quorum arithmetic for Raft groups, and validation of voter counts.
 
-/// Voters of a group. Seven survive three losses; more only slow every commit.
+/// Maximum voters of a group. Seven tolerate three failures; more would only slow every commit.
 pub const VOTERS_MAX: usize = 7;
 
-/// Why a group may not have so many voters.
+/// An invalid number of voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VotersError {
-    /// A set of an even size loses as few nodes as the next smaller one and has more to lose.
+    /// An even number tolerates no more failures than one voter fewer, and has more that can fail.
     #[error(
-        "{0} voters survive no more losses than {smaller}; name an odd number: `quorate cluster voters set A,B,C`",
+        "{0} voters tolerate no more failures than {smaller}; use an odd number: `quorate cluster voters set A,B,C`",
         smaller = .0 - 1
     )]
     Even(usize),
-    /// A group without voters could never decide anything again.
-    #[error("a group without voters decides nothing any more; name at least one")]
+    /// A group without voters could never commit again.
+    #[error("a group cannot commit without voters; name at least one")]
     Empty,
-    /// More than a group may have.
-    #[error("{0} voters; a group has at most {VOTERS_MAX}")]
+    /// More than [`VOTERS_MAX`].
+    #[error("too many voters: {0}; a group has at most {VOTERS_MAX}")]
     TooMany(usize),
 }
 
-/// Whether a group may have so many voters, from its beginning on.
-///
-/// # Errors
-/// Unless they are 1, 3, 5 or 7.
+/// Checks that a group has 1, 3, 5 or 7 voters, a rule that applies from bootstrap on.
 pub const fn check_voters(voters: usize) -> Result<(), VotersError> {
     match voters {
         0 => Err(VotersError::Empty),
@@ -38,7 +35,8 @@ pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// How many of `voters` crash-prone voters, at least one, may be missing: a majority is left.
+/// The number of crashes that leave a majority. `voters` must be at least 1.
+// RENAME: fault_tolerance
 pub const fn spare(voters: usize) -> usize {
     voters - majority(voters)
 }
@@ -48,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_odd_sets_of_one_to_seven_are_taken() {
+    fn only_odd_voter_counts_up_to_seven_are_valid() {
         assert_eq!([1, 3, 5, 7].map(check_voters), [Ok(()); 4]);
         for even in [2, 4, 6, 8] {
             assert_eq!(check_voters(even), Err(VotersError::Even(even)));
@@ -58,14 +56,14 @@ mod tests {
     }
 
     #[test]
-    fn any_two_majorities_meet() {
+    fn any_two_majorities_intersect() {
         for voters in 1..=9 {
             assert!(2 * majority(voters) > voters, "{voters}");
         }
     }
 
     #[test]
-    fn no_smaller_set_would_do() {
+    fn majority_is_minimal() {
         for voters in 1..=9 {
             assert!(2 * (majority(voters) - 1) <= voters, "{voters}");
         }
@@ -73,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn without_the_spare_ones_a_majority_is_left() {
+    fn fault_tolerance_leaves_a_majority() {
         assert_eq!([1, 2, 3, 4, 5, 7].map(spare), [0, 0, 1, 1, 2, 3]);
     }
 }

@@ -1,19 +1,22 @@
-//! "Did you mean": the known word closest to one that is not known.
+//! "Did you mean" suggestions by edit distance.
 
-/// The word of `known` that needs the fewest edits to become `word`, if a third of its letters
-/// suffice; the first of several. An edit inserts, deletes, replaces, or swaps two neighbours
-/// (optimal string alignment).
+/// Returns the first candidate with the smallest edit distance to `word`, if that distance is at
+/// most a third of the word's length. An edit inserts, deletes or replaces a character, or swaps
+/// two adjacent ones (optimal string alignment).
+// RENAME: closest_match
 pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let letters: Vec<char> = word.chars().flat_map(char::to_lowercase).collect();
     let (distance, found) = known
         .into_iter()
-        .map(|candidate| (edits(&letters, &candidate.chars().collect::<Vec<_>>()), candidate))
+        .map(|candidate| {
+            (edit_distance(&letters, &candidate.chars().collect::<Vec<_>>()), candidate)
+        })
         .min_by_key(|(distance, _candidate)| *distance)?;
     (distance <= letters.len().div_ceil(3)).then_some(found)
 }
 
-fn edits(from: &[char], to: &[char]) -> usize {
-    // Three rows of the table: a swap of neighbours looks two rows back.
+fn edit_distance(from: &[char], to: &[char]) -> usize {
+    // Three rows of the table suffice: a swap looks two rows back.
     let mut older = vec![0; to.len() + 1];
     let mut above: Vec<usize> = (0..=to.len()).collect();
     for (i, a) in from.iter().enumerate() {
@@ -32,19 +35,19 @@ fn edits(from: &[char], to: &[char]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{edits, nearest};
+    use super::{edit_distance, nearest};
 
     #[test]
-    fn it_forgives_a_slip_and_nothing_more() {
+    fn suggests_only_close_matches() {
         let known = ["namespace", "queue", "priority", "input"];
         assert_eq!(nearest("prioritty", known), Some("priority"));
         assert_eq!(nearest("qeueu", known), Some("queue"), "two swaps are two edits");
-        assert_eq!(nearest("Input", known), Some("input"), "case is no edit");
+        assert_eq!(nearest("Input", known), Some("input"), "case is ignored");
         assert_eq!(nearest("colour", known), None);
         assert_eq!(nearest("x", []), None);
     }
 
-    /// The definition, without a table.
+    /// The recursive definition of the distance.
     fn by_definition(from: &[char], to: &[char]) -> usize {
         let ([before @ .., last], [to_before @ .., to_last]) = (from, to) else {
             return from.len().max(to.len());
@@ -62,17 +65,17 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_what_the_definition_says() {
+    fn edit_distance_matches_the_recursive_definition() {
         let mut words = vec![Vec::new()];
         for length in 1..=4_u32 {
             for number in 0..3_u32.pow(length) {
-                let digit = |place| char::from_digit(number / 3_u32.pow(place) % 3, 3);
+                let digit = |position| char::from_digit(number / 3_u32.pow(position) % 3, 3);
                 words.push((0..length).filter_map(digit).collect::<Vec<_>>());
             }
         }
         for from in &words {
             for to in &words {
-                assert_eq!(edits(from, to), by_definition(from, to), "{from:?} {to:?}");
+                assert_eq!(edit_distance(from, to), by_definition(from, to), "{from:?} {to:?}");
             }
         }
     }

@@ -1,19 +1,24 @@
-//! Text for people: what others wrote, cut to a bound, and errors with their causes.
+//! Text for messages: truncating and sanitising untrusted input, and formatting error chains.
 
-/// As much of `text` as fits `bytes_max` bytes, cut at a character's boundary.
+/// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
 pub fn clipped(mut text: String, bytes_max: usize) -> String {
     text.truncate(text.floor_char_boundary(bytes_max));
     text
 }
 
-/// The text on one line, whatever a terminal would make of it.
+/// Replaces control characters, so that the text stays on one line and cannot control a terminal.
 pub fn printable(text: &str) -> String {
     text.chars()
-        .map(|one| if one.is_control() { char::REPLACEMENT_CHARACTER } else { one })
+        .map(
+            |character| {
+                if character.is_control() { char::REPLACEMENT_CHARACTER } else { character }
+            },
+        )
         .collect()
 }
 
-/// An error with its causes, on one line: `it failed: why: and why that`.
+/// Formats an error and its sources on one line: `error: cause: root cause`.
+// RENAME: error_chain
 pub fn told(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
@@ -30,19 +35,19 @@ mod tests {
     struct NoPort(#[source] ParseIntError);
 
     #[test]
-    fn an_error_names_its_causes() {
+    fn error_chain_includes_sources() {
         let cause = "x".parse::<u16>().expect_err("no number");
         assert_eq!(told(&NoPort(cause)), "no port: invalid digit found in string");
     }
 
     #[test]
-    fn a_text_is_cut_between_characters() {
+    fn truncation_respects_character_boundaries() {
         let cut = |bytes_max| clipped("aéz".to_owned(), bytes_max);
         assert_eq!([0, 1, 2, 3, 4, 9].map(cut), ["", "a", "a", "aé", "aéz", "aéz"]);
     }
 
     #[test]
-    fn a_text_moves_no_cursor() {
+    fn printable_replaces_control_characters() {
         assert_eq!(printable("é\x1b[2J\n"), "é\u{fffd}[2J\u{fffd}");
     }
 }

@@ -1,4 +1,4 @@
-//! Time as an argument.
+//! Timestamps. Core crates take the time as an argument and never read a clock.
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Microseconds since an origin that the giver states: a node's start for its
-/// monotonic clock, 1970-01-01 UTC for ledger time.
+/// Microseconds since an origin that depends on the clock: the node's start for its monotonic
+/// clock, and 1970-01-01 UTC for ledger time.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -28,34 +28,34 @@ impl Time {
         self.0 / 1000
     }
 
-    /// The span from `earlier` to `self`, or zero where `earlier` is the later one.
+    /// The duration from `earlier` to `self`, saturating at zero.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// A span as whole microseconds; the most that there are where it is longer.
-pub fn micros(span: Duration) -> u64 {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+/// A duration in whole microseconds, saturating at `u64::MAX`.
+pub fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 impl Add<Duration> for Time {
     type Output = Self;
-    fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(micros(span)))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(micros(duration)))
     }
 }
 
 impl AddAssign<Duration> for Time {
-    fn add_assign(&mut self, span: Duration) {
-        *self = *self + span;
+    fn add_assign(&mut self, duration: Duration) {
+        *self = *self + duration;
     }
 }
 
 impl Sub<Duration> for Time {
     type Output = Self;
-    fn sub(self, span: Duration) -> Self {
-        Self(self.0.saturating_sub(micros(span)))
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(micros(duration)))
     }
 }
 
@@ -70,22 +70,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_stop_at_both_ends_of_time() {
-        let (span, mut time) = (Duration::from_micros(1_500), Time::from_millis(2));
-        assert_eq!((time + span, time - span), (Time(3_500), Time(500)));
+    fn arithmetic_saturates_at_both_ends() {
+        let (duration, mut time) = (Duration::from_micros(1_500), Time::from_millis(2));
+        assert_eq!((time + duration, time - duration), (Time(3_500), Time(500)));
         assert_eq!(
             (time.since(Time(1_999)), Time(1_999).since(time)),
-            (span / 1_500, Duration::ZERO)
+            (duration / 1_500, Duration::ZERO)
         );
-        time += span;
+        time += duration;
         assert_eq!((time, time.as_millis()), (Time(3_500), 3));
-        assert_eq!((Time(9) - span, Time::ZERO), (Time::ZERO, Time(0)));
-        assert_eq!(Time(u64::MAX) + span, Time(u64::MAX));
+        assert_eq!((Time(9) - duration, Time::ZERO), (Time::ZERO, Time(0)));
+        assert_eq!(Time(u64::MAX) + duration, Time(u64::MAX));
         assert_eq!(time + Duration::MAX, Time(u64::MAX));
     }
 
     #[test]
-    fn it_is_shown_in_seconds() {
+    fn time_displays_as_seconds() {
         assert_eq!(Time(12_000_034).to_string(), "12.000034");
     }
 }

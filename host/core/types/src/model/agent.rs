@@ -4,15 +4,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Incarnation, NodeId};
 
-/// Capabilities, sorted and without repeats, so that equal sets are equal values.
+/// A set of capability names, sorted and deduplicated so that equal sets compare equal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "Vec<String>", into = "Vec<String>")]
 pub struct CapabilitySet(Vec<String>);
 
 impl CapabilitySet {
-    /// Whether every capability of `wanted` is in this set.
-    pub fn covers(&self, wanted: &Self) -> bool {
-        wanted.0.iter().all(|name| self.0.binary_search(name).is_ok())
+    /// Whether this set contains every capability in `required`.
+    pub fn covers(&self, required: &Self) -> bool {
+        required.0.iter().all(|name| self.0.binary_search(name).is_ok())
     }
 
     /// The names, sorted.
@@ -41,15 +41,18 @@ impl FromIterator<String> for CapabilitySet {
     }
 }
 
-/// What a piece of work asks of whoever does it. Work and agents of different namespaces never meet.
+/// The conditions that an agent must meet to run a task or call. Work never crosses namespaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+// RENAME: Requirements
 pub struct Wanted {
-    /// The namespace that its agent must be of.
+    /// The namespace that the agent must belong to.
     pub namespace: String,
-    /// All of these its agent must have.
+    /// The capabilities that the agent must have.
     pub capabilities: CapabilitySet,
-    /// It must be at none of these nodes, which have done the same already; ascending.
+    /// Nodes that already ran this task and must not run it again, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "elsewhere")]
+    // RENAME: excluded_nodes
     pub elsewhere: Vec<NodeId>,
 }
 
@@ -57,53 +60,55 @@ impl std::fmt::Display for Wanted {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { namespace, capabilities, elsewhere } = self;
         write!(f, "[{}] in namespace `{namespace}`", capabilities.names().join(", "))?;
-        for (at, node) in elsewhere.iter().enumerate() {
-            write!(f, "{}{node}", if at == 0 { ", at another node than " } else { ", " })?;
+        for (index, node) in elsewhere.iter().enumerate() {
+            write!(f, "{}{node}", if index == 0 { ", at another node than " } else { ", " })?;
         }
         Ok(())
     }
 }
 
-/// An agent as it registers. The same (namespace, name) registered again is the
-/// same agent in a new incarnation, which fences the old one's leases.
+/// An agent's registration. Registering the same namespace and name again starts a new incarnation
+/// of that agent and fences the previous incarnation's leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentSpec {
-    /// Whose it is.
+    /// The agent's namespace.
     pub namespace: String,
-    /// Its name, unique in its namespace.
+    /// The agent's name, unique in its namespace.
     pub name: String,
-    /// The node that hosts it, or through which it speaks.
+    /// The node that hosts the agent, or that an external worker connects to.
     pub node: NodeId,
-    /// That node's life; an agent does not outlive it.
+    /// That node's incarnation. The registration ends with it.
     pub node_incarnation: Incarnation,
-    /// What it can do.
+    /// The agent's capabilities.
     pub capabilities: CapabilitySet,
-    /// How many leases it can hold at once. A hosted agent offers them all the time, an outside
-    /// worker offers slots only while it asks.
+    /// Maximum concurrent leases. An external worker offers this capacity only while it polls, and
+    /// a hosted agent offers it all the time.
     pub slots: u32,
-    /// Whether it lives in the node's own process.
+    /// Whether the agent runs inside the node's process.
     pub hosted: bool,
 }
 
 impl AgentSpec {
-    /// Whether the agent may be given such work.
-    pub fn serves(&self, wanted: &Wanted) -> bool {
-        self.namespace == wanted.namespace
-            && self.capabilities.covers(&wanted.capabilities)
-            && !wanted.elsewhere.contains(&self.node)
+    /// Whether the agent meets these requirements.
+    // RENAME: satisfies
+    pub fn serves(&self, required: &Wanted) -> bool {
+        self.namespace == required.namespace
+            && self.capabilities.covers(&required.capabilities)
+            && !required.elsewhere.contains(&self.node)
     }
 }
 
-/// What an agent's node says of it now; carried by gossip, may be late.
+/// A sample of an agent's load. Samples travel by gossip and may be stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: LoadSample
 pub struct LoadReading {
-    /// Work in hand: leases and calls.
+    /// Leases and calls in flight.
     pub in_flight: u32,
-    /// Requirement's load, 0–10 at full slots, may exceed it.
+    /// Utilisation, from 0 (idle) to 10 (at capacity). The value may exceed 10.
     pub load: u32,
     /// Exponentially weighted latency of finished work, microseconds.
     pub latency_us: u64,
-    /// Exponentially weighted share of work that succeeded, parts in a million.
+    /// Exponentially weighted success rate, parts per million.
     pub success_ppm: u32,
 }
 
@@ -116,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn work_goes_to_whoever_can_do_all_of_it_in_its_own_namespace() {
+    fn agent_needs_every_capability_and_the_same_namespace() {
         let agent = AgentSpec {
             namespace: "a".to_owned(),
             name: "worker".to_owned(),
@@ -126,27 +131,30 @@ mod tests {
             slots: 1,
             hosted: false,
         };
-        let wanted = |namespace: &str, capabilities: &[&str]| Wanted {
+        let required = |namespace: &str, capabilities: &[&str]| Wanted {
             namespace: namespace.to_owned(),
             capabilities: names(capabilities),
             elsewhere: Vec::new(),
         };
         for capabilities in [&[][..], &["write"], &["write", "read"]] {
-            assert!(agent.serves(&wanted("a", capabilities)), "{capabilities:?}");
-            assert!(!agent.serves(&wanted("b", capabilities)), "another's: {capabilities:?}");
+            assert!(agent.serves(&required("a", capabilities)), "{capabilities:?}");
+            assert!(
+                !agent.serves(&required("b", capabilities)),
+                "wrong namespace: {capabilities:?}"
+            );
         }
         for capabilities in [&["erase"][..], &["read", "erase"]] {
-            assert!(!agent.serves(&wanted("a", capabilities)), "{capabilities:?}");
+            assert!(!agent.serves(&required("a", capabilities)), "{capabilities:?}");
         }
-        let told = wanted("a", &["write", "read"]).to_string();
-        assert_eq!(told, "[read, write] in namespace `a`");
-        let elsewhere = |node| Wanted { elsewhere: vec![NodeId(node)], ..wanted("a", &["read"]) };
-        assert!(agent.serves(&elsewhere(2)) && !agent.serves(&elsewhere(1)));
-        assert_eq!(elsewhere(2).to_string(), "[read] in namespace `a`, at another node than n2");
+        let text = required("a", &["write", "read"]).to_string();
+        assert_eq!(text, "[read, write] in namespace `a`");
+        let excluding = |node| Wanted { elsewhere: vec![NodeId(node)], ..required("a", &["read"]) };
+        assert!(agent.serves(&excluding(2)) && !agent.serves(&excluding(1)));
+        assert_eq!(excluding(2).to_string(), "[read] in namespace `a`, at another node than n2");
     }
 
     #[test]
-    fn equal_sets_are_equal_values_however_they_were_told() {
+    fn capability_set_ignores_order_and_duplicates() {
         let set = names(&["b", "a", "b"]);
         assert_eq!(set.names(), ["a", "b"]);
         assert_eq!(set, names(&["a", "b"]));

@@ -1,31 +1,34 @@
-//! What nodes say of a task whose results are compared.
+//! Attested results. A task that must tolerate Byzantine nodes runs on several nodes. Each node
+//! signs its result, and the ledger compares the results.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::{AgentId, Digest, NodeId, Token};
 use crate::task::Payload;
 
-/// The node that has to sign what comes of a lease.
+/// The node that must sign the result of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: Attester
 pub struct Witness {
     /// The node.
     pub node: NodeId,
-    /// Its ed25519 public key, of which its peer id is made.
+    /// The node's ed25519 public key, from which its peer id is derived.
     pub key: Digest,
 }
 
-/// What the agent of one node has found, with that node's word for it.
+/// The result of one attempt, signed by the node that ran it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: Attestation
 pub struct Finding {
-    /// Whose word it is.
+    /// The node that signed.
     pub witness: Witness,
-    /// Who found it.
+    /// The agent that produced the result.
     pub agent: AgentId,
-    /// Under which lease.
+    /// The token of the attempt's lease.
     pub token: Token,
-    /// The digest of the task's description, its input included.
+    /// The digest of the task's spec, including its input.
     pub spec: Digest,
     /// The digest of the result.
     pub result: Digest,
@@ -33,22 +36,24 @@ pub struct Finding {
     pub signature: [Digest; 2],
 }
 
-/// How an attempt ended.
+/// The outcome of an attempt.
+// RENAME: AttemptResult
 pub type Found = Result<Payload, Failure>;
 
-/// Why an attempt has no result.
+/// A failed attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: AttemptFailure
 pub struct Failure {
-    /// For people.
+    /// The error message.
     pub error: String,
-    /// Whether another attempt makes sense.
+    /// Whether a retry may succeed.
     pub retry: bool,
 }
 
 impl Payload {
-    /// What two equal payloads have in common, and no others: the SHA-256 of inline content; of a blob that
-    /// of its SHA-256 and its length (u64, big-endian).
+    /// The digest by which results are compared: the SHA-256 of inline content, or for a blob the
+    /// SHA-256 of its digest followed by its length (u64, big-endian).
     pub fn digest(&self) -> Digest {
         match self {
             Self::Inline(bytes) => Digest::of(bytes),

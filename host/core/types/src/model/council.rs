@@ -1,72 +1,62 @@
-//! What a node's council is asked at the door, and what it answers. What its members say to each other
-//! is theirs (`bft`), and what they sign as well (`proof`).
+//! Client requests and replies of the council, the Byzantine fault tolerant (BFT) validator set.
+//! Messages between validators are in the `bft` crate, and signed data is in the `signing` crate.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::cbor;
-use crate::door::Refusal;
+use crate::error::{Refusal, check_size};
 use crate::id::{Digest, NodeId};
 use crate::kv::Value;
 
-/// A topic, and the key of a motion, bytes.
+/// Maximum length of a proposal's topic or key, bytes.
 pub const TOPIC_BYTES_MAX: usize = 256;
-/// What is decided in one motion, bytes: what is larger is a blob, and its digest is decided.
+/// Maximum length of a proposed value, bytes. For more, store a blob and propose its digest.
 pub const VALUE_BYTES_MAX: usize = 63 << 10;
-/// Decisions in one answer.
+/// Maximum decisions in one reply.
 pub const DECISIONS_MAX: u32 = 1_000;
 
-/// Something to be decided.
+/// A value submitted to the council for a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: Proposal
 pub struct Motion {
-    /// What it is about, for whoever follows only that.
+    /// The topic, by which readers can filter decisions.
     pub topic: String,
-    /// What is to be decided.
+    /// The value to decide.
     pub value: Value,
-    /// The same motion under the same key is decided once, however often it is moved.
+    /// Idempotency key. Identical proposals with the same key are decided once.
     pub key: String,
 }
 
 impl Motion {
-    /// Whether it can be decided.
-    ///
-    /// # Errors
-    /// `Invalid` and `TooLarge`.
+    /// Validates the proposal. Fails with `Invalid` or `TooLarge`.
     pub fn check(&self) -> Result<(), Refusal> {
         let Self { topic, value, key } = self;
         if topic.is_empty() {
-            return Err(Refusal::Invalid("a motion has a topic".to_owned()));
+            return Err(Refusal::Invalid("the proposal's topic is empty".to_owned()));
         }
-        for (what, got, limit) in [
-            ("the topic", topic.len(), TOPIC_BYTES_MAX),
-            ("the key", key.len(), TOPIC_BYTES_MAX),
-            ("the value", value.0.len(), VALUE_BYTES_MAX),
-        ] {
-            if got > limit {
-                let size = |bytes| u64::try_from(bytes).unwrap_or(u64::MAX);
-                let (what, got, limit) = (what.to_owned(), size(got), size(limit));
-                return Err(Refusal::TooLarge { what, got, limit });
-            }
-        }
-        Ok(())
+        check_size("the topic", topic.len(), TOPIC_BYTES_MAX)?;
+        check_size("the key", key.len(), TOPIC_BYTES_MAX)?;
+        check_size("the value", value.0.len(), VALUE_BYTES_MAX)
     }
 }
 
-/// A motion that was decided, for good.
+/// A proposal that the council has decided. Decisions are final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decided {
-    /// Where in the council's log, from 1.
+    /// The height in the council's log, from 1.
     pub height: u64,
-    /// Which of that height, from 0.
+    /// The position within that height, from 0.
     pub place: u32,
-    /// The motion.
+    /// The proposal.
     #[serde(flatten)]
     pub motion: Motion,
 }
 
 impl Decided {
-    /// What of the commands of a height is a motion: a liar may have had anything decided.
+    /// Decodes the proposals among a height's commands. Other commands are skipped, because a
+    /// Byzantine proposer can get arbitrary bytes decided.
     pub fn all(height: u64, commands: &[Bytes]) -> Vec<Self> {
         let read = |(place, command): (u32, &Bytes)| {
             let motion = cbor::decode(command, command.len()).ok()?;
@@ -76,58 +66,61 @@ impl Decided {
     }
 }
 
-/// Some of what was decided, in order.
+/// A page of decisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decisions {
-    /// In their order.
+    /// The decisions, in log order.
     pub decisions: Vec<Decided>,
-    /// Ask for what comes after this height to go on.
+    /// The height to pass as `after` for the next page.
     pub after: u64,
 }
 
-/// Why a node that knows of no council answers nothing about one.
+/// The error for a council request to a node that has no council.
 pub fn no_council() -> Refusal {
-    let why = "this node knows of no council: begin one with `quorate bft init`, and name its folder under \
-               [council] in the node file; `quorate dev --nodes 4` does that for you";
-    Refusal::Conflict(why.to_owned())
+    let message = "no council is configured on this node: create one with `quorate bft init` and set its \
+               directory under [council] in the config file, or run `quorate dev --nodes 4`";
+    Refusal::Conflict(message.to_owned())
 }
 
-/// To change who votes, as `POST /v1/council/members` takes it.
+/// A council reconfiguration: the body of `POST /v1/council/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: ReconfigureRequest
 pub struct Amend {
-    /// The change with its warrant, in CBOR.
+    /// The change and its authorisation, in CBOR.
     pub amendment: Value,
 }
 
-/// What can be asked of a council.
+/// A request to the council.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CouncilRequest {
-    /// Have this decided.
+    /// Submits a proposal.
     Decide(Motion),
-    /// What was decided after a height.
+    /// Lists decisions.
     Decisions {
-        /// The height.
+        /// List decisions above this height.
         after: u64,
-        /// Of this topic only.
+        /// List only this topic.
         topic: Option<String>,
-        /// So many at most, but a height is given whole.
+        /// Maximum decisions. A page never splits a height, so it may hold more.
         limit: u32,
-        /// Where there is none yet, wait so long for the first, milliseconds.
+        /// Time to wait if there is no decision yet, milliseconds.
         wait_ms: u64,
     },
-    /// What was decided at this height, with its certificate: CBOR that anybody can check who knows with
-    /// whom the council began.
+    /// Fetches the decision at a height with its certificate, in CBOR. The council's genesis is the
+    /// root of trust for verifying it.
     Proof(u64),
-    /// The same of every height that changed the members, in order.
+    /// Fetches the proof of every height that reconfigured the council, in order.
     Chain,
-    /// How it stands, as this node knows.
+    /// Reads the council's status as this node sees it.
+    // RENAME: Status
     Standing,
-    /// Have the members changed.
+    /// Reconfigures the council.
+    // RENAME: Reconfigure
     Amend(Amend),
 }
 
-/// The answers, each to the request of like name.
+/// The reply to a [`CouncilRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CouncilReply {
     /// To `Decide`.
@@ -138,96 +131,103 @@ pub enum CouncilReply {
     Proof(Bytes),
     /// To `Chain`.
     Chain(Vec<Bytes>),
-    /// To `Standing`, and to `Amend` once that is decided.
+    /// To `Status`, and to `Reconfigure` once the change is decided.
+    // RENAME: Status
     Standing(Box<Standing>),
 }
 
-/// A council, as one node sees it.
+/// A council's status as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: CouncilStatus
 pub struct Standing {
-    /// The SHA-256 of what it began with.
+    /// The council's id: the SHA-256 of its genesis.
     pub council: Digest,
-    /// Grows with each change of its members.
+    /// The epoch, which increases with each reconfiguration.
     pub epoch: u64,
-    /// What it has decided so far: the last height, 0 before the first.
+    /// The last decided height, or 0 before the first decision.
     pub height: u64,
-    /// Who votes, by seat.
+    /// The validators, by index.
     pub members: Vec<MemberSeat>,
-    /// This node's own seat, if it votes.
+    /// This node's validator index, if it votes.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub seat: Option<u8>,
-    /// Why this node does not vote, though it has a key.
+    /// The reason why this node does not vote although it has a key.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub barred: Option<String>,
-    /// Who was caught lying, by two statements that contradict each other.
+    /// Validators that were caught signing conflicting statements.
     pub liars: Vec<Liar>,
 }
 
-/// A member at its seat.
+/// A validator of the council.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: CouncilMember
 pub struct MemberSeat {
-    /// The key that its votes are checked with.
+    /// The public key that verifies the validator's votes.
     pub key: Digest,
-    /// The node that speaks for it, if that is connected.
+    /// The validator's node, if connected.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub node: Option<NodeId>,
 }
 
-/// A member that has said two things on one step.
+/// Proof that a validator signed two conflicting statements for one consensus step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: Equivocation
 pub struct Liar {
-    /// Its key.
+    /// The validator's public key.
     pub key: Digest,
-    /// The node that spoke for it, if that was known.
+    /// The validator's node, if known.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub node: Option<NodeId>,
-    /// Where it did.
+    /// The height of the conflicting statements.
     pub height: u64,
     /// Both statements with their signatures, in CBOR.
     pub evidence: Value,
 }
 
-/// The feature level from which on a cluster follows its council.
+/// The lowest feature level at which a cluster applies its council's decisions.
 pub const FEATURE_LEVEL: u32 = 8;
 
-/// What a slot of the cluster takes by a decision of its council.
+/// A council decision that pins a policy slot to one component and configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: PolicyPin
 pub struct Mandate {
     /// The slot.
     pub slot: String,
-    /// The component that it takes, and no other; none where it is free again.
+    /// The only component that the slot accepts. `None` unpins the slot.
     pub component: Option<Digest>,
-    /// What that is opened with.
+    /// The configuration that the component must run with.
     pub config: String,
 }
 
 impl Mandate {
-    /// Whether the slot takes this.
+    /// Whether the pin allows this component with this configuration.
     pub fn allows(&self, component: Digest, config: &[u8]) -> bool {
-        let wanted = |one| one == component && self.config.as_bytes() == config;
-        self.component.is_none_or(wanted)
+        let is_pinned = |pinned| pinned == component && self.config.as_bytes() == config;
+        self.component.is_none_or(is_pinned)
     }
 }
 
-/// A decision for the cluster to follow.
+/// A request that the cluster apply a council decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: ApplyDecision
 pub struct Heed {
-    /// With whom the council began, in CBOR. Read where the cluster follows none yet.
+    /// The council's genesis, in CBOR. Used only if the cluster follows no council yet.
     pub genesis: Value,
-    /// A decision of `GET /v1/council/chain`.
+    /// A decision from `GET /v1/council/chain`.
     pub decision: Value,
 }
 
-/// How far a cluster follows its council.
+/// The council state that the cluster has applied so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: FollowedCouncil
 pub struct Followed {
-    /// The SHA-256 of what the council began with.
+    /// The council's id: the SHA-256 of its genesis.
     pub council: Digest,
-    /// Grows with each change that it decides.
+    /// The epoch, which increases with each applied change.
     pub epoch: u64,
-    /// What slots take that take nothing else.
+    /// The pinned slots.
     pub mandates: Vec<Mandate>,
 }
 
@@ -236,31 +236,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mandate_allows_what_it_names_as_it_names_it() {
-        let [named, other] = [b"named", b"other"].map(|content| Digest::of(content));
+    fn pin_allows_only_its_component_and_config() {
+        let [pinned, other] = [b"named", b"other"].map(|content| Digest::of(content));
         let of = |component| Mandate {
             slot: "balancer".to_owned(),
             component,
             config: "seed=7".to_owned(),
         };
-        let allowed = [(named, "seed=7"), (named, "seed=8"), (other, "seed=7")];
-        let by = |mandate: Mandate| {
-            allowed.map(|(component, config)| mandate.allows(component, config.as_bytes()))
+        let allowed = [(pinned, "seed=7"), (pinned, "seed=8"), (other, "seed=7")];
+        let by = |pin: Mandate| {
+            allowed.map(|(component, config)| pin.allows(component, config.as_bytes()))
         };
-        assert_eq!(by(of(Some(named))), [true, false, false]);
-        assert_eq!(by(of(None)), [true; 3], "the slot is free again");
+        assert_eq!(by(of(Some(pinned))), [true, false, false]);
+        assert_eq!(by(of(None)), [true; 3], "an unpinned slot accepts anything");
     }
 
     #[test]
-    fn a_motion_has_a_topic_and_its_bounds() {
-        let motion = |topic: &str, bytes: usize| Motion {
+    fn proposal_needs_a_topic_and_respects_size_limits() {
+        let proposal = |topic: &str, bytes: usize| Motion {
             topic: topic.to_owned(),
             value: Value(vec![7; bytes].into()),
             key: String::new(),
         };
-        assert_eq!(motion("budget", VALUE_BYTES_MAX).check(), Ok(()));
-        assert!(matches!(motion("", 1).check(), Err(Refusal::Invalid(_))));
-        for large in [motion("budget", VALUE_BYTES_MAX + 1), motion(&"x".repeat(257), 1)] {
+        assert_eq!(proposal("budget", VALUE_BYTES_MAX).check(), Ok(()));
+        assert!(matches!(proposal("", 1).check(), Err(Refusal::Invalid(_))));
+        for large in [proposal("budget", VALUE_BYTES_MAX + 1), proposal(&"x".repeat(257), 1)] {
             assert!(matches!(large.check(), Err(Refusal::TooLarge { .. })));
         }
     }

@@ -1,64 +1,69 @@
-//! What clients of the key-value store asked and were told, and when: plain data
-//! that a load writes and a checker of linearizability (Herlihy and Wing, TOPLAS
-//! 1990) judges. Times are of one clock, the recorder's; an operation takes effect
-//! somewhere between its call and its return, and one whose end is unknown may take
-//! effect at any time after its call, or never.
+//! Histories of key-value operations, recorded by a workload for a linearizability checker (Herlihy
+//! and Wing, TOPLAS 1990). All times come from the recorder's clock. An operation takes effect
+//! between its call and its return. An operation with an unknown outcome may take effect at any
+//! time after its call, or never.
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Time;
 
-/// What was asked of one key.
+/// A request on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: Invocation
 pub enum Asked {
-    /// Read it.
+    /// Reads the key.
     Get,
-    /// Give it this value.
+    /// Writes this value.
     Put(String),
-    /// Give it this value if it has been put so many times.
+    /// Writes a value if the key has the expected version.
     PutIf {
-        /// The version; 0 where there must be no such key.
+        /// The expected version; 0 if the key must be absent.
         version: u64,
         /// The value.
         value: String,
     },
-    /// Take it away.
+    /// Deletes the key.
     Delete,
 }
 
-/// How it ended.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: Completion
 pub enum End {
-    /// To `Get`: what it held and its version, if there was such a key.
+    /// To `Get`: the value and version, if the key existed.
     Found(Option<(String, u64)>),
-    /// To `Put` and `PutIf`: done; the key's version since.
+    /// To `Put` and `PutIf`: the key's new version.
     Put(u64),
-    /// To `PutIf`: the key was not as expected, and nothing was done.
+    /// To `PutIf`: the version did not match, and nothing changed.
     Mismatch,
-    /// To `Delete`: done; whether there was such a key.
+    /// To `Delete`: whether the key existed.
     Deleted(bool),
-    /// Surely not done.
+    /// The operation definitely had no effect.
     Failed,
-    /// Nobody knows whether it was done, or will be.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
 }
 
 /// One operation of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// Who asked. A client has one operation at a time.
+    /// The client. A client runs one operation at a time.
     pub client: u32,
-    /// Of which key.
+    /// The key.
     pub key: String,
-    /// What.
+    /// The request.
+    #[serde(rename = "asked")]
+    // RENAME: invocation
     pub asked: Asked,
-    /// When it was asked.
+    /// The time of the call.
     pub called: Time,
-    /// When the end came; none while it has none, as with `Unknown`.
+    /// The time of the return; `None` while the outcome is `Unknown`.
     pub returned: Option<Time>,
-    /// The end.
+    /// The outcome.
+    #[serde(rename = "end")]
+    // RENAME: completion
     pub end: End,
 }
 
@@ -70,7 +75,8 @@ pub struct History {
 }
 
 impl History {
-    /// Notes a call; gives its place, to end it by.
+    /// Records a call and returns its index for `complete`.
+    // RENAME: invoke
     pub fn call(&mut self, client: u32, key: &str, asked: Asked, now: Time) -> usize {
         let key = key.to_owned();
         let (returned, end) = (None, End::Unknown);
@@ -78,17 +84,18 @@ impl History {
         self.operations.len() - 1
     }
 
-    /// Notes how a call ended.
-    pub fn end(&mut self, place: usize, end: End, now: Time) {
-        let Some(operation) = self.operations.get_mut(place) else {
-            unreachable!("operation {place} was never called")
+    /// Records the outcome of the call at `index`.
+    // RENAME: complete
+    pub fn end(&mut self, index: usize, end: End, now: Time) {
+        let Some(operation) = self.operations.get_mut(index) else {
+            unreachable!("operation {index} was never called")
         };
-        assert!(operation.returned.is_none(), "operation {place} ends once");
+        assert!(operation.returned.is_none(), "operation {index} completed twice");
         operation.returned = (end != End::Unknown).then_some(now);
         operation.end = end;
     }
 
-    /// The operations on each key: a history is linearizable if each key's part is (locality).
+    /// Groups the operations by key. A history is linearizable if each key's history is (locality).
     pub fn by_key(&self) -> std::collections::BTreeMap<&str, Vec<&Operation>> {
         let mut keys = std::collections::BTreeMap::<&str, Vec<&Operation>>::new();
         for operation in &self.operations {
@@ -103,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_no_end_stays_open_and_keys_are_apart() {
+    fn unknown_outcome_stays_open_and_keys_are_separate() {
         let mut history = History::default();
         let put = history.call(1, "a", Asked::Put("x".to_owned()), Time(1));
         let get = history.call(2, "b", Asked::Get, Time(2));
@@ -111,7 +118,7 @@ mod tests {
         history.end(get, End::Found(None), Time(4));
         history.end(put, End::Put(1), Time(5));
         history.end(lost, End::Unknown, Time(6));
-        assert_eq!(history.operations[lost].returned, None, "it may happen yet");
+        assert_eq!(history.operations[lost].returned, None, "it may still take effect");
         assert_eq!(history.operations[put].returned, Some(Time(5)));
         let keys = history.by_key();
         assert_eq!((keys["a"].len(), keys["b"].len()), (2, 1));

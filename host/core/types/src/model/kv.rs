@@ -1,18 +1,17 @@
-//! The words of the key-value store: keys, leases, seats (locks and named
-//! elections), what can be done to them and what comes of it.
+//! Types of the key-value store: keys, leases, locks and elections, with their operations and
+//! results. An election is a lock whose holder publishes a value, so "lock" covers both.
 //!
-//! A key is a `/`-separated path in a namespace; its first segment, with the
-//! namespace, names the group that holds it. Whatever must be one act (a range, a
-//! watch, a transaction, a lease and what hangs on it) stays within one first
-//! segment, so that it stays within one group however many there are.
+//! A key is a `/`-separated path in a namespace. Its first segment is the *partition key*, which
+//! together with the namespace selects the Raft group. A range, a watch, a transaction, or a lease
+//! with its attachments must stay within one partition key, and therefore within one group.
 //!
-//! A revision is a place in the history of a group. It grows with every change, and
-//! is opaque to users.
+//! A revision is a position in a group's history. It grows with every change and is opaque to
+//! users.
 
-pub mod act;
 pub mod key;
-pub mod numbers;
+pub mod operation;
 pub mod read;
+pub mod request_id;
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,30 +19,32 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::id::{BadId, Index};
+use crate::id::{BadId, Index, text_or_compact_serde};
 
-pub use act::{
+pub use key::{AGENTS, check_key, check_prefix, group_of, group_of_lease, segment};
+#[doc(hidden)]
+pub use operation as act;
+pub use operation::{
     Act, Compare, Done, Expect, KvAnswer, KvRequest, Nonce, Op, OpDone, SeatAct, SeatStand, Txn,
 };
-pub use key::{AGENTS, check_key, check_prefix, group_of, group_of_lease, segment};
-pub use numbers::Numbers;
 pub use read::{
     Change, Changes, Holder, KvFound, KvRead, KvRecord, KvWatch, LeaseInfo, RangePage, SeatInfo,
     SeatPage, Subject, What,
 };
+pub use request_id::Numbers;
 
-/// A place in the history of a group: the index of an entry, and which of its changes. Shown and
-/// parsed as 24 hexadecimal digits, which sort as revisions do.
+/// A position in a group's history: a log index and a change within that entry. The text form is 24
+/// hexadecimal digits and sorts in revision order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision {
-    /// The entry.
+    /// The log index.
     pub index: Index,
-    /// The change within it; `u32::MAX` is after all of them.
+    /// The change within the entry; `u32::MAX` is after all of them.
     pub ordinal: u32,
 }
 
 impl Revision {
-    /// After all that the entry at `index` changed.
+    /// The revision after every change of the entry at `index`.
     pub const fn end_of(index: Index) -> Self {
         Self { index, ordinal: u32::MAX }
     }
@@ -67,21 +68,21 @@ impl FromStr for Revision {
     }
 }
 
-/// A lease. The upper 16 bits name the shard that keeps it; shown as `l` and sixteen hexadecimal
-/// digits, opaque to users.
+/// A lease id. The upper 16 bits name the owning shard. The text form is `l` and sixteen
+/// hexadecimal digits, opaque to users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub u64);
 
 impl LeaseId {
     const COUNT_BITS: u32 = 48;
 
-    /// The lease with this number in this shard; the number must fit 48 bits.
+    /// Builds the id of a shard's lease. The number must fit 48 bits.
     pub fn new(shard: u16, count: u64) -> Self {
-        assert!(count < 1 << Self::COUNT_BITS, "a shard never numbers 2^48 leases");
+        assert!(count < 1 << Self::COUNT_BITS, "lease number exceeds 48 bits");
         Self(u64::from(shard) << Self::COUNT_BITS | count)
     }
 
-    /// The shard that keeps it.
+    /// The shard that owns the lease.
     pub fn shard(self) -> u16 {
         u16::try_from(self.0 >> Self::COUNT_BITS).unwrap_or(u16::MAX)
     }
@@ -107,7 +108,7 @@ impl FromStr for LeaseId {
     }
 }
 
-/// Who numbers its requests: 128 random bits that no other has.
+/// A client's identity for request deduplication: 128 random bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u128);
 
@@ -124,7 +125,7 @@ impl<'de> Deserialize<'de> for ClientId {
     }
 }
 
-/// What a key holds. In JSON `{"text": …}` where it is text, `{"base64": …}` where it is not.
+/// A key's value. In JSON, UTF-8 is `{"text": …}` and other bytes are `{"base64": …}`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Value(pub Bytes);
 
@@ -180,47 +181,19 @@ impl<'de> Deserialize<'de> for Value {
     }
 }
 
-/// People read text and machines read numbers.
-macro_rules! two_forms {
-    ($name:ident, $compact:ty, $to:expr, $from:expr) => {
-        impl Serialize for $name {
-            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                if serializer.is_human_readable() {
-                    return serializer.collect_str(self);
-                }
-                let to: fn(&$name) -> $compact = $to;
-                to(self).serialize(serializer)
-            }
-        }
-
-        impl<'de> Deserialize<'de> for $name {
-            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                if deserializer.is_human_readable() {
-                    let text = std::borrow::Cow::<'_, str>::deserialize(deserializer)?;
-                    return text.parse().map_err(serde::de::Error::custom);
-                }
-                let from: fn($compact) -> $name = $from;
-                <$compact>::deserialize(deserializer).map(from)
-            }
-        }
-    };
-}
-two_forms!(LeaseId, u64, |lease| lease.0, LeaseId);
-two_forms!(Revision, (u64, u32), |revision| (revision.index.0, revision.ordinal), |(
-    index,
-    ordinal,
-)| Revision {
-    index: Index(index),
-    ordinal
+text_or_compact_serde!(LeaseId, u64, |lease| lease.0, LeaseId);
+text_or_compact_serde!(Revision, (u64, u32), |at| (at.index.0, at.ordinal), |(index, ordinal)| {
+    Revision { index: Index(index), ordinal }
 });
 
-/// A lock, or a named election: a seat that one lease holds while others wait for it in order.
+/// A lock or an election. One lease holds either kind while other leases wait in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: LockKind
 pub enum SeatKind {
     /// A lock.
     Lock,
-    /// A leadership with a value that its holder may change.
+    /// A leader election, whose holder can change its published value.
     Election,
 }
 
@@ -239,7 +212,7 @@ mod tests {
     use crate::cbor;
 
     #[test]
-    fn revisions_and_leases_survive_text_and_sort_as_text_does() {
+    fn revisions_and_lease_ids_round_trip_and_sort_as_text() {
         let early = Revision { index: Index(9), ordinal: u32::MAX };
         let late = Revision { index: Index(10), ordinal: 0 };
         assert!(early < late && early.to_string() < late.to_string());
@@ -252,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_survives_cbor_whole() {
+    fn value_round_trips_through_cbor() {
         for bytes in [b"".as_slice(), b"text", &[0xff, 0x00]] {
             let value = Value(Bytes::copy_from_slice(bytes));
             assert_eq!(cbor::decode::<Value>(&cbor::encode(&value), 64).ok(), Some(value));
@@ -260,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn what_tells_clients_apart_survives_cbor_and_a_value_is_not_printed() {
+    fn client_id_round_trips_and_debug_hides_values() {
         let client = ClientId(u128::MAX - 7);
         assert_eq!(cbor::decode::<ClientId>(&cbor::encode(&client), 32).ok(), Some(client));
         let secret = Value::from("secret");

@@ -1,5 +1,4 @@
-//! Who belongs to a cluster and who votes in its groups, as it is asked for and as
-//! it is sent over HTTP.
+//! Requests that change a cluster's members, voters and leaders, and the encoding of peer ids.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,71 +7,70 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Digest, GroupId, NodeId};
 
-/// A node that shall belong to the cluster, or have another address.
+/// A node to add to the cluster, or a member's new address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewMember {
-    /// Its id, above every one that was given before.
+    /// The node's id, greater than every id used before.
     pub id: NodeId,
-    /// For people.
+    /// The node's display name.
     pub name: String,
-    /// The peer id of its key, as `quorate node id` prints it.
+    /// The node's peer id, as printed by `quorate node id`.
     pub peer: String,
-    /// Where it listens.
+    /// The address on which the node listens for peers.
     pub address: SocketAddr,
 }
 
-/// Which voters a group shall have.
+/// A group's new voter set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewVoters {
     /// The group.
     pub group: GroupId,
-    /// All of them, and no others.
+    /// The complete set of voters.
     pub voters: BTreeSet<NodeId>,
 }
 
-/// Which feature level the cluster shall agree on.
+/// A request to raise the cluster's feature level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewLevel {
-    /// The level; none is the highest that every member knows.
+    /// The new level. `None` selects the highest level that every member supports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<u32>,
 }
 
-/// Who shall lead a group.
+/// A request to transfer a group's leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewLeader {
     /// The group.
     pub group: GroupId,
-    /// A voter; none lets the leader choose the one that has most of its log.
+    /// The target voter. With `None`, the leader picks the most up-to-date voter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<NodeId>,
 }
 
-/// What can be asked about members. Each is idempotent.
+/// A membership change. Every change is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRequest {
-    /// Admit a node: from then on it may connect, and follows every group without a vote.
+    /// Admits a node, which may then connect and replicates every group as a learner.
     Add(NewMember),
-    /// Remove a node that votes in no group. Its connections are closed and its id is never given
-    /// again.
+    /// Removes a node that votes in no group. Its connections close, and its id is never reused.
     Remove(NodeId),
-    /// Change a group's voters in one joint step.
+    /// Changes a group's voters by joint consensus.
     Voters(NewVoters),
-    /// Hand a group's leadership over.
+    /// Transfers a group's leadership.
     Lead(NewLeader),
-    /// Raise the feature level. It is never lowered.
+    /// Raises the feature level, which can never be lowered.
     Level(NewLevel),
-    /// Nobody of these is removed from the cluster until others are named: a group's leader asks for
-    /// it before its voters change, and no door does.
+    /// Protects these nodes from removal until the group's next reservation. A group's leader sends
+    /// this before changing its voters; the API never does.
     Reserve(NewVoters),
 }
 
 impl MemberRequest {
-    /// The group whose leader does it.
+    /// The group whose leader executes the request.
     pub const fn group(&self) -> GroupId {
         match self {
             Self::Add(_) | Self::Remove(_) | Self::Level(_) | Self::Reserve(_) => GroupId::SYSTEM,
@@ -82,22 +80,18 @@ impl MemberRequest {
     }
 }
 
-/// What an ed25519 key's peer id begins with: a multihash of no hash, of 36 bytes, which are an
-/// ed25519 key of 32.
-const HEAD: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
-const PEER_BYTES: usize = HEAD.len() + 32;
+/// The prefix of an ed25519 peer id: an identity multihash of 36 bytes, which wrap a 32-byte key.
+const PEER_ID_PREFIX: [u8; 6] = [0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
+const PEER_BYTES: usize = PEER_ID_PREFIX.len() + 32;
 const BASE58: &[u8] = b"123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz";
 
-/// The ed25519 public key that this text is the peer id of. One that lost a character is refused here
-/// and not found out as a peer that never comes.
-///
-/// # Errors
-/// What is wrong with it.
+/// Extracts the ed25519 public key from a peer id. A truncated id is rejected here, instead of
+/// showing up later as a peer that never connects.
 pub fn key_of_peer(text: &str) -> Result<Digest, String> {
     let mut bytes = [0_u8; PEER_BYTES];
     for digit in text.bytes() {
         let Some(value) = BASE58.iter().position(|known| *known == digit) else {
-            return Err(format!("`{}` is no digit of a peer id", char::from(digit)));
+            return Err(format!("invalid character `{}` in the peer id", char::from(digit)));
         };
         let mut carry = u32::try_from(value).unwrap_or(0);
         for byte in bytes.iter_mut().rev() {
@@ -106,20 +100,20 @@ pub fn key_of_peer(text: &str) -> Result<Digest, String> {
             carry >>= 8;
         }
         if carry > 0 {
-            return Err("it is longer than a peer id".to_owned());
+            return Err("the peer id is too long".to_owned());
         }
     }
     match bytes.split_first_chunk() {
-        Some((head, key)) if *head == HEAD => Ok(Digest(key.try_into().unwrap_or_default())),
-        Some(_) | None => {
-            Err("it is not the peer id of an ed25519 key, which begins with 12D3KooW".to_owned())
+        Some((prefix, key)) if *prefix == PEER_ID_PREFIX => {
+            Ok(Digest(key.try_into().unwrap_or_default()))
         }
+        Some(_) | None => Err("not an ed25519 peer id, which starts with 12D3KooW".to_owned()),
     }
 }
 
 /// The peer id of an ed25519 public key.
 pub fn peer_of_key(key: &Digest) -> String {
-    let bytes = [&HEAD[..], &key.0].concat();
+    let bytes = [&PEER_ID_PREFIX[..], &key.0].concat();
     let mut digits: Vec<u32> = Vec::new();
     for byte in &bytes {
         let mut carry = u32::from(*byte);
@@ -133,17 +127,14 @@ pub fn peer_of_key(key: &Digest) -> String {
             carry /= 58;
         }
     }
-    // A zero byte before all others is a digit of its own.
+    // Base58 encodes each leading zero byte as its own digit.
     let zeros = bytes.iter().take_while(|byte| **byte == 0).map(|_zero| 0);
     let digits = zeros.chain(digits.into_iter().rev());
     let text = digits.filter_map(|digit| BASE58.get(usize::try_from(digit).ok()?));
     text.map(|digit| char::from(*digit)).collect()
 }
 
-/// Whether this text is the peer id of an ed25519 key.
-///
-/// # Errors
-/// What is wrong with it.
+/// Validates an ed25519 peer id.
 pub fn check_peer_id(text: &str) -> Result<(), String> {
     key_of_peer(text).map(|_key| ())
 }
@@ -153,13 +144,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_id_is_known_and_one_that_was_cut_or_changed_is_not() {
+    fn peer_id_round_trips_and_rejects_corruption() {
         let good = "12D3KooWK99VoVxNE7XzyBwXEzW7xhK7Gpv85r9F3V3fyKSUKPH5";
         assert_eq!(key_of_peer(good).map(|key| peer_of_key(&key)), Ok(good.to_owned()));
         for bad in ["", "12D3KooW", &good[..51], &format!("{good}1"), &good.replace('K', "l")] {
             assert!(check_peer_id(bad).is_err(), "{bad}");
         }
         let long = check_peer_id(&format!("{good}11"));
-        assert_eq!(long, Err("it is longer than a peer id".to_owned()));
+        assert_eq!(long, Err("the peer id is too long".to_owned()));
     }
 }

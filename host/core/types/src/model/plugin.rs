@@ -1,5 +1,5 @@
-//! Plugins as a cluster knows them: whose it takes, which there are, and what was done
-//! with them.
+//! The plugin registry: trusted publishers, stored releases, the audit log, and the rules that
+//! decide whether a signed plugin may run.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,12 +17,12 @@ use crate::time::Time;
 pub struct PublisherKey(Digest);
 
 impl PublisherKey {
-    /// The key of these 32 bytes.
+    /// Wraps a raw key.
     pub const fn new(bytes: [u8; 32]) -> Self {
         Self(Digest(bytes))
     }
 
-    /// Its 32 bytes.
+    /// The raw key.
     pub const fn bytes(&self) -> &[u8; 32] {
         &self.0.0
     }
@@ -43,7 +43,7 @@ impl FromStr for PublisherKey {
     }
 }
 
-/// A plugin's version: three numbers, of which the first that differs decides.
+/// A plugin's version: major, minor and patch, compared in that order.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -51,7 +51,7 @@ impl FromStr for PublisherKey {
 pub struct Version(pub [u32; 3]);
 
 impl Version {
-    /// The first one after it.
+    /// The next patch version.
     #[must_use]
     pub const fn next(self) -> Self {
         let Self([major, minor, patch]) = self;
@@ -66,9 +66,10 @@ impl fmt::Display for Version {
     }
 }
 
-/// Why a text is no version.
+/// An error from parsing a [`Version`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no version; it has three numbers, like 1.2.0")]
+#[error("invalid version `{0}`; use three numbers, such as 1.2.0")]
+// RENAME: ParseVersionError
 pub struct BadVersion(String);
 
 impl FromStr for Version {
@@ -99,156 +100,162 @@ impl TryFrom<String> for Version {
     }
 }
 
-/// What a publisher says of a plugin, and signs.
+/// The description of a plugin that its publisher signs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// Its name. While its publisher is trusted, nobody else's plugin of that name is taken.
+    /// The plugin's name, reserved for its publisher while that publisher is trusted.
     pub name: String,
-    /// Its version.
+    /// The plugin's version.
     pub version: Version,
-    /// What it is for: `balancer` or `agent`.
+    /// The WIT world: `balancer` or `agent`.
     pub world: String,
-    /// The interfaces of `quorate:host` that it wants, each by its own name.
+    /// The names of the `quorate:host` interfaces that the plugin requests.
     pub grants: BTreeSet<String>,
-    /// Who signed.
+    /// The signing key.
     pub publisher: PublisherKey,
 }
 
 impl Manifest {
-    /// Which plugin it is of.
+    /// The plugin's publisher, name and version.
     pub fn origin(&self) -> PluginOrigin {
         let Self { name, version, publisher, .. } = self.clone();
         PluginOrigin { publisher, name, version }
     }
 }
 
-/// Who vouches for a component that a node file names.
+/// The signature status of a component named in a config file.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: SignatureStatus
 pub enum Seal {
-    /// None is asked for: it ships with the program, or the node takes what nobody has signed.
+    /// No signature is needed: the component is built in, or the node allows unsigned plugins.
+    // RENAME: NotRequired
     Needless,
-    /// Nobody has signed it.
+    /// The component is unsigned.
     Missing,
-    /// It is truly signed, with this.
+    /// The component has a valid signature over this manifest.
     Signed(Box<Manifest>),
 }
 
-/// The slot that holds the version by which a plugin's agents work.
+/// The name of the slot that holds the active version of an agent plugin.
 pub fn agent_slot(plugin: &str) -> String {
     format!("{AGENT_SLOTS}{plugin}")
 }
 
-/// How the slots of agents begin.
+/// The prefix of every agent plugin's slot name.
+// RENAME: AGENT_SLOT_PREFIX
 pub const AGENT_SLOTS: &str = "agent:";
 
-/// A version of somebody's plugin.
+/// The identity of a plugin version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PluginOrigin {
-    /// Whose.
+    /// The publisher's key.
     pub publisher: PublisherKey,
-    /// Which.
+    /// The plugin's name.
     pub name: String,
-    /// Its version.
+    /// The plugin's version.
     pub version: Version,
 }
 
-/// Somebody whose plugins the cluster takes.
+/// A trusted plugin publisher.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Publisher {
-    /// What they sign with.
+    /// The publisher's signing key.
     pub key: PublisherKey,
-    /// For people.
+    /// The publisher's display name.
     pub name: String,
-    /// What their plugins may be granted.
+    /// The host interfaces that the publisher's plugins may use.
     #[serde(default)]
     pub grants: BTreeSet<String>,
 }
 
-/// A plugin that the cluster holds.
+/// A plugin version stored in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Release {
-    /// Its name.
+    /// The plugin's name.
     pub name: String,
-    /// Its version.
+    /// The plugin's version.
     pub version: Version,
-    /// Who signed it.
+    /// The signing key.
     pub publisher: PublisherKey,
-    /// The component, a blob.
+    /// The digest of the component's blob.
     pub digest: Digest,
-    /// Its length, bytes.
+    /// The component's length, bytes.
     pub size: u64,
 }
 
-/// A change of what the cluster knows of plugins. Each is idempotent.
+/// A change to the plugin registry. Every change is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: RegistryChange
 pub enum LibraryChange {
-    /// Take this publisher's plugins; named again, under these terms.
+    /// Trusts a publisher, or updates a trusted publisher's name and grants.
     Trust(Publisher),
-    /// Take no more of theirs. What is in a slot stays, and what that may go back to.
+    /// Stops trusting a publisher. Active plugins and their rollback targets stay.
     Distrust(PublisherKey),
-    /// Hold a plugin. While a version is held it does not become another component.
+    /// Stores a release. A stored version cannot be replaced by another component.
     Add(Release),
-    /// Hold it no more.
+    /// Removes a release.
     Remove(String, Version),
-    /// Follow a change that the council has decided, which every node checks: what a slot takes, or who votes.
+    /// Applies a council decision, which every node verifies: a policy pin or a validator change.
     Heed(Heed),
 }
 
-/// What the cluster knows of plugins.
+/// The contents of the plugin registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: PluginRegistry
 pub struct Library {
-    /// Whose it takes, by key.
+    /// The trusted publishers, ordered by key.
     pub publishers: Vec<Publisher>,
-    /// What it holds, by name and version.
+    /// The stored releases, ordered by name and version.
     pub releases: Vec<Release>,
-    /// What it follows of its council; none before that has decided anything for it.
+    /// The applied council state; `None` until the cluster applies its first decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub council: Option<Followed>,
 }
 
-/// Something that changed what a cluster is or runs, or was to and was denied.
+/// An audit log entry: a change to the cluster's members or code, or a denied attempt at one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditEntry {
-    /// Where it stands in the system group's log.
+    /// The index in the system group's log.
     pub index: Index,
     /// Ledger time.
     pub at: Time,
-    /// What was to be done, e.g. `apply policy`.
+    /// The operation, e.g. `apply policy`.
     pub act: String,
-    /// With what.
+    /// The operation's target.
     pub subject: String,
-    /// Why it was denied, where it was.
+    /// The reason, if the operation was denied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub denied: Option<String>,
 }
 
-/// By what a node judges a plugin.
+/// The registry state against which a node validates plugins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trust {
-    /// Whose plugins are taken.
+    /// The trusted publishers.
     pub publishers: Vec<Publisher>,
     /// The newest version of each plugin that was ever in a slot.
     pub newest: Vec<PluginOrigin>,
-    /// What is on its way into one.
+    /// The plugins in a canary rollout.
+    // RENAME: in_canary
     pub on_trial: Vec<PluginOrigin>,
 }
 
 impl Trust {
-    /// Whether a plugin may be run that was found to be truly signed; why not.
+    /// Checks that a plugin with a verified signature may run, and returns its identity.
     pub fn check(&self, manifest: &Manifest) -> Result<PluginOrigin, String> {
         self.check_publisher(manifest)?;
         let origin = manifest.origin();
         if let Some(newest) = self.newer_than(&origin) {
             let PluginOrigin { name, version, .. } = &origin;
             return Err(format!(
-                "`{name}` {version} is older than {newest}, which was in use; who wants it all the same signs it \
-                 as a newer one: quorate plugin sign FILE --name {name} --version {}",
+                "`{name}` {version} is older than {newest}, which has been in use; to downgrade, sign it \
+                 with a newer version: quorate plugin sign FILE --name {name} --version {}",
                 newest.next()
             ));
         }
@@ -256,24 +263,24 @@ impl Trust {
         Ok(origin)
     }
 
-    /// Whether a plugin of this name was another publisher's when it was in use. Agents find by it what
-    /// they have kept, so it passes to somebody else only once that one is trusted no more, and then goes
-    /// on from where it was.
+    /// Rejects a name that another publisher has used. Agents find their stored keys by plugin
+    /// name, so a name changes owner only after its publisher is distrusted, and its version never
+    /// drops.
     fn check_name(&self, origin: &PluginOrigin) -> Result<(), String> {
         let PluginOrigin { publisher, name, version } = origin;
         let others =
             self.newest.iter().filter(|used| used.name == *name && used.publisher != *publisher);
         for used in others {
             let owner = self.publishers.iter().find(|known| known.key == used.publisher);
-            if let Some(Publisher { name: who, .. }) = owner {
+            if let Some(Publisher { name: owner_name, .. }) = owner {
                 return Err(format!(
-                    "`{name}` is a plugin of `{who}`; give yours another name, or take no more of theirs: \
-                     quorate plugin distrust '{who}'"
+                    "`{name}` is a plugin of `{owner_name}`; choose another name, or distrust that publisher: \
+                     quorate plugin distrust '{owner_name}'"
                 ));
             }
             if used.version > *version {
                 return Err(format!(
-                    "`{name}` {version} is older than {}, which was in use when it was another publisher's",
+                    "`{name}` {version} is older than {}, which another publisher used; sign a newer version",
                     used.version
                 ));
             }
@@ -281,42 +288,46 @@ impl Trust {
         Ok(())
     }
 
-    /// Whether its publisher is trusted, and may have what it asks for. Older versions pass.
+    /// Checks that the publisher is trusted and has the requested grants. Allows older versions.
     pub fn check_publisher(&self, manifest: &Manifest) -> Result<(), String> {
         let Manifest { name, version, grants, publisher: key, .. } = manifest;
         let publisher = self.publishers.iter().find(|known| known.key == *key);
         let publisher = publisher.ok_or_else(|| {
             format!(
-                "`{name}` {version} is signed by {key}, whom this cluster does not trust: quorate plugin trust \
-                 {key} --name WHO"
+                "`{name}` {version} is signed by {key}, a key that this cluster does not trust: quorate \
+                 plugin trust {key} --name NAME"
             )
         })?;
         if let Some(grant) = grants.difference(&publisher.grants).next() {
             let all = grants.union(&publisher.grants).map(|grant| format!(" --grant {grant}"));
             return Err(format!(
-                "`{name}` {version} asks for `{grant}`, which plugins of `{who}` may not have (`quorate \
-                 plugin trust {key} --name '{who}'{}` lets them)",
+                "`{name}` {version} requests `{grant}`, which is not granted to publisher `{owner_name}` (to grant \
+                 it, run `quorate plugin trust {key} --name '{owner_name}'{}`)",
                 all.collect::<String>(),
-                who = publisher.name,
+                owner_name = publisher.name,
             ));
         }
         Ok(())
     }
 
-    /// Whether a plugin that the log has put into a slot may be run by who was away when it was judged:
-    /// its publisher is trusted, or was when it was offered.
+    /// Checks a plugin that the log has already put in a slot, for a node that missed its
+    /// validation. The publisher must be trusted now, or have been trusted when the plugin was
+    /// offered.
+    // RENAME: check_committed
     pub fn check_agreed(&self, manifest: &Manifest) -> Result<(), String> {
         let Manifest { name, version, publisher: key, .. } = manifest;
-        let judged = |used: &PluginOrigin| (&used.publisher, &used.name) == (key, name);
+        let was_validated = |used: &PluginOrigin| (&used.publisher, &used.name) == (key, name);
         let mut used = self.newest.iter().chain(&self.on_trial);
-        if self.publishers.iter().any(|known| known.key == *key) || used.any(judged) {
+        if self.publishers.iter().any(|known| known.key == *key) || used.any(was_validated) {
             return Ok(());
         }
-        Err(format!("`{name}` {version} is signed by {key}, whom this cluster has never trusted"))
+        Err(format!(
+            "`{name}` {version} is signed by {key}, a key that this cluster has never trusted"
+        ))
     }
 
-    /// The newer version of the plugin that was in use, if there was one: an older one may still have the
-    /// faults that it was to mend.
+    /// Returns a newer version of the plugin that has been in use, if any. An older version may
+    /// still have bugs that the newer one fixed.
     pub fn newer_than(&self, origin: &PluginOrigin) -> Option<Version> {
         let PluginOrigin { publisher, name, version } = origin;
         let same = |used: &&PluginOrigin| (&used.publisher, &used.name) == (publisher, name);
@@ -324,7 +335,8 @@ impl Trust {
         newest.filter(|newest| newest > version)
     }
 
-    /// Whether the cluster takes what this publisher signs.
+    /// Whether the publisher is trusted.
+    // RENAME: trusts
     pub fn knows(&self, publisher: PublisherKey) -> bool {
         self.publishers.iter().any(|known| known.key == publisher)
     }
@@ -335,10 +347,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_has_three_numbers_and_an_order() {
+    fn versions_parse_strictly_and_sort_numerically() {
         let version = |text: &str| text.parse::<Version>();
-        let ordered =
-            ["0.9.9", "1.0.0", "1.2.10", "1.10.2"].map(|text| version(text).expect("one"));
+        let ordered = ["0.9.9", "1.0.0", "1.2.10", "1.10.2"]
+            .map(|text| version(text).expect("valid version"));
         assert!(ordered.is_sorted());
         assert_eq!(ordered[2].to_string(), "1.2.10");
         for text in ["", "1", "1.2", "1.2.3.4", "1.2.x", "1.-2.3", "01.2.3", "1.2.4294967296"] {
@@ -347,11 +359,11 @@ mod tests {
     }
 
     #[test]
-    fn a_version_and_a_key_are_told_as_texts() {
+    fn versions_and_keys_round_trip_as_text() {
         let version = Version([1, 2, 3]);
         assert_eq!(version.next(), Version([1, 2, 4]));
-        let told = String::from(version);
-        assert_eq!((told.as_str(), Version::try_from(told.clone())), ("1.2.3", Ok(version)));
+        let text = String::from(version);
+        assert_eq!((text.as_str(), Version::try_from(text.clone())), ("1.2.3", Ok(version)));
         let key = PublisherKey::new([0xa7; 32]);
         assert_eq!(key.to_string(), "a7".repeat(32));
         assert_eq!(key.to_string().parse(), Ok(key));
@@ -362,13 +374,13 @@ mod tests {
     }
 
     #[test]
-    fn strangers_grants_beyond_the_publishers_and_older_versions_are_denied() {
+    fn unknown_publishers_excess_grants_and_downgrades_are_denied() {
         let key = PublisherKey::new([7; 32]);
         let granted = BTreeSet::from(["log".to_owned()]);
         let publisher = Publisher { key, name: "acme".to_owned(), grants: granted.clone() };
         let manifest = |version: &str| Manifest {
             name: "fewest".to_owned(),
-            version: version.parse().expect("one"),
+            version: version.parse().expect("valid version"),
             world: "balancer".to_owned(),
             grants: granted.clone(),
             publisher: key,
@@ -382,22 +394,27 @@ mod tests {
         let also = Publisher { key: other, name: "bolt".to_owned(), grants: granted.clone() };
         let both =
             Trust { publishers: vec![trust.publishers[0].clone(), also.clone()], ..trust.clone() };
-        let theirs = |version| Manifest { publisher: other, ..manifest(version) };
-        assert!(both.check(&theirs("2.0.0")).expect_err("denied").contains("a plugin of `acme`"));
-        let heir = Trust { publishers: vec![also], ..trust.clone() };
-        assert!(heir.check(&theirs("1.1.9")).expect_err("denied").contains("older than 1.2.0"));
-        assert!(heir.check(&theirs("1.2.0")).is_ok());
+        let by_other = |version| Manifest { publisher: other, ..manifest(version) };
+        assert!(both.check(&by_other("2.0.0")).expect_err("denied").contains("a plugin of `acme`"));
+        let successor = Trust { publishers: vec![also], ..trust.clone() };
+        assert!(
+            successor.check(&by_other("1.1.9")).expect_err("denied").contains("older than 1.2.0")
+        );
+        assert!(successor.check(&by_other("1.2.0")).is_ok());
         let greedy = BTreeSet::from(["blobs".to_owned()]);
-        let said = denied(Manifest { grants: greedy, ..manifest("2.0.0") });
-        assert!(said.contains("`blobs`") && said.contains("--grant blobs --grant log`"), "{said}");
-        let stranger = PublisherKey::new([8; 32]);
-        let said = denied(Manifest { publisher: stranger, ..manifest("2.0.0") });
-        assert!(said.contains("does not trust"), "{said}");
-        assert!(trust.knows(key) && !trust.knows(stranger));
-        // Who was away runs what the others have judged, though its publisher has fallen from trust since.
+        let message = denied(Manifest { grants: greedy, ..manifest("2.0.0") });
+        assert!(
+            message.contains("`blobs`") && message.contains("--grant blobs --grant log`"),
+            "{message}"
+        );
+        let unknown = PublisherKey::new([8; 32]);
+        let message = denied(Manifest { publisher: unknown, ..manifest("2.0.0") });
+        assert!(message.contains("does not trust"), "{message}");
+        assert!(trust.knows(key) && !trust.knows(unknown));
+        // A node that missed the validation runs the plugin although its publisher is distrusted.
         let since = Trust { publishers: Vec::new(), ..trust };
         assert_eq!(since.check_agreed(&manifest("1.2.0")), Ok(()));
-        let other = Manifest { publisher: stranger, ..manifest("1.2.0") };
+        let other = Manifest { publisher: unknown, ..manifest("1.2.0") };
         assert!(since.check_agreed(&other).is_err());
         let known = Trust { publishers: both.publishers, ..Trust::default() };
         assert_eq!(known.check_agreed(&manifest("1.2.0")), Ok(()), "it was never in use");

@@ -1,31 +1,34 @@
-//! What agents say before their work has ended.
+//! Updates that an agent sends before its work finishes: start, reply chunks and progress.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::door::Refusal;
+use crate::error::Refusal;
 
-/// How far a piece of work is.
+/// A task's progress report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// How much of it is done, millionths.
+    /// The completed share, parts per million.
     pub done_ppm: u32,
-    /// A word about it.
+    /// A free-form status message.
     pub note: String,
 }
 
-/// One word.
+/// An update from a running agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: AgentUpdate
 pub enum Word {
-    /// The work has begun; until then it waited for its turn.
+    /// The work has left the agent's queue and started.
+    // RENAME: Started
     Begun,
-    /// A part of a call's reply.
+    /// A chunk of a call's reply.
+    // RENAME: Chunk
     Part(Bytes),
-    /// How far a task is.
+    /// A task's progress.
     Progress(Progress),
 }
 
-/// Where an agent's words go. One that is refused was not taken.
+/// A callback that receives an agent's updates. An error means that the update was dropped.
 pub type Listener = Arc<dyn Fn(Word) -> Result<(), Refusal> + Send + Sync>;

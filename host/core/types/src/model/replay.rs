@@ -1,36 +1,38 @@
-//! Decisions of a policy as they were taken: what the policy could know of each endpoint,
-//! whom it chose, and how that went. People read them, and another policy can be tried on them.
+//! Recorded routing decisions: the endpoints that a policy saw, its choice, and the outcome.
+//! Operators inspect them or replay them against another policy.
 
 use serde::{Deserialize, Serialize};
 
 use crate::agent::LoadReading;
 use crate::id::{AgentId, PolicyEpoch};
 
-/// A decision.
+/// A recorded routing decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: RecordedDecision
 pub struct Recorded {
-    /// How long ago, milliseconds.
+    /// The decision's age, milliseconds.
     pub ago_ms: u64,
-    /// What it was for.
+    /// The kind of work that was routed.
     #[serde(default)]
     pub work: Work,
-    /// What was wanted; decisions for the same work and the same of this are of one instance of the policy.
+    /// The work's requirements. Decisions with equal `work` and `pool` share one policy instance.
     pub pool: String,
     /// The version that decided.
     pub epoch: PolicyEpoch,
-    /// Who was chosen.
+    /// The chosen agent.
     pub chosen: AgentId,
-    /// Who could be, in order of their ids.
+    /// The candidates, ordered by id.
     pub endpoints: Vec<Seen>,
-    /// How it ended; none while it is under way.
+    /// The outcome; `None` while the attempt is in flight.
     pub ended: Option<Ended>,
 }
 
-/// What an agent is chosen for.
+/// The kind of work that a policy routes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+// RENAME: WorkKind
 pub enum Work {
-    /// A call that the node was asked for.
+    /// A call that this node received.
     #[default]
     Call,
     /// A task of a shard that the node leads.
@@ -46,40 +48,43 @@ impl std::fmt::Display for Work {
     }
 }
 
-/// An endpoint as the policy was shown it.
+/// An endpoint as the policy saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: EndpointSnapshot
 pub struct Seen {
-    /// Who.
+    /// The agent.
     pub agent: AgentId,
-    /// How many at once it takes.
+    /// The agent's maximum concurrency.
     pub capacity: u32,
-    /// What it had in hand, as far as the node that decided knew.
+    /// The agent's work in flight, as known to the deciding node.
     pub in_flight: i64,
-    /// What gossip said of it.
+    /// The latest load sample from gossip.
     pub reading: LoadReading,
 }
 
-/// How an attempt ended.
+/// The duration and outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: FinishedAttempt
 pub struct Ended {
-    /// How long it took, microseconds; 0 where nothing was begun.
+    /// The duration, microseconds; 0 if the attempt never started.
     pub took_us: u64,
-    /// In what.
+    /// The outcome.
     pub how: How,
 }
 
-/// In what an attempt ended.
+/// The outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+// RENAME: AttemptOutcome
 pub enum How {
-    /// An answer.
+    /// The agent replied.
     Ok,
-    /// An error.
+    /// The agent failed.
     Error,
-    /// No answer in time.
+    /// The attempt timed out.
     Timeout,
-    /// There was no room.
+    /// The agent had no free capacity.
     Refused,
-    /// Nobody wanted it any more.
+    /// The attempt was no longer needed.
     Unused,
 }

@@ -1,8 +1,7 @@
-//! How far a watcher has come: a position in the log of each group. Nodes bring the
-//! events of one group in one order, and those of different groups as they come, so
-//! that one number would not say what was seen.
+//! The resume position of an event stream: one log position per group. Nodes deliver each group's
+//! events in order but interleave groups freely, so a single number would not be enough.
 //!
-//! As text `group-index.ordinal`, joined by `_`, by group; opaque to users.
+//! The text form is `group-index.ordinal` for each group in order, joined by `_`; opaque to users.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,36 +11,39 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::id::{BadId, GroupId, Index};
 
-/// An event's place in its group's log: its entry, and its ordinal within the entry.
+/// An event's position in its group's log: the entry's index and the ordinal within the entry.
+// RENAME: EventPosition
 pub type Place = (Index, u32);
 
-/// A place in each group's log, or none of it yet.
+/// The position of the last seen event in each group that has had one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME: EventRevision
 pub struct Revision(BTreeMap<GroupId, Place>);
 
 impl Revision {
-    /// Up to where this group's events were seen.
+    /// The position of the group's last seen event.
     pub fn at(&self, group: GroupId) -> Option<Place> {
         self.0.get(&group).copied()
     }
 
-    /// This group's events were seen up to here; never back.
-    pub fn advance(&mut self, group: GroupId, place: Place) {
-        let seen = self.0.entry(group).or_insert(place);
-        *seen = (*seen).max(place);
+    /// Advances the group's position. The position never moves back.
+    pub fn advance(&mut self, group: GroupId, position: Place) {
+        let seen = self.0.entry(group).or_insert(position);
+        *seen = (*seen).max(position);
     }
 
-    /// Each group that has been seen, with its place.
+    /// Each group's position.
+    // RENAME: positions
     pub fn places(&self) -> impl Iterator<Item = (GroupId, Place)> {
-        self.0.iter().map(|(group, place)| (*group, *place))
+        self.0.iter().map(|(group, position)| (*group, *position))
     }
 }
 
 impl fmt::Display for Revision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (GroupId(group), (index, ordinal))) in self.0.iter().enumerate() {
-            let joint = if at == 0 { "" } else { "_" };
-            write!(f, "{joint}{group}-{index}.{ordinal}")?;
+            let separator = if at == 0 { "" } else { "_" };
+            write!(f, "{separator}{group}-{index}.{ordinal}")?;
         }
         Ok(())
     }
@@ -50,19 +52,19 @@ impl fmt::Display for Revision {
 impl FromStr for Revision {
     type Err = BadId;
     fn from_str(text: &str) -> Result<Self, BadId> {
-        let place = |part: &str| {
-            let (group, place) = part.split_once('-')?;
-            let (index, ordinal) = place.split_once('.')?;
+        let position = |part: &str| {
+            let (group, position) = part.split_once('-')?;
+            let (index, ordinal) = position.split_once('.')?;
             let number = |digits: &str| digits.bytes().all(|byte| byte.is_ascii_digit());
             if ![group, index, ordinal].into_iter().all(number) {
                 return None;
             }
-            let place = (Index(index.parse().ok()?), ordinal.parse().ok()?);
-            Some((GroupId(group.parse().ok()?), place))
+            let position = (Index(index.parse().ok()?), ordinal.parse().ok()?);
+            Some((GroupId(group.parse().ok()?), position))
         };
-        let places: Option<Vec<_>> = text.split('_').map(place).collect();
+        let places: Option<Vec<_>> = text.split('_').map(position).collect();
         let revision = places.map(|places| Self(places.into_iter().collect()));
-        // One text for each revision, so that texts can be compared.
+        // Accept only the canonical form, so that revisions can be compared as text.
         revision
             .filter(|revision| revision.to_string() == text)
             .ok_or_else(|| BadId { kind: "revision", text: text.to_owned() })
@@ -86,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_survives_text_and_other_text_is_refused() {
+    fn revision_round_trips_and_rejects_non_canonical_text() {
         let mut revision = Revision::default();
         revision.advance(GroupId(2), (Index(u64::MAX), 7));
         revision.advance(GroupId(0), (Index(12), 0));

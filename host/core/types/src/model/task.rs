@@ -1,4 +1,4 @@
-//! A task as submitted, and the words for what becomes of it.
+//! Task specifications, payloads and states.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,10 +10,10 @@ use crate::agent::Wanted;
 use crate::id::{Digest, TraceId};
 use crate::time::Time;
 
-/// The namespace of whoever names none.
+/// The namespace of a request that names none.
 pub const NAMESPACE_DEFAULT: &str = "default";
 
-/// Content of a task or of its result: small inside the record, large by digest.
+/// A task's input or result: inline if small, a blob reference if large.
 ///
 /// In JSON `{"text": …}`, `{"base64": …}` or `{"blob": sha256, "size": bytes}`.
 #[derive(Clone, PartialEq, Eq)]
@@ -22,9 +22,9 @@ pub enum Payload {
     Inline(Bytes),
     /// A blob of the cluster, at most `BLOB_BYTES_MAX`.
     Blob {
-        /// Its SHA-256.
+        /// The blob's SHA-256.
         digest: Digest,
-        /// Its length, bytes.
+        /// The blob's length, bytes.
         size: u64,
     },
 }
@@ -122,35 +122,35 @@ impl<'de> Deserialize<'de> for Payload {
     }
 }
 
-/// The four timeouts of a task, milliseconds; absent means the queue's default (section 8 of the design).
+/// A task's four timeouts, milliseconds. An absent timeout takes the queue's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Timeouts {
-    /// Submitted to first leased.
+    /// From submission to the first lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queue_ms: Option<u64>,
-    /// Leased to started by its agent.
+    /// From the lease to the start of the attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_ms: Option<u64>,
-    /// Between two signs of life of a lease: the lease's term.
+    /// Between two heartbeats: the lease's TTL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub heartbeat_ms: Option<u64>,
-    /// Started to finished, one attempt.
+    /// From the start to the end of one attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub run_ms: Option<u64>,
 }
 
-/// What follows a failed attempt: exponential back-off with jitter, then the dead letters.
+/// A task's retry policy: exponential backoff with jitter, then the dead-letter state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Retry {
-    /// Failed attempts after which the task is a dead letter. Attempts lost to a dead node do not count.
+    /// Failed attempts before the task is dead-lettered. Attempts lost with a node do not count.
     pub attempts_max: u32,
-    /// Wait after the first failure, milliseconds; doubles with each.
+    /// Backoff after the first failure, milliseconds. Each further failure doubles it.
     pub backoff_ms: u64,
-    /// Longest wait, milliseconds.
+    /// Maximum backoff, milliseconds.
     pub backoff_max_ms: u64,
-    /// Share of the wait drawn at random, parts in a million.
+    /// The randomised share of the backoff, parts per million.
     pub jitter_ppm: u32,
 }
 
@@ -160,59 +160,60 @@ impl Default for Retry {
     }
 }
 
-/// A task as its owner describes it (task record v1, section 8 of the design).
+/// A task as its submitter describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TaskSpec {
-    /// Whose it is; the scope of its idempotency key.
+    /// The task's namespace, which also scopes its idempotency key.
     pub namespace: String,
-    /// The queue it waits in.
+    /// The queue that the task waits in.
     pub queue: String,
-    /// All of these its agent must have.
+    /// The capabilities that the agent must have.
     pub capabilities: Vec<String>,
     /// Media type of the input.
     pub content_type: String,
-    /// What to work on.
+    /// The task's input.
     pub input: Payload,
     /// 0–9; higher goes first.
     pub priority: u8,
-    /// Not leased before this ledger time.
+    /// The earliest ledger time at which the task may be leased.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_before: Option<Time>,
-    /// A dead letter if unfinished at this ledger time.
+    /// The ledger time at which an unfinished task is dead-lettered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Time>,
-    /// Its timeouts.
+    /// The task's timeouts.
     pub timeouts: Timeouts,
-    /// What follows a failure.
+    /// The task's retry policy.
     pub retry: Retry,
-    /// The same key with the same body is the same task; with another body a conflict.
-    /// Kept as long as the task's record.
+    /// A key that deduplicates submissions for as long as the task's record is retained. Reusing
+    /// the key with a different spec is a conflict.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
-    /// Free labels.
+    /// Free-form labels.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// The trace it belongs to.
+    /// The task's trace id.
     pub trace: TraceId,
-    /// How long its finished record is kept, milliseconds.
+    /// Time for which the record of a finished task is retained, milliseconds.
     pub retention_ms: u64,
-    /// Whoever works on it finds the same, byte for byte.
+    /// Whether every agent produces the same result, byte for byte.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub deterministic: bool,
-    /// So many nodes that work on it may lie: its result is what one more than that have found, each by
-    /// itself, of at most twice as many and one. With 0 whoever has it is believed.
+    /// The number N of Byzantine nodes to tolerate. The task needs N+1 matching results from
+    /// different nodes, out of at most 2N+1. With 0, the first result is accepted.
     #[serde(skip_serializing_if = "is_zero")]
     pub liars_max: u8,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for it")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_zero(number: &u8) -> bool {
     *number == 0
 }
 
 impl TaskSpec {
-    /// What the task asks of its agent.
+    /// The conditions that the task's agent must meet.
+    // RENAME: requirements
     pub fn wanted(&self) -> Wanted {
         Wanted {
             namespace: self.namespace.clone(),
@@ -221,7 +222,7 @@ impl TaskSpec {
         }
     }
 
-    /// Whether it says what programs below feature level 9 cannot read.
+    /// Whether the spec uses result comparison, which binaries below feature level 9 cannot decode.
     pub const fn is_compared(&self) -> bool {
         self.deterministic || self.liars_max > 0
     }
@@ -253,17 +254,17 @@ impl Default for TaskSpec {
     }
 }
 
-/// A task on its way into the log.
+/// A task submission, as proposed to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {
-    /// What its owner asked for.
+    /// The submitted task.
     pub spec: TaskSpec,
-    /// Where the owner gave no idempotency key, the accepting node's own, so that the node may
-    /// propose again after a lost leader without submitting twice: (node, incarnation, count).
+    /// The accepting node's id, incarnation and a counter. For a task without an idempotency key,
+    /// this lets the node retry after a leader change without submitting twice.
     pub nonce: (u64, u64, u64),
 }
 
-/// Where a task stands.
+/// A task's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TaskState {
@@ -320,7 +321,7 @@ mod tests {
     use crate::cbor;
 
     #[test]
-    fn a_spec_survives_cbor() {
+    fn spec_round_trips_through_cbor() {
         let spec = TaskSpec {
             input: Payload::Blob { digest: Digest::of(b"x"), size: 1 },
             labels: BTreeMap::from([("a".to_owned(), "b".to_owned())]),
@@ -330,15 +331,15 @@ mod tests {
         assert_eq!(cbor::decode::<TaskSpec>(&bytes, 4096).ok(), Some(spec));
     }
 
-    /// Programs below feature level 9 know neither field.
+    /// Binaries below feature level 9 reject both fields.
     #[test]
-    fn a_spec_says_that_it_is_compared_only_where_it_is() {
-        let of = |deterministic, liars_max| {
-            let spec = TaskSpec { deterministic, liars_max, ..TaskSpec::default() };
-            let told = cbor::encode(&spec);
+    fn comparison_fields_are_encoded_only_when_set() {
+        let of = |deterministic, byzantine| {
+            let spec = TaskSpec { deterministic, liars_max: byzantine, ..TaskSpec::default() };
+            let encoded = cbor::encode(&spec);
             let names = ["deterministic", "liars_max"];
             let names =
-                names.map(|name| told.windows(name.len()).any(|part| part == name.as_bytes()));
+                names.map(|name| encoded.windows(name.len()).any(|part| part == name.as_bytes()));
             (spec.is_compared(), names)
         };
         assert_eq!(of(false, 0), (false, [false, false]));
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_asks_for_its_capabilities_and_is_not_printed_whole() {
+    fn requirements_list_capabilities_and_debug_hides_payloads() {
         let spec = TaskSpec {
             namespace: "a".to_owned(),
             capabilities: vec!["b".to_owned(), "a".to_owned()],
@@ -360,11 +361,11 @@ mod tests {
     }
 
     #[test]
-    fn states_are_told_as_they_are_filtered_by() {
-        let told = TaskState::ALL.map(|state| state.to_string());
-        let words = ["queued", "leased", "retrying", "completed", "dead-letter", "cancelled"];
-        assert_eq!(told, words);
-        let last = TaskState::ALL.map(TaskState::is_final);
-        assert_eq!(last, [false, false, false, true, true, true]);
+    fn states_display_as_their_filter_names() {
+        let encoded = TaskState::ALL.map(|state| state.to_string());
+        let names = ["queued", "leased", "retrying", "completed", "dead-letter", "cancelled"];
+        assert_eq!(encoded, names);
+        let is_final = TaskState::ALL.map(TaskState::is_final);
+        assert_eq!(is_final, [false, false, false, true, true, true]);
     }
 }

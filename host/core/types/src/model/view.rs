@@ -1,4 +1,4 @@
-//! What the doors show: plain records, the same in JSON and CBOR.
+//! Read-only records that the API returns, with the same shape in JSON and CBOR.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::{AgentSpec, LoadReading, Wanted};
-use crate::finding::Finding;
+use crate::attestation::Finding;
 use crate::id::{
     AgentId, Digest, GroupId, Incarnation, Index, NodeId, PolicyEpoch, TaskId, Term, Token, TraceId,
 };
@@ -14,86 +14,86 @@ use crate::rollout::{RolloutView, Step};
 use crate::task::{Payload, TaskSpec, TaskState};
 use crate::time::Time;
 
-/// The answer to one submission.
+/// The result of one submission.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submitted {
     /// The task.
     pub id: TaskId,
-    /// Whether the idempotency key had already made it.
+    /// Whether a task with this idempotency key already existed.
     pub existed: bool,
 }
 
-/// A task as it stands.
+/// A task's current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskView {
-    /// Its id.
+    /// The task's id.
     pub id: TaskId,
     /// As submitted.
     pub spec: TaskSpec,
-    /// Where it stands.
+    /// The lifecycle state.
     pub state: TaskState,
-    /// Leases given so far.
+    /// Leases granted so far.
     pub attempts: u32,
     /// Failures reported so far.
     pub failures: u32,
-    /// Who holds it now.
+    /// The current lease.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub lease: Option<LeaseView>,
-    /// What it produced.
+    /// The result, once the task has completed.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub result: Option<Payload>,
-    /// Why it failed last.
+    /// The latest failure's reason.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub error: Option<String>,
     /// Ledger time of submission.
     pub created: Time,
-    /// Ledger time of its end.
+    /// Ledger time at which the task finished.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub finished: Option<Time>,
-    /// What several nodes have found, where results are compared.
+    /// The attested results, for a task whose results are compared.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub found: Vec<Finding>,
 }
 
 impl TaskView {
-    /// Whether the task has another result than this node has found.
+    /// Whether the task's accepted result differs from this attested one.
     pub fn is_outvoted(&self, finding: &Finding) -> bool {
         self.result.as_ref().is_some_and(|result| result.digest() != finding.result)
     }
 }
 
-/// A lease as its holder or an onlooker sees it.
+/// A task lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseView {
     /// The task.
     pub task: TaskId,
-    /// Who holds it.
+    /// The lease holder.
     pub agent: AgentId,
-    /// Which life of the holder.
+    /// The holder's incarnation.
     pub incarnation: Incarnation,
-    /// Must accompany every renewal, completion and failure.
+    /// The fencing token, which must accompany every renewal, completion and failure.
     pub token: Token,
     /// The policy that chose the holder.
     pub policy_epoch: PolicyEpoch,
-    /// The lease ends this long after its last sign of life, milliseconds.
+    /// The lease expires this long after its last renewal, milliseconds.
     pub term_ms: u64,
-    /// Which attempt, from 1.
+    /// The attempt number, from 1.
     pub attempt: u32,
 }
 
-/// A lease with the work itself, as a worker takes it.
+/// A lease together with its task, as handed to a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseGrant {
     /// The lease.
     pub lease: LeaseView,
-    /// The work.
+    /// The task.
     pub spec: TaskSpec,
 }
 
 /// One routing decision, for `why`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
-    /// Who was chosen.
+    /// The chosen agent.
     pub agent: AgentId,
     /// The policy epoch that chose.
     pub policy_epoch: PolicyEpoch,
@@ -101,59 +101,60 @@ pub struct Decision {
     pub policy: String,
     /// Whether the native fallback answered because the component could not.
     pub fallback: bool,
-    /// How many agents could have been chosen.
+    /// The number of eligible agents.
     pub candidates: u32,
-    /// What the policy knew of the chosen one.
+    /// The chosen agent's load as the policy saw it.
     pub reading: LoadReading,
     /// The token of the lease that followed.
     pub token: Token,
     /// Ledger time.
     pub at: Time,
-    /// How that attempt ended, once it has.
+    /// The attempt's outcome, once known.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub ended: Option<String>,
 }
 
 /// The history of a task's routing, oldest first; bounded to the last 16 attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: RoutingHistory
 pub struct Why {
     /// The task.
     pub task: TaskId,
-    /// Its trace.
+    /// The task's trace id.
     pub trace: TraceId,
-    /// Why it waits, where it waits.
+    /// The reason why the task is waiting, if it is.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub waits: Option<String>,
     /// The decisions.
     pub decisions: Vec<Decision>,
 }
 
-/// Some tasks, in order of their ids.
+/// A page of tasks, ordered by id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskPage {
     /// The tasks.
     pub tasks: Vec<TaskView>,
-    /// Pass it to see what follows; absent at the end.
+    /// The cursor for the next page; absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub cursor: Option<String>,
     /// Tasks by state, over all tasks of the namespace.
     pub counts: BTreeMap<TaskState, u64>,
-    /// Read without asking the leader: may be old.
+    /// Whether the read skipped the leader and may be stale.
     pub stale: bool,
 }
 
-/// An agent of record with what gossip says of it.
+/// A registered agent and its load.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentView {
-    /// Its id.
+    /// The agent's id.
     pub id: AgentId,
-    /// Its life.
+    /// The agent's incarnation.
     pub incarnation: Incarnation,
     /// As registered.
     pub spec: AgentSpec,
-    /// Leases it holds, from the ledger.
+    /// The number of leases that the agent holds, according to the ledger.
     pub leases: u32,
-    /// Newest reading, if any has come.
+    /// The latest load sample from gossip, if any.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub reading: Option<LoadReading>,
 }
@@ -163,17 +164,17 @@ pub struct AgentView {
 pub struct MemberView {
     /// The node.
     pub node: NodeId,
-    /// Its name in the cluster file.
+    /// The node's configured name.
     pub name: String,
-    /// Its libp2p peer id.
+    /// The node's libp2p peer id.
     pub peer: String,
-    /// Where it listens.
+    /// The address on which the node listens for peers.
     pub address: String,
-    /// Its HTTP door, as it says of itself.
+    /// The HTTP API address that the node advertises.
     pub api: Option<String>,
     /// `alive`, `suspect` or `down`.
     pub status: String,
-    /// Its life.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
 }
 
@@ -182,40 +183,40 @@ pub struct MemberView {
 pub struct GroupView {
     /// The group.
     pub group: GroupId,
-    /// Who leads it, as this node knows.
+    /// The leader, as known to this node.
     pub leader: Option<NodeId>,
     /// The term.
     pub term: Term,
-    /// Voters; of both sets while they change.
+    /// The voters. During joint consensus, both sets.
     pub voters: Vec<NodeId>,
-    /// Those that follow without a vote.
+    /// The non-voting members.
     #[serde(default)]
     pub learners: Vec<NodeId>,
     /// Last applied entry.
     pub applied_index: Index,
-    /// Digest of the state's content there; equal on every replica at one index.
+    /// The state digest at that index. Replicas at the same index have the same digest.
     pub state_digest: Digest,
 }
 
-/// What one node says of itself, for `cluster`.
+/// One node's status, for `cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeView {
     /// The node.
     pub node: NodeId,
-    /// Its groups.
+    /// The node's groups.
     pub groups: Vec<GroupView>,
     /// The feature level that the cluster has agreed on, as this node has applied it.
     #[serde(default = "first_level")]
     pub feature_level: u32,
-    /// The highest that this node's program knows.
+    /// The highest feature level that this node's binary supports.
     #[serde(default = "first_level")]
     pub knows_level: u32,
-    /// By slot: `ready`, or why the native fallback runs here in the place of what the log has.
+    /// Per slot: `ready`, or the reason why this node runs the native fallback instead.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<String, String>,
 }
 
-/// That of programs which say nothing of levels.
+/// The level of binaries that predate feature levels.
 const fn first_level() -> u32 {
     1
 }
@@ -223,13 +224,13 @@ const fn first_level() -> u32 {
 /// A policy slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyView {
-    /// Where it is plugged in, e.g. `balancer`.
+    /// The slot's name, e.g. `balancer`.
     pub slot: String,
-    /// What is plugged in.
+    /// The active policy's name.
     pub name: String,
     /// The component.
     pub digest: Digest,
-    /// Its activation.
+    /// The active policy's epoch.
     pub epoch: PolicyEpoch,
     /// The log index that activated it; every replica switched there.
     pub index: Index,
@@ -239,39 +240,40 @@ pub struct PolicyView {
     pub nodes: BTreeMap<NodeId, String>,
     /// Assignments made under each epoch so far.
     pub decisions: BTreeMap<PolicyEpoch, u64>,
-    /// What is on its way into the slot, or soaks in it.
+    /// The rollout in a canary stage or soak period, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutView>,
-    /// What befell the slot, the newest last.
+    /// The slot's rollout history, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<Step>,
 }
 
-/// A routed request, never logged.
+/// A call: a request that is routed to an agent and never written to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallSpec {
-    /// Whose it is.
+    /// The call's namespace.
     pub namespace: String,
-    /// All of these its agent must have.
+    /// The capabilities that the agent must have.
     pub capabilities: Vec<String>,
     /// Media type of the body.
     pub content_type: String,
     /// At most `CALL_BYTES_MAX`.
     pub body: Bytes,
-    /// Within this span, milliseconds, the caller has an answer or a typed error.
+    /// The timeout, milliseconds. The caller gets a reply or a typed error by then.
     pub deadline_ms: u64,
     /// Whether an attempt that may have run can be repeated when its node dies.
     pub idempotent: bool,
-    /// The trace it belongs to.
+    /// The call's trace id.
     pub trace: TraceId,
-    /// Calls of one key go to one agent, where the policy keeps them together. Read by the node that
-    /// routes the call, and not sent on.
+    /// The affinity key. A policy that supports affinity sends calls with equal keys to one agent.
+    /// Only the routing node reads the key; it is not forwarded.
     #[serde(skip)]
     pub key: Option<String>,
 }
 
 impl CallSpec {
-    /// What the call asks of its agent.
+    /// The conditions that the call's agent must meet.
+    // RENAME: requirements
     pub fn wanted(&self) -> Wanted {
         Wanted {
             namespace: self.namespace.clone(),
@@ -281,16 +283,16 @@ impl CallSpec {
     }
 }
 
-/// One step of a call's answer.
+/// An item of a call's reply stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CallEvent {
-    /// More of the reply.
+    /// A chunk of the reply body.
     Chunk(Bytes),
-    /// The end, with who answered.
+    /// The end of the reply.
     Done {
         /// The agent.
         agent: AgentId,
-        /// The policy epoch that chose it.
+        /// The policy epoch that chose the agent.
         policy_epoch: PolicyEpoch,
         /// Attempts made, from 1.
         attempts: u32,
@@ -302,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_asks_for_its_capabilities_in_its_namespace() {
+    fn call_requirements_list_capabilities_and_namespace() {
         let call = CallSpec {
             namespace: "a".to_owned(),
             capabilities: vec!["b".to_owned(), "a".to_owned()],

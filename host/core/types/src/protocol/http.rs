@@ -1,35 +1,34 @@
-//! Bodies of the HTTP door `/v1`, spoken by `api` and `client` alike. Records of
-//! `view` and `task` cross as they are; here stand the wrappers around them.
+//! Request and response bodies of the HTTP API `/v1`, shared by `api` and `client`. The records in
+//! `view` and `task` are sent unchanged, and this module defines the wrappers around them.
 
 use serde::{Deserialize, Serialize};
 
 use crate::agent::LoadReading;
 use crate::id::{AgentId, Digest, Incarnation, PolicyEpoch, Token, TraceId};
 use crate::kv::{KvRecord, LeaseId, LeaseInfo, Op, OpDone, RangePage, Revision, SeatInfo, Value};
+pub use crate::limits::DEADLINE_MS_MAX;
 use crate::plugin::AuditEntry;
 use crate::problem::Problem;
+use crate::progress::Progress;
 use crate::replay::Recorded;
 use crate::rollout::{Arm, Plan};
 use crate::task::{NAMESPACE_DEFAULT, Payload, TaskSpec};
 use crate::view::{
     AgentView, LeaseGrant, MemberView, NodeView, PolicyView, Submitted, TaskView, Why,
 };
-use crate::word::Progress;
 
-/// Milliseconds within which the caller wants an answer or a typed error.
+/// The request's timeout, milliseconds. The node sends a response or a typed error by then.
 pub const HEADER_DEADLINE_MS: &str = "quorate-deadline-ms";
 /// The agent that answered a call.
 pub const HEADER_AGENT: &str = "quorate-agent";
-/// The policy epoch that chose it.
+/// The policy epoch that chose the agent.
 pub const HEADER_POLICY_EPOCH: &str = "quorate-policy-epoch";
 /// Attempts that the call took, from 1.
 pub const HEADER_ATTEMPTS: &str = "quorate-attempts";
 /// The trace that a request belongs to.
 pub const HEADER_TRACE: &str = "quorate-trace";
-/// The longest deadline or wait that a request may ask for, milliseconds.
-pub const DEADLINE_MS_MAX: u64 = 300_000;
 
-/// Several tasks at once: `POST /v1/tasks`.
+/// A batch of tasks: `POST /v1/tasks`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SubmitMany {
@@ -37,47 +36,50 @@ pub struct SubmitMany {
     pub tasks: Vec<TaskSpec>,
 }
 
-/// What became of one task of several.
+/// The outcome for one task of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SubmitOutcome {
-    /// It is in the log.
+    /// The task is committed.
     Submitted(Submitted),
-    /// It is not.
+    /// The submission failed.
     Problem(Problem),
 }
 
-/// The answer to [`SubmitMany`], in its order.
+/// The response to [`SubmitMany`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubmittedMany {
-    /// One a task.
+    /// One outcome per task, in request order.
     pub tasks: Vec<SubmitOutcome>,
 }
 
-/// A task, and whether the read may be old.
+/// The response to `GET /v1/tasks/{id}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: TaskResponse
 pub struct TaskAnswer {
     /// The task.
     #[serde(flatten)]
     pub task: TaskView,
-    /// Read without asking the leader.
+    /// Whether the read skipped the leader and may be stale.
     pub stale: bool,
 }
 
-/// How far a task is.
+/// The response to `GET /v1/tasks/{id}/progress`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: ProgressResponse
 pub struct ProgressAnswer {
-    /// As its agent last said; none where it says nothing.
+    /// The agent's latest report, if any.
     pub progress: Option<Progress>,
 }
 
-/// The answer to `GET /v1/tasks/{id}/why`.
+/// The response to `GET /v1/tasks/{id}/why`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: WhyResponse
 pub struct WhyAnswer {
     /// The routing history.
     #[serde(flatten)]
     pub why: Why,
-    /// Read without asking the leader.
+    /// Whether the read skipped the leader and may be stale.
     #[serde(default)]
     pub stale: bool,
 }
@@ -86,55 +88,56 @@ fn namespace_default() -> String {
     NAMESPACE_DEFAULT.to_owned()
 }
 
-/// An outside worker presents itself: `POST /v1/agents`.
+/// An external worker's registration: `POST /v1/agents`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Register {
-    /// Whose it is.
+    /// The worker's namespace.
     #[serde(default = "namespace_default")]
     pub namespace: String,
-    /// Unique in its namespace; the same name again is a new life that fences the old one.
+    /// A name unique in the namespace. Reusing a name fences the previous incarnation.
     pub name: String,
-    /// What it can do.
+    /// The worker's capabilities.
     pub capabilities: Vec<String>,
-    /// How many leases it can hold at once.
+    /// Maximum concurrent leases.
     pub slots: u32,
 }
 
-/// The answer to [`Register`].
+/// The response to [`Register`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registered {
     /// The agent.
     pub id: AgentId,
-    /// Its life, to be named in all that it says.
+    /// The incarnation, which the worker must send with its later requests.
     pub incarnation: Incarnation,
 }
 
-/// A sign of life: `POST /v1/agents/{id}/heartbeat`.
+/// A worker's heartbeat: `POST /v1/agents/{id}/heartbeat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: Heartbeat
 pub struct Beat {
-    /// Its life.
+    /// The worker's incarnation.
     pub incarnation: Incarnation,
-    /// How it fares, where it says so.
+    /// The worker's current load, if reported.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub reading: Option<LoadReading>,
 }
 
-/// Ask for work: `POST /v1/agents/{id}/leases`.
+/// A long poll for work: `POST /v1/agents/{id}/leases`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Take {
-    /// Its life.
+    /// The worker's incarnation.
     pub incarnation: Incarnation,
     /// Leases wanted, at least 1.
     #[serde(default = "one")]
     pub max: u32,
-    /// How long to wait for the first, milliseconds, at most `DEADLINE_MS_MAX`.
+    /// Time to wait for the first lease, milliseconds, at most `DEADLINE_MS_MAX`.
     #[serde(default)]
     pub wait_ms: u64,
-    /// The tokens of all leases that the worker knows to hold. One that it holds of record and does
-    /// not name, since the answer that told of it was lost, is told again. Absent: not said.
+    /// Tokens of all leases that the worker knows about. If set, the node resends any other lease
+    /// of the worker, which recovers from a lost response.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub holding: Option<Vec<Token>>,
 }
@@ -147,14 +150,14 @@ const fn yes() -> bool {
     true
 }
 
-/// The answer to [`Take`]; empty when the wait ended.
+/// The response to [`Take`]; empty if the wait timed out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leases {
-    /// The work.
+    /// The leased tasks.
     pub leases: Vec<LeaseGrant>,
 }
 
-/// Keep a lease: `POST /v1/tasks/{id}/renew`.
+/// A lease renewal: `POST /v1/tasks/{id}/renew`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Renew {
@@ -162,151 +165,155 @@ pub struct Renew {
     pub token: Token,
 }
 
-/// The answer to [`Renew`].
+/// The response to [`Renew`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewed {
-    /// The term that begins now, milliseconds.
+    /// The lease's TTL from now, milliseconds.
     pub term_ms: u64,
 }
 
-/// Finish a task: `POST /v1/tasks/{id}/complete`.
+/// A task's completion: `POST /v1/tasks/{id}/complete`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Complete {
     /// The lease's token.
     pub token: Token,
-    /// What came of it.
+    /// The task's result.
     #[serde(default)]
     pub result: Payload,
 }
 
-/// Report a failed attempt: `POST /v1/tasks/{id}/fail`.
+/// A failed attempt: `POST /v1/tasks/{id}/fail`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fail {
     /// The lease's token.
     pub token: Token,
-    /// Why.
+    /// The cause of the failure.
     pub reason: String,
-    /// Whether another attempt may do better.
+    /// Whether a retry may succeed.
     #[serde(default = "yes")]
     pub retry: bool,
 }
 
-/// The answer to `GET /v1/agents`.
+/// The response to `GET /v1/agents`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Agents {
     /// The agents.
     pub agents: Vec<AgentView>,
-    /// Read without asking the leader.
+    /// Whether the read skipped the leader and may be stale.
     #[serde(default)]
     pub stale: bool,
 }
 
-/// The answer to `GET /v1/members`.
+/// The response to `GET /v1/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     /// The members, as the answering node sees them.
     pub members: Vec<MemberView>,
 }
 
-/// The answer to `GET /v1/cluster`.
+/// The response to `GET /v1/cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     /// Every node that answered.
     pub nodes: Vec<NodeView>,
 }
 
-/// The answer to `GET /v1/policies`.
+/// The response to `GET /v1/policies`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policies {
     /// The slots.
     pub policies: Vec<PolicyView>,
-    /// Read without asking the leader.
+    /// Whether the read skipped the leader and may be stale.
     #[serde(default)]
     pub stale: bool,
 }
 
-/// The answer to `GET /v1/policies/{slot}/decisions`.
+/// The response to `GET /v1/policies/{slot}/decisions`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: PolicyDecisions
 pub struct Decisions {
-    /// Of the node that answers, the oldest first.
+    /// The responding node's decisions, oldest first.
     pub decisions: Vec<Recorded>,
 }
 
-/// The answer to `GET /v1/audit`.
+/// The response to `GET /v1/audit`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Audit {
-    /// The newest first.
+    /// The entries, newest first.
     pub entries: Vec<AuditEntry>,
 }
 
-/// The answer to `PUT /v1/blobs`.
+/// The response to `PUT /v1/blobs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
-    /// Its name.
+    /// The blob's digest, which identifies it.
     pub sha256: Digest,
-    /// Its length, bytes.
+    /// The blob's length, bytes.
     pub size: u64,
 }
 
-/// Give a slot a policy that is already there: `POST /v1/policies/{slot}` with a JSON body.
+/// A request to apply a built-in or stored policy: `POST /v1/policies/{slot}` with a JSON body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApplyPolicy {
-    /// A policy that ships with the node, by its name.
+    /// The name of a built-in policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub builtin: Option<String>,
     /// A component that the cluster holds as a blob.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<Digest>,
-    /// What to call it; a builtin has its own name.
+    /// The policy's display name. A built-in policy has its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Apply although a live member is not ready.
+    /// Apply even if a live member is not ready.
     pub force: bool,
-    /// Apply although it carries a language's engine and is slow.
+    /// Apply even if the component embeds a language runtime and is slow.
     pub allow_slow: bool,
-    /// Its way into the slot; at once where it is left out, and watched for a minute.
+    /// The rollout plan. The default activates at once and monitors for a minute.
     pub plan: Plan,
-    /// What it is opened with, as its own document says: JSON in a text, empty for none.
+    /// The policy's configuration: a string of JSON in the policy's own schema, or empty for none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub config: String,
 }
 
-/// The answer to `GET /v1/policies/{slot}/trial`.
+/// The response to `GET /v1/policies/{slot}/trial`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: CanaryReport
 pub struct Trial {
-    /// One a version, by epoch.
+    /// Statistics per policy version, ordered by epoch.
     pub arms: Vec<ArmView>,
 }
 
-/// How the calls went that a version of a policy decided.
+/// Statistics of the calls that one policy version routed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: VersionStatsView
 pub struct ArmView {
     /// The version.
     pub epoch: PolicyEpoch,
-    /// Choices that were its own, those included that it only says beside the other one.
+    /// Choices that the version made itself, including shadow choices.
     #[serde(default)]
     pub choices: u64,
-    /// Calls that ended; beyond 100,000 a node what is old counts half.
+    /// Finished calls. After 100,000 calls on a node, older calls count half.
     pub calls: u64,
-    /// Of these, calls that failed or ran out of time.
+    /// Finished calls that failed or timed out.
     pub errors: u64,
-    /// How often it failed, so that its native fallback had to answer.
+    /// Policy failures that the native fallback had to cover.
     pub traps: u64,
     /// Decisions in which the other version would have chosen another agent.
     pub differed: u64,
-    /// Microseconds; none without calls.
+    /// Median latency, microseconds; `None` without calls.
     pub p50_us: Option<u64>,
-    /// Microseconds; none without calls.
+    /// 99th percentile latency, microseconds; `None` without calls.
     pub p99_us: Option<u64>,
 }
 
 impl ArmView {
-    /// Of the calls of this epoch.
-    pub fn of(epoch: PolicyEpoch, arm: &Arm) -> Self {
-        let Arm { choices, calls, errors, traps, differed, ref latencies, nodes: _ } = *arm;
+    /// Summarises the statistics of one epoch.
+    // RENAME: new
+    pub fn of(epoch: PolicyEpoch, stats: &Arm) -> Self {
+        let Arm { choices, calls, errors, traps, differed, ref latencies, nodes: _ } = *stats;
         let (p50_us, p99_us) = (latencies.percentile(500_000), latencies.percentile(990_000));
         Self { epoch, choices, calls, errors, traps, differed, p50_us, p99_us }
     }
@@ -317,8 +324,8 @@ pub fn traceparent(trace: TraceId, span: u64) -> String {
     format!("00-{trace}-{span:016x}-01")
 }
 
-/// The trace that a `traceparent` header names. None where the header is malformed or its ids are
-/// zero, which the recommendation forbids.
+/// Parses the trace id from a `traceparent` header. Returns `None` if the header is malformed or an
+/// id is zero, which the recommendation forbids.
 pub fn trace_of(traceparent: &str) -> Option<TraceId> {
     let mut parts = traceparent.trim().split('-');
     let (version, trace, span) = (parts.next()?, parts.next()?, parts.next()?);
@@ -335,115 +342,117 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_traceparent_survives_and_nonsense_is_not_a_trace() {
+    fn traceparent_round_trips_and_rejects_malformed_headers() {
         let trace = TraceId(0xabcd);
         assert_eq!(trace_of(&traceparent(trace, 7)), Some(trace));
-        let told = traceparent(trace, 7);
-        let (future, wide) = (told.replacen("00", "ff", 1), told.replacen("00", "000", 1));
-        let (short, long) = (told.replace("07-", "7-"), told.replace("-01", "-001"));
-        let (unsaid, letters) = (told.replace("-01", ""), told.replace("07-", "0x-"));
+        let header = traceparent(trace, 7);
+        let (future, wide) = (header.replacen("00", "ff", 1), header.replacen("00", "000", 1));
+        let (short, long) = (header.replace("07-", "7-"), header.replace("-01", "-001"));
+        let (no_flags, letters) = (header.replace("-01", ""), header.replace("07-", "0x-"));
         let zeros = [traceparent(TraceId(0), 7), traceparent(trace, 0)];
-        for nonsense in ["", "00-abcd-1-01", &future, &wide, &short, &long, &unsaid, &letters]
+        for malformed in ["", "00-abcd-1-01", &future, &wide, &short, &long, &no_flags, &letters]
             .into_iter()
             .chain(zeros.iter().map(String::as_str))
         {
-            assert_eq!(trace_of(nonsense), None, "{nonsense}");
+            assert_eq!(trace_of(malformed), None, "{malformed}");
         }
     }
 
     #[test]
-    fn a_worker_that_names_no_namespace_is_of_the_default_one() {
+    fn registration_without_namespace_uses_the_default() {
         #[derive(Serialize)]
-        struct Said {
+        struct Body {
             name: String,
             capabilities: Vec<String>,
             slots: u32,
         }
-        let said = Said { name: "w".to_owned(), capabilities: Vec::new(), slots: 1 };
-        let register: Register =
-            crate::cbor::decode(&crate::cbor::encode(&said), 256).expect("the rest has defaults");
+        let body = Body { name: "w".to_owned(), capabilities: Vec::new(), slots: 1 };
+        let register: Register = crate::cbor::decode(&crate::cbor::encode(&body), 256)
+            .expect("other fields have defaults");
         assert_eq!((&*register.namespace, &*register.name), (NAMESPACE_DEFAULT, "w"));
     }
 }
 
-/// A key: `GET /v1/kv/{key}`.
+/// The response to `GET /v1/kv/{key}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: KvGetResponse
 pub struct KvGot {
     /// The key.
     #[serde(flatten)]
     pub record: KvRecord,
-    /// Watch after this revision to miss nothing.
+    /// The revision of the read. A watch that starts here misses no change.
     pub as_of: Revision,
-    /// Read without asking the leader.
+    /// Whether the read skipped the leader and may be stale.
     pub stale: bool,
 }
 
-/// Keys: `GET /v1/kv?prefix=`.
+/// The response to `GET /v1/kv?prefix=`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvPage {
     /// The keys.
     #[serde(flatten)]
     pub page: RangePage,
-    /// Read without asking the leader.
+    /// Whether the read skipped the leader and may be stale.
     pub stale: bool,
 }
 
-/// Acts on keys, each by itself: `POST /v1/kv:batch`.
+/// A batch of independent key operations: `POST /v1/kv:batch`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KvBatch {
-    /// At most `KV_ACTS_MAX`.
+    /// At most `KV_OPERATIONS_MAX`.
     pub ops: Vec<Op>,
 }
 
-/// What came of one act of a batch.
+/// The outcome of one operation in a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KvOutcome {
-    /// It was done.
+    /// The operation succeeded.
     Done(OpDone),
-    /// It was not.
+    /// The operation failed.
     Problem(Problem),
 }
 
-/// The answer to [`KvBatch`], in its order.
+/// The response to [`KvBatch`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvOutcomes {
-    /// One an act.
+    /// One outcome per operation, in request order.
     pub results: Vec<KvOutcome>,
 }
 
-/// The answer to `POST /v1/kv:txn`.
+/// The response to `POST /v1/kv:txn`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: TxnResponse
 pub struct TxnDone {
     /// Whether all conditions held.
     pub held: bool,
-    /// Of each act of the list that was done.
+    /// One result per operation of the branch that ran.
     pub results: Vec<OpDone>,
 }
 
-/// A lease, please: `POST /v1/leases`.
+/// A request for a lease: `POST /v1/leases`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
-    /// The first segment of what shall hang on it.
+    /// The partition key of the keys and locks that will be attached.
     pub segment: String,
-    /// It ends so long after its last sign of life, milliseconds.
+    /// The lease expires this long after its last keepalive, milliseconds.
     pub ttl_ms: u64,
 }
 
-/// Leases of a namespace.
+/// A page of a namespace's leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvLeases {
     /// The leases.
     pub leases: Vec<LeaseInfo>,
-    /// Where to go on, if there may be more.
+    /// The cursor for the next page, if there may be one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<LeaseId>,
 }
 
 impl KvLeases {
-    /// What came when at most `limit` were asked for.
+    /// Builds the page for a request with this `limit`.
     pub fn page(leases: Vec<LeaseInfo>, limit: u32) -> Self {
         let full = u32::try_from(leases.len()).is_ok_and(|count| count >= limit);
         let cursor = leases.last().filter(|_last| full).map(|info| info.lease);
@@ -451,36 +460,38 @@ impl KvLeases {
     }
 }
 
-/// Take a lock, or campaign in an election: `POST /v1/locks/{name}`, `/v1/elections/{name}`.
+/// A request to take a lock or win an election: `POST /v1/locks/{name}`, `/v1/elections/{name}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Acquire {
-    /// By this lease.
+    /// The lease that will hold the lock.
     pub lease: LeaseId,
-    /// How long to wait for it, milliseconds; then the place in the queue is given up.
+    /// Time to wait before leaving the queue, milliseconds.
     #[serde(default)]
     pub wait_ms: u64,
-    /// What to show while holding it.
+    /// The value to publish while holding the lock.
     #[serde(default)]
     pub value: Value,
 }
 
-/// A leader shows another value: `PUT /v1/elections/{name}`.
+/// An update of an election leader's value: `PUT /v1/elections/{name}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Proclaim {
-    /// By this lease.
+    /// The leader's lease.
     pub lease: LeaseId,
-    /// What to show.
+    /// The new value.
     pub value: Value,
 }
 
-/// A lock or an election, and since when it was looked at.
+/// The state of a lock or an election at one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: LockResponse
 pub struct SeatGot {
     /// The lock or the election.
     #[serde(flatten)]
+    // RENAME: lock
     pub seat: SeatInfo,
-    /// Watch after this revision to miss nothing.
+    /// The revision of the read. A watch that starts here misses no change.
     pub as_of: Revision,
 }

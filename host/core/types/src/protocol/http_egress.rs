@@ -1,32 +1,36 @@
-//! Requests that agents send beyond the cluster.
+//! HTTP requests that agents send to hosts outside the cluster.
 
 use bytes::Bytes;
 
-/// Most bytes of a body, either way.
+/// Maximum request or response body, bytes.
+// RENAME: EGRESS_BYTES_MAX
 pub const WEB_BYTES_MAX: usize = 8 << 20;
 
-/// A request to a host of the web.
+/// An outbound HTTP request.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: EgressRequest
 pub struct WebRequest {
     /// `GET`, `POST` and so on.
     pub method: String,
     /// `http://…` or `https://…`
     pub url: String,
-    /// By name and value.
+    /// Header names and values.
     pub headers: Vec<(String, String)>,
-    /// At most [`WEB_BYTES_MAX`].
+    /// At most [`EGRESS_BYTES_MAX`].
     pub body: Bytes,
-    /// Within this span, milliseconds, there is a response or a refusal.
+    /// The timeout, milliseconds.
+    // RENAME: timeout_ms
     pub within_ms: u64,
 }
 
-/// What came back, whatever its status.
+/// The response to an outbound request, with any status.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: EgressResponse
 pub struct WebResponse {
-    /// Its status.
+    /// The HTTP status.
     pub status: u16,
-    /// By name and value; what is no text is left out.
+    /// Header names and values. Values that are not text are omitted.
     pub headers: Vec<(String, String)>,
-    /// At most [`WEB_BYTES_MAX`].
+    /// At most [`EGRESS_BYTES_MAX`].
     pub body: Bytes,
 }

@@ -1,58 +1,58 @@
-//! Errors as the HTTP door tells them: `application/problem+json` (RFC 9457). A
-//! [`Refusal`] becomes one, and a client branches on its kind, never on its words.
+//! HTTP errors in the `application/problem+json` format (RFC 9457), and their construction from a
+//! [`RequestError`]. Clients branch on the kind, never on the message.
 
 use serde::{Deserialize, Serialize};
 
-use crate::door::Refusal;
+use crate::error::Refusal;
 use crate::id::TraceId;
 use crate::limits::{INLINE_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 
-/// What went wrong, in one word that programs branch on.
+/// The machine-readable kind of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ProblemKind {
-    /// The request itself is wrong.
+    /// The request is invalid.
     #[serde(rename = "urn:quorate:problem:invalid")]
     Invalid,
-    /// No token, or one that is not known.
+    /// The bearer token is missing or unknown.
     #[serde(rename = "urn:quorate:problem:unauthorized")]
     Unauthorized,
-    /// The request came by a host name that is not served here.
+    /// The request used a host name that this node does not serve.
     #[serde(rename = "urn:quorate:problem:forbidden")]
     Forbidden,
-    /// The cluster does not trust what was sent.
+    /// The cluster does not trust the submitted content.
     #[serde(rename = "urn:quorate:problem:denied")]
     Denied,
-    /// There is no such thing.
+    /// The resource does not exist.
     #[serde(rename = "urn:quorate:problem:not-found")]
     NotFound,
-    /// The route exists, for other methods.
+    /// The route does not support this method.
     #[serde(rename = "urn:quorate:problem:method-not-allowed")]
     MethodNotAllowed,
-    /// The state of things forbids it.
+    /// The request conflicts with the current state.
     #[serde(rename = "urn:quorate:problem:conflict")]
     Conflict,
-    /// Older than what is still kept.
+    /// The requested revision has been compacted.
     #[serde(rename = "urn:quorate:problem:compacted")]
     Compacted,
-    /// One act on keys of several first segments.
+    /// An atomic operation spans several partition keys.
     #[serde(rename = "urn:quorate:problem:across-segments")]
     Across,
-    /// Larger than a limit.
+    /// The request exceeds a size limit.
     #[serde(rename = "urn:quorate:problem:too-large")]
     TooLarge,
-    /// A queue is full; nothing was taken.
+    /// A queue is full. The request was not accepted.
     #[serde(rename = "urn:quorate:problem:busy")]
     Busy,
-    /// There is no room, and waiting makes none; nothing was taken.
+    /// A capacity is exhausted, and waiting will not help. The request was not accepted.
     #[serde(rename = "urn:quorate:problem:full")]
     Full,
-    /// A node broke its own rules; a bug to report.
+    /// The node hit an internal error, which is a bug.
     #[serde(rename = "urn:quorate:problem:internal")]
     Internal,
-    /// An agent could not do its work.
+    /// The agent failed.
     #[serde(rename = "urn:quorate:problem:agent")]
     Agent,
-    /// No quorum answers.
+    /// No quorum is reachable.
     #[serde(rename = "urn:quorate:problem:unavailable")]
     Unavailable,
     /// The deadline passed.
@@ -64,22 +64,22 @@ impl ProblemKind {
     /// The HTTP status and a title, the same for every problem of the kind.
     pub const fn status_and_title(self) -> (u16, &'static str) {
         match self {
-            Self::Invalid => (400, "The request is wrong"),
-            Self::Unauthorized => (401, "A token is needed"),
-            Self::Forbidden => (403, "Not served under this name"),
+            Self::Invalid => (400, "Invalid request"),
+            Self::Unauthorized => (401, "Authentication required"),
+            Self::Forbidden => (403, "Host name not allowed"),
             Self::Denied => (403, "Not trusted"),
             Self::NotFound => (404, "Not found"),
-            Self::MethodNotAllowed => (405, "Not with this method"),
-            Self::Conflict => (409, "In conflict with what is there"),
-            Self::Across => (400, "Not within one first segment"),
-            Self::Compacted => (410, "No longer kept"),
+            Self::MethodNotAllowed => (405, "Method not allowed"),
+            Self::Conflict => (409, "Conflict with the current state"),
+            Self::Across => (400, "Spans several partition keys"),
+            Self::Compacted => (410, "Revision compacted"),
             Self::TooLarge => (413, "Too large"),
-            Self::Busy => (429, "A queue is full"),
-            Self::Internal => (500, "A fault of the node"),
-            Self::Agent => (502, "The agent failed"),
+            Self::Busy => (429, "Queue full"),
+            Self::Internal => (500, "Internal error"),
+            Self::Agent => (502, "Agent failed"),
             Self::Unavailable => (503, "No quorum"),
-            Self::Timeout => (504, "Not in time"),
-            Self::Full => (507, "No room"),
+            Self::Timeout => (504, "Timed out"),
+            Self::Full => (507, "Capacity exhausted"),
         }
     }
 }
@@ -90,28 +90,28 @@ pub struct Problem {
     /// The kind, as a URN.
     #[serde(rename = "type")]
     pub kind: ProblemKind,
-    /// The kind in words.
+    /// A short description of the kind.
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// What happened here, and why.
+    /// The cause of this occurrence.
     pub detail: String,
-    /// What to try.
+    /// The suggested next step.
     #[serde(skip_serializing_if = "String::is_empty", default)]
     pub next: String,
-    /// The trace of the request that met it.
+    /// The trace id of the failed request.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub trace: Option<TraceId>,
-    /// When to try again, milliseconds.
+    /// Time to wait before a retry, milliseconds.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub retry_after_ms: Option<u64>,
-    /// The limit that was passed, bytes.
+    /// The exceeded limit, bytes.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub limit_bytes: Option<u64>,
 }
 
 impl Problem {
-    /// A problem of this kind; `detail` says what and why, `next` what to try.
+    /// Creates a problem with its cause (`detail`) and a suggested `next` step.
     pub fn new(kind: ProblemKind, detail: impl Into<String>, next: impl Into<String>) -> Self {
         let (status, title) = kind.status_and_title();
         Self {
@@ -128,23 +128,29 @@ impl Problem {
 }
 
 impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Self {
-        let detail = refusal.to_string();
-        match refusal {
+    fn from(error: Refusal) -> Self {
+        let detail = error.to_string();
+        match error {
             Refusal::Invalid(_) => Self::new(
                 ProblemKind::Invalid,
                 detail,
                 "correct the request; GET /v1 lists the routes",
             ),
-            Refusal::NotFound(_) => {
-                Self::new(ProblemKind::NotFound, detail, "list what there is, or check the id")
-            }
+            Refusal::NotFound(_) => Self::new(
+                ProblemKind::NotFound,
+                detail,
+                "check the id, or list the existing resources",
+            ),
             Refusal::Conflict(_) => {
-                Self::new(ProblemKind::Conflict, detail, "read the present state before you decide")
+                Self::new(ProblemKind::Conflict, detail, "read the current state before retrying")
             }
             Refusal::Busy { retry_after_ms, .. } => Self {
                 retry_after_ms: Some(retry_after_ms),
-                ..Self::new(ProblemKind::Busy, detail, "nothing was taken; wait and send it again")
+                ..Self::new(
+                    ProblemKind::Busy,
+                    detail,
+                    "the request was not accepted; wait and retry",
+                )
             },
             Refusal::Full { next, .. } => Self::new(ProblemKind::Full, detail, next),
             Refusal::Unavailable(_) => Self {
@@ -153,49 +159,51 @@ impl From<Refusal> for Problem {
                 ..Self::new(
                     ProblemKind::Unavailable,
                     detail,
-                    "send it again, to another node if there is one; GET /v1/cluster shows who leads",
+                    "retry, on another node if possible; check that a majority of voters is running",
                 )
             },
             Refusal::Timeout(_) => Self::new(
                 ProblemKind::Timeout,
                 detail,
-                "send it again, with a longer quorate-deadline-ms if it was short",
+                "retry, with a longer quorate-deadline-ms if the deadline was short",
             ),
             Refusal::Agent(_) => Self::new(
                 ProblemKind::Agent,
                 detail,
-                "check the input; GET /v1/agents shows who can do it",
+                "check the input; GET /v1/agents lists the agents and their capabilities",
             ),
             Refusal::TooLarge { limit, .. } => Self {
                 limit_bytes: Some(limit),
-                ..Self::new(ProblemKind::TooLarge, detail, smaller(limit))
+                ..Self::new(ProblemKind::TooLarge, detail, too_large_advice(limit))
             },
             Refusal::Across(_) => Self::new(
                 ProblemKind::Across,
                 detail,
-                "split it by the first segment of its keys, or put them under one",
+                "split the request by partition key (a key's first segment), or use one partition key",
             ),
             Refusal::Denied(_) => Self::new(
                 ProblemKind::Denied,
                 detail,
-                "GET /v1/audit has it on record; GET /v1/plugins shows whom the cluster trusts",
+                "GET /v1/audit records the denial; GET /v1/plugins lists the trusted publishers",
             ),
-            Refusal::Compacted(_) => {
-                Self::new(ProblemKind::Compacted, detail, "list again, then watch from now on")
-            }
+            Refusal::Compacted(_) => Self::new(
+                ProblemKind::Compacted,
+                detail,
+                "list again, then watch from the list's revision",
+            ),
         }
     }
 }
 
-/// What to do about something that is larger than this: a limit tells what it is for.
-fn smaller(limit: u64) -> &'static str {
+/// The next step for a `TooLarge` error. The limit's size identifies what was too large.
+fn too_large_advice(limit: u64) -> &'static str {
     const CONTENT: u64 = INLINE_BYTES_MAX as u64;
     const _: () = assert!(INLINE_BYTES_MAX == KV_VALUE_BYTES_MAX, "both are content");
     const _: () = assert!(KEY_BYTES_MAX < INLINE_BYTES_MAX, "names are shorter than content");
     match limit {
-        ..CONTENT => "give it a shorter one",
+        ..CONTENT => "use a shorter name",
         CONTENT => "store it with PUT /v1/blobs and refer to it by its sha256",
-        _whole => "split it, and send or ask for less at once",
+        _whole => "split the request into smaller ones",
     }
 }
 
@@ -205,12 +213,16 @@ mod tests {
     use crate::limits::{CALL_BYTES_MAX, COMMAND_BYTES_MAX, NAMESPACE_BYTES_MAX};
 
     #[test]
-    fn a_refusal_keeps_its_numbers_as_a_problem() {
+    fn problem_keeps_the_retry_delay_and_limit() {
         let busy = Refusal::Busy { what: "queue `a`".to_owned(), retry_after_ms: 70 };
         let problem = Problem::from(busy);
         assert_eq!((problem.status, problem.retry_after_ms), (429, Some(70)));
-        let away = Problem::from(Refusal::Unavailable("no leader".to_owned()));
-        assert_eq!((away.status, away.retry_after_ms), (503, Some(500)), "after an election");
+        let unavailable = Problem::from(Refusal::Unavailable("no leader".to_owned()));
+        assert_eq!(
+            (unavailable.status, unavailable.retry_after_ms),
+            (503, Some(500)),
+            "after an election"
+        );
         let large = Refusal::TooLarge { what: "input".to_owned(), got: 9, limit: 8 };
         let problem = Problem::from(large);
         assert_eq!((problem.status, problem.limit_bytes), (413, Some(8)));
@@ -218,13 +230,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_has_the_next_step_of_its_kind() {
+    fn too_large_advice_depends_on_the_limit() {
         let next = |limit: usize| {
             let limit = u64::try_from(limit).expect("small");
             Problem::from(Refusal::TooLarge { what: "it".to_owned(), got: limit + 1, limit }).next
         };
         for name in [KEY_BYTES_MAX, NAMESPACE_BYTES_MAX] {
-            assert!(next(name).contains("shorter"), "a name is no blob: {}", next(name));
+            assert!(next(name).contains("shorter"), "a name cannot be a blob: {}", next(name));
         }
         for content in [INLINE_BYTES_MAX, KV_VALUE_BYTES_MAX] {
             assert!(next(content).contains("/v1/blobs"), "{}", next(content));
@@ -235,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_full_says_what_makes_room_and_not_to_wait() {
+    fn full_error_has_a_next_step_and_no_retry_delay() {
         let next = || "delete some".to_owned();
         let problem = Problem::from(Refusal::Full { what: "the store".to_owned(), next: next() });
         assert_eq!((problem.status, problem.retry_after_ms, problem.next), (507, None, next()));

@@ -1,9 +1,8 @@
-//! The seam between a node and its doors: closed sets of requests, replies and
-//! refusals. `api` and `sim` speak it; the kernel answers.
+//! [`NodeService`], the interface through which `api` and `sim` drive a node, with its requests,
+//! replies and events. The kernel answers the requests.
 //!
-//! A request may be sent to any node; whichever node must answer it (the leader
-//! of its group, for all that is logged) is found beneath the seam. Requests
-//! that change something are idempotent, so a node may ask a new leader again.
+//! Any node accepts any request and forwards it if needed; writes go to their group's leader.
+//! Writes are idempotent, so a node can retry them with a new leader.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -13,34 +12,35 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::{AgentSpec, CapabilitySet, LoadReading};
+use crate::attestation::Found;
 use crate::council::{CouncilReply, CouncilRequest};
-use crate::finding::Found;
+pub use crate::error::Refusal;
 use crate::id::{AgentId, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
 use crate::kv::{Changes, KvAnswer, KvFound, KvRead, KvRequest, KvWatch, LeaseId};
-use crate::layout::Layout;
 use crate::plugin::{AuditEntry, Library, LibraryChange};
+use crate::progress::Progress;
 use crate::replay::Recorded;
 use crate::revision::Revision;
 use crate::rollout::{Arm, Plan};
+use crate::sharding::Layout;
 use crate::task::{Payload, Submission, TaskState};
 use crate::view::{
     AgentView, CallEvent, CallSpec, LeaseGrant, MemberView, NodeView, PolicyView, Submitted,
     TaskPage, TaskView, Why,
 };
-use crate::word::Progress;
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Consistency {
     /// Sees every write acknowledged before the read began (ReadIndex, Raft thesis 6.4).
     #[default]
     Linearizable,
-    /// What this node has applied; the reply says so.
+    /// Reads this node's applied state, which may lag. The reply is marked stale.
     Stale,
 }
 
-/// Which tasks to list.
+/// A filter for listing tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskFilter {
     /// In this namespace.
@@ -51,205 +51,235 @@ pub struct TaskFilter {
     pub queue: Option<String>,
     /// After this cursor.
     pub cursor: Option<String>,
-    /// At most this many, 1–1,000.
+    /// Maximum tasks to return, 1–1,000.
     pub limit: u32,
 }
 
-/// Which agents to list.
+/// A filter for listing agents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentFilter {
-    /// Of this namespace; of every one where none is named.
+    /// In this namespace. `None` matches every namespace.
     pub namespace: Option<String>,
     /// With all of these capabilities.
     pub capabilities: Vec<String>,
 }
 
-/// What can be asked of a cluster. JSON never carries these; doors translate.
+/// A request to the cluster. Nodes exchange these in CBOR; the HTTP API has its own JSON bodies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Submit tasks, each by itself; at most `SUBMIT_BATCH_MAX`.
+    /// Submits up to `SUBMIT_BATCH_MAX` independent tasks.
     Submit(Vec<Submission>),
-    /// One task.
+    /// Reads a task.
     Task(TaskId, Consistency),
-    /// Some tasks.
+    /// Lists tasks.
     Tasks(TaskFilter, Consistency),
-    /// A task's routing history.
+    /// Reads a task's routing history.
+    #[serde(rename = "Why")]
+    // RENAME: RoutingHistory
     Why(TaskId, Consistency),
-    /// Cancel a task.
+    /// Cancels a task.
     Cancel(TaskId),
-    /// Register an agent, or a new life of it.
+    /// Registers an agent, or a new incarnation of it.
     Register(AgentSpec),
-    /// An outside agent lives; renews every lease it holds.
+    /// Reports that an external worker is alive, and renews all its leases.
+    #[serde(rename = "Beat")]
+    // RENAME: Heartbeat
     Beat(AgentId, Incarnation, Option<LoadReading>),
-    /// An agent leaves; its leases are requeued.
+    /// Removes an agent and requeues its leased tasks.
     Deregister(AgentId, Incarnation),
-    /// A hosted agent's life has ended, which its node says.
+    /// Reports that a hosted agent has stopped. The agent's node sends this.
     Retire {
         /// The agent.
         agent: AgentId,
-        /// Its life.
+        /// The incarnation that stopped.
         incarnation: Incarnation,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// A hosted agent can do these from now on, and nothing else; its life goes on, and with it the work
-    /// that it has in hand.
+    /// Replaces a hosted agent's capabilities. The incarnation and its work in flight continue.
     SetCapabilities {
         /// The agent.
         agent: AgentId,
-        /// Its life.
+        /// The agent's incarnation.
         incarnation: Incarnation,
-        /// What it can do.
+        /// The new capabilities.
         capabilities: CapabilitySet,
     },
-    /// A node does not run an agent that its file names, since nobody that the cluster trusts vouches for
-    /// it: for the audit.
+    /// Records in the audit log that a node did not start an agent from its config file, because no
+    /// trusted publisher signed it.
+    #[serde(rename = "NoteDenied")]
+    // RENAME: AuditDenial
     NoteDenied {
-        /// Which agent, and where.
+        /// The agent and its node.
         subject: String,
-        /// Why.
+        /// The reason for the denial.
+        #[serde(rename = "why")]
+        // RENAME: reason
         why: String,
     },
-    /// How far a task is, as its agent says.
+    /// Reads the progress that a task's agent last reported.
     Progress(TaskId),
-    /// Agents that live, some or all.
+    /// Lists registered agents.
     Agents(AgentFilter, Consistency),
-    /// An outside agent offers `max` slots for up to `wait_ms`.
+    /// Long-polls for task leases on behalf of an external worker.
     Take {
-        /// Who asks.
+        /// The worker.
         agent: AgentId,
-        /// Its life.
+        /// The worker's incarnation.
         incarnation: Incarnation,
         /// Leases wanted, at least 1.
         max: u32,
-        /// How long to wait for the first, milliseconds.
+        /// Time to wait for the first lease, milliseconds.
         wait_ms: u64,
-        /// Leases that it knows to hold, by their tokens; where it says, others of it are told again.
+        /// Tokens of the leases that the worker knows about. If set, its other leases are resent.
         holding: Option<Vec<Token>>,
     },
-    /// Renew one lease.
+    /// Renews one lease.
     Renew(TaskId, Token),
-    /// Finish a task.
+    /// Completes a task.
     Complete(TaskId, Token, Payload),
-    /// An attempt has ended where results are compared, with the signature of the agent's node. Of
-    /// feature level 9.
+    /// Ends an attempt of a task whose results are compared, with the signature of the agent's
+    /// node. Requires feature level 9.
+    #[serde(rename = "Vouch")]
+    // RENAME: Attest
     Vouch(TaskId, Token, Found, [Digest; 2]),
-    /// Report a failed attempt; `true` asks for another.
+    /// Reports a failed attempt. `true` requests a retry.
     Fail(TaskId, Token, String, bool),
-    /// Give a task back that was not done, and why: the attempt is lost, and has not failed.
+    /// Returns an unfinished task with a reason. The attempt counts as lost, not as failed.
+    #[serde(rename = "GiveBack")]
+    // RENAME: ReleaseTask
     GiveBack(TaskId, Token, String),
-    /// Who belongs to the cluster, votes and leads.
+    /// Changes the members, voters, leader or feature level.
     Membership(crate::member::MemberRequest),
-    /// Members as this node sees them.
+    /// Lists the members as this node sees them.
     Members,
-    /// Groups, indices and digests of every reachable node.
+    /// Reads the groups, indices and digests of every reachable node.
     Cluster,
-    /// This node's own groups; asked by `Cluster` of each peer.
+    /// Reads this node's groups. `Cluster` sends this to each peer.
     NodeStatus,
-    /// Slots and what is in them.
+    /// Lists the slots and their policies.
     Policies(Consistency),
-    /// Acts on keys, leases and seats, of one group. Each request is known by its nonce when it comes
-    /// again.
+    /// Runs operations on the keys, leases and locks of one group, deduplicated by request id.
     Kv(Vec<KvRequest>),
-    /// Questions about keys, leases and seats of one group.
+    /// Reads keys, leases and locks of one group.
     KvRead(Vec<KvRead>, Consistency),
-    /// A lease of keys and seats lives on.
+    /// Renews a key-value lease.
+    #[serde(rename = "KvKeep")]
+    // RENAME: KeepAlive
     KvKeep(LeaseId),
-    /// Nothing but that this node has applied, in these groups, all that was acknowledged before.
+    /// Waits until this node has applied every write acknowledged so far in these groups.
+    #[serde(rename = "Fresh")]
+    // RENAME: ReadBarrier
     Fresh(Vec<GroupId>),
-    /// Put a component (a blob that the cluster already holds) in a slot.
+    /// Installs a component in a slot. The cluster must already store the component as a blob.
     ApplyPolicy {
         /// The slot, e.g. `balancer`.
         slot: String,
-        /// What to call it.
+        /// The policy's display name.
         name: String,
         /// The component.
         digest: Digest,
-        /// Apply although a live member is not ready; it runs the native fallback.
+        /// Apply even if a live member is not ready. That member runs the native fallback.
         force: bool,
-        /// Apply although it carries a language's engine and is slow.
+        /// Apply even if the component embeds a language runtime and is slow.
         #[serde(default)]
         allow_slow: bool,
-        /// Its way into the slot.
+        /// The rollout plan.
         #[serde(default)]
         plan: Plan,
-        /// What it is opened with: JSON, empty for none.
+        /// The policy's configuration: JSON, or empty for none.
         #[serde(default)]
         config: String,
     },
-    /// What is on its way into a slot, or in it, goes further or back.
+    /// Promotes, keeps or rolls back a policy version.
+    #[serde(rename = "SteerPolicy")]
+    // RENAME: ControlRollout
     SteerPolicy {
         /// The slot.
         slot: String,
-        /// Which version: said again, or too late, it means no other.
+        /// The target version, so that a repeated or late request cannot affect another one.
         epoch: PolicyEpoch,
-        /// Where to.
+        /// The action to take.
+        #[serde(rename = "steer")]
+        // RENAME: action
         steer: Steer,
     },
-    /// How the calls of each version of a slot's policy went at this node; asked by the leader of each
-    /// member.
+    /// Reads this node's call statistics per policy version. The leader sends this to each member.
+    #[serde(rename = "PolicyArms")]
+    // RENAME: PolicyStats
     PolicyArms,
-    /// The same over all nodes, as the leader has it.
+    /// Reads those statistics as the leader has aggregated them over all nodes.
+    #[serde(rename = "PolicyTrial")]
+    // RENAME: CanaryStats
     PolicyTrial,
-    /// The newest decisions of this node's policy, as many at most, and the oldest of them first.
+    /// Lists up to this many of the latest decisions of this node's policy, oldest first.
     Decisions(u32),
-    /// Whose plugins the cluster takes, or which it holds, changes.
+    /// Changes the trusted publishers or the stored plugins.
+    #[serde(rename = "ChangeLibrary")]
+    // RENAME: ChangeRegistry
     ChangeLibrary(LibraryChange),
-    /// Whose it takes, and which it holds.
+    /// Reads the plugin registry.
+    #[serde(rename = "Library")]
+    // RENAME: Registry
     Library(Consistency),
-    /// The newest entries of the audit, as many at most.
+    /// Lists up to this many of the latest audit entries.
     Audit(u32, Consistency),
-    /// Compile this component and say whether it can run here; asked by the leader of each member.
+    /// Compiles a component and reports whether it can run. The leader sends this to each member.
     PreparePolicy {
         /// The slot.
         slot: String,
         /// The component.
         digest: Digest,
-        /// It may carry a language's engine and be slow.
+        /// Accept a component that embeds a language runtime and is slow.
         #[serde(default)]
         allow_slow: bool,
-        /// What it will be opened with.
+        /// The policy's configuration.
         #[serde(default)]
         config: String,
     },
 }
 
-/// Where a version of a policy is sent by command.
+/// An operator's action on a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: RolloutAction
 pub enum Steer {
-    /// Into its slot, whatever stages are left.
+    /// Activates the version and skips the remaining stages.
     Promote,
-    /// It has soaked enough, and stays.
+    /// Ends the soak period and keeps the version.
     Keep,
-    /// Back; where it is in the slot, what was there before returns.
+    /// Rolls the version back. If it is active, the previous version is restored.
     RollBack,
 }
 
-/// The answers, each to the request of like name.
+/// The reply to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// To `Submit`: one answer a submission, in order.
+    /// To `Submit`: one result per submission, in order.
     Submitted(Vec<Result<Submitted, Refusal>>),
     /// To `Task`; the flag marks a stale read.
     Task(Box<TaskView>, bool),
     /// To `Tasks`.
     Tasks(TaskPage),
-    /// To `Why`.
+    /// To `RoutingHistory`.
+    #[serde(rename = "Why")]
+    // RENAME: RoutingHistory
     Why(Why),
     /// To `Register`.
     Registered(AgentId, Incarnation),
-    /// To `Progress`; none where its agent says nothing of it.
+    /// To `Progress`; `None` if the agent has reported nothing.
     Progress(Option<Progress>),
     /// To `Agents`.
     Agents(Vec<AgentView>),
-    /// To `Take`; empty when the wait ended.
+    /// To `Take`; empty if the wait timed out.
     Leases(Vec<LeaseGrant>),
-    /// To `Renew` and `KvKeep`: the term that begins now, milliseconds.
+    /// To `Renew` and `KeepAlive`: the lease's TTL from now, milliseconds.
     Renewed(u64),
-    /// To `Kv`: one answer a request, in order.
+    /// To `Kv`: one response per request, in order.
     Kv(Vec<KvAnswer>),
-    /// To `KvRead`: one answer a question, in order; the flag marks stale ones.
+    /// To `KvRead`: one result per read, in order; the flag marks a stale read.
+    #[serde(rename = "KvFound")]
+    // RENAME: KvRead
     KvFound(Vec<Result<KvFound, Refusal>>, bool),
     /// To `Members`.
     Members(Vec<MemberView>),
@@ -259,84 +289,30 @@ pub enum Reply {
     Node(NodeView),
     /// To `Policies`.
     Policies(Vec<PolicyView>),
-    /// To `ApplyPolicy`: committed and adopted, or on trial.
+    /// To `ApplyPolicy`: the policy is committed and adopted, or its canary has started.
     Applied(Box<PolicyView>),
-    /// To `PolicyArms` and `PolicyTrial`, by epoch.
+    /// To `PolicyStats` and `CanaryStats`, by epoch.
+    #[serde(rename = "Arms")]
+    // RENAME: PolicyStats
     Arms(BTreeMap<PolicyEpoch, Arm>),
     /// To `Decisions`.
     Decisions(Vec<Recorded>),
-    /// To `Library`.
+    /// To `Registry`.
+    #[serde(rename = "Library")]
+    // RENAME: Registry
     Library(Library),
     /// To `Audit`, the newest first.
     Audit(Vec<AuditEntry>),
-    /// The rest: committed.
+    /// To every other request: success.
     Done,
 }
 
-/// Why a request was not carried out. Each says what, why, and what to try.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub enum Refusal {
-    /// The request itself is wrong.
-    #[error("{0}")]
-    Invalid(String),
-    /// There is no such thing.
-    #[error("{0} does not exist")]
-    NotFound(String),
-    /// The state of things forbids it: another body under the key, a stale token, a fenced life.
-    #[error("{0}")]
-    Conflict(String),
-    /// A queue is full; nothing was taken.
-    #[error("{what} is full; try again in {retry_after_ms} ms")]
-    Busy {
-        /// Which bound.
-        what: String,
-        /// When to try again, milliseconds.
-        retry_after_ms: u64,
-    },
-    /// There is no room, and waiting makes none; nothing was taken.
-    #[error("{what} is full; {next}")]
-    Full {
-        /// Which bound.
-        what: String,
-        /// What makes room.
-        next: String,
-    },
-    /// No quorum answers; nothing is known to have been done, and a repeat is safe.
-    #[error("no leader with a quorum could be reached: {0}; it is safe to try again")]
-    Unavailable(String),
-    /// The deadline passed; a change may or may not have been made. A repeat is safe.
-    #[error("no answer within the deadline: {0}; it is safe to try again")]
-    Timeout(String),
-    /// An agent could not do its work.
-    #[error("the agent failed: {0}")]
-    Agent(String),
-    /// Larger than a limit.
-    #[error("{what} has {got} bytes; the limit is {limit}")]
-    TooLarge {
-        /// What is too large.
-        what: String,
-        /// Its size, bytes.
-        got: u64,
-        /// The limit, bytes.
-        limit: u64,
-    },
-    /// Older than what is still kept.
-    #[error("{0} is no longer kept; list again and watch from there")]
-    Compacted(String),
-    /// It would be one act on what belongs to several groups.
-    #[error("{0}")]
-    Across(String),
-    /// The cluster does not trust it. Nothing forces it.
-    #[error("{0}")]
-    Denied(String),
-}
-
-/// What happened, as the log ordered it.
+/// A cluster event, delivered in log order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// What was seen with it and before it; a watch resumes with this.
+    /// The position of this event and all earlier ones. A watch resumes from here.
     pub revision: Revision,
-    /// What.
+    /// The event's content.
     pub kind: EventKind,
 }
 
@@ -348,49 +324,49 @@ pub enum EventKind {
     Task {
         /// The task.
         task: TaskId,
-        /// Its namespace.
+        /// The task's namespace.
         namespace: String,
         /// The state.
         state: TaskState,
-        /// Who holds it, when leased.
+        /// The lease holder, if the task is leased.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         agent: Option<AgentId>,
-        /// The lease that did it.
+        /// The token of the lease that caused the change.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         token: Option<Token>,
-        /// Its attempt, from 1; 0 before the first.
+        /// The attempt number, from 1; 0 before the first attempt.
         attempt: u32,
         /// Policy epoch of the assignment, when leased.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         policy_epoch: Option<PolicyEpoch>,
-        /// Why, where there is something to say.
+        /// The reason for the change, if any.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         reason: Option<String>,
         /// The result, on completion.
         #[serde(skip_serializing_if = "Option::is_none", default)]
         result: Option<Payload>,
-        /// As labelled by its owner.
+        /// The task's labels.
         #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
         labels: BTreeMap<String, String>,
     },
-    /// An agent registered, or a new life of it; or it can do something else, in the same life.
+    /// An agent registered, started a new incarnation, or changed its capabilities.
     AgentUp {
         /// The agent.
         agent: AgentId,
-        /// Its life.
+        /// The agent's incarnation.
         incarnation: Incarnation,
-        /// Its node.
+        /// The agent's node.
         node: NodeId,
-        /// Its name.
+        /// The agent's name.
         name: String,
     },
     /// An agent retired.
     AgentDown {
         /// The agent.
         agent: AgentId,
-        /// The life that ended.
+        /// The incarnation that ended.
         incarnation: Incarnation,
-        /// Why.
+        /// The cause.
         reason: String,
     },
     /// A slot was given a policy.
@@ -399,85 +375,86 @@ pub enum EventKind {
         slot: String,
         /// The policy.
         name: String,
-        /// Its epoch.
+        /// The policy's epoch.
         epoch: PolicyEpoch,
-        /// `activated` in the system machine, or `adopted` by a shard.
+        /// `activated` by the system state machine, or `adopted` by a shard.
         step: String,
         /// The group that adopted.
         group: GroupId,
     },
 }
 
-/// A future that a door awaits.
+/// A boxed future returned by a [`NodeService`].
+// RENAME: ReplyFuture
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// A source of items that a door reads until `None`. Dropping it cancels.
+/// An asynchronous stream that ends with `None`. Dropping the stream cancels it.
 pub trait Source<T>: Send {
     /// The next item.
     fn next(&mut self) -> Borrowed<'_, Option<T>>;
 }
 
-/// A borrowed future.
+/// A boxed future that borrows from its source.
+// RENAME: BorrowedFuture
 pub type Borrowed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A node, as its doors see it.
+/// The operations that a node offers to its clients.
+// RENAME: NodeService
 pub trait Door: Send + Sync + 'static {
-    /// Asks, and waits for the effect to be committed (or for the deadline, milliseconds).
+    /// Sends a request and waits until its effect is committed, for at most `deadline_ms`.
+    // RENAME: request
     fn ask(&self, request: Request, deadline_ms: u64) -> Pending<Result<Reply, Refusal>>;
 
-    /// Asks the council that this node belongs to or follows.
+    /// Sends a request to the council that this node votes in or follows.
     fn council(
         &self,
         request: CouncilRequest,
         deadline_ms: u64,
     ) -> Pending<Result<CouncilReply, Refusal>> {
-        let _unheard = (request, deadline_ms);
+        let _unused = (request, deadline_ms);
         Box::pin(std::future::ready(Err(crate::council::no_council())))
     }
 
-    /// Routes a call. The first refusal ends it; dropping the source cancels it.
+    /// Routes a call. The first error ends the stream, and dropping the stream cancels the call.
     fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, Refusal>>>;
 
     /// Stores a blob durably on at least two nodes (one, in a cluster of one).
     fn put_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>>;
 
-    /// The same for an agent, which is refused earlier where the disk is nearly full.
+    /// Stores a blob for an agent. On a nearly full disk, this fails earlier than `put_blob`.
     fn put_agents_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
         self.put_blob(content)
     }
 
-    /// Whether an agent may give this key of its own a value of so many bytes: it has a share of the store,
-    /// which what is under way may pass by a little.
-    ///
-    /// # Errors
-    /// `Full` where its share is.
+    /// Checks that a value of this size fits the agent's key quota, and fails with `Full` if not.
+    /// Writes in flight can exceed the quota slightly.
     fn check_agents_key(&self, _namespace: &str, _key: &str, _bytes: usize) -> Result<(), Refusal> {
         Ok(())
     }
 
-    /// How long a blob is, bytes; a peer is asked when it is not here, and may be wrong.
+    /// Returns a blob's length in bytes. For a remote blob, a peer's unverified answer is returned.
     fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>>;
 
-    /// A blob, fetched from a peer when it is not here. Verified against its digest.
+    /// Reads a blob, from a peer if it is not stored locally, and verifies its digest.
     fn get_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>>;
 
-    /// Events after this revision; `None` means from now on. Ends with a refusal when the reader is
-    /// too slow or asks for what is no longer kept.
+    /// Streams events after a revision, or from now on. The stream ends with an error if the reader
+    /// is too slow or the revision has been compacted.
     fn events(&self, after: Option<Revision>) -> Box<dyn Source<Result<Event, Refusal>>>;
 
-    /// How the cluster's groups share its work.
+    /// Returns the cluster's shard layout.
     fn layout(&self) -> Layout;
 
-    /// Changes to keys or a seat, in the order of their group's log, from what this node has applied.
-    /// Now and then it gives none, only how far it has looked. Ends with a refusal when the watch
-    /// begins before what is still kept, or cannot be.
+    /// Streams changes to keys or a lock in log order, from this node's applied state. Periodic
+    /// empty batches report progress. The stream ends with an error if the watch is invalid or its
+    /// start revision has been compacted.
     fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, Refusal>>>;
 
-    /// A backup of the whole cluster, as it is from the moment of the first piece on: the bytes of a
-    /// file, in order. With blobs, or without. A refusal ends it, and then it is none.
+    /// Streams a backup file of the whole cluster, optionally with blobs. The backup holds the
+    /// state as of the first chunk or later. An error ends the stream and invalidates the file.
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, Refusal>>>;
 
-    /// Whether this node knows a leader and its own state machine has caught up with it.
+    /// Checks that this node knows a leader and that its state machine has caught up.
     fn ready(&self) -> Result<(), String>;
 
     /// Counters and gauges in the Prometheus text format, version 0.0.4.

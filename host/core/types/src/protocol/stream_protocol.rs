@@ -1,11 +1,10 @@
-//! The native stream beside HTTP: what a client and a node say to each other after
-//! `GET /v1/stream` with `Upgrade: quorate/1`.
+//! The native stream protocol, which a client and a node speak after `GET /v1/stream` with
+//! `Upgrade: quorate/1`.
 //!
-//! Each way go frames: a length (u32, big-endian, at most [`FRAME_BYTES_MAX`]) and a
-//! CBOR value, an [`Asked`] or a [`Said`]. Requests are told apart by numbers that
-//! the client gives; answers come in any order. A node that has nothing to say sends
-//! an empty frame now and then, so that one that is quiet is told from one that is
-//! gone. A reset of the stream ends the leases that were bound to it, and its watches.
+//! A frame is a length (u32, big-endian, at most [`FRAME_BYTES_MAX`]) followed by a CBOR
+//! [`ClientFrame`] or [`ServerFrame`]. The client numbers its requests, and responses arrive in any
+//! order. An idle node sends empty frames as heartbeats. When the stream is reset, its watches and
+//! the leases bound to it end.
 
 use std::time::Duration;
 
@@ -14,9 +13,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::cbor::{self, DecodeError};
-use crate::door::{Consistency, Refusal};
 use crate::kv::{Changes, KvAnswer, KvFound, KvRead, KvRequest, KvWatch, LeaseId};
 use crate::limits::FRAME_BYTES_MAX;
+use crate::service::{Consistency, Refusal};
 use crate::task::TaskSpec;
 use crate::view::Submitted;
 
@@ -25,86 +24,101 @@ pub const PATH: &str = "/v1/stream";
 /// The protocol to upgrade to.
 pub const PROTOCOL: &str = "quorate/1";
 /// The length before each frame, bytes.
-const HEAD_BYTES: usize = 4;
-/// The empty frame: the node is there.
-pub const BEAT: &[u8] = &[0; HEAD_BYTES];
-/// A node is never silent for longer.
+const HEADER_BYTES: usize = 4;
+/// The empty frame, which an idle node sends as a heartbeat.
+// RENAME: HEARTBEAT
+pub const BEAT: &[u8] = &[0; HEADER_BYTES];
+/// The longest time between two frames from a node.
+// RENAME: HEARTBEAT_INTERVAL
 pub const BEAT_EVERY: Duration = Duration::from_millis(500);
 
-/// From client to node.
+/// A frame from client to node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: ClientFrame
 pub enum Asked {
-    /// Acts; `Said::Kv` answers.
+    /// Key-value operations, answered by `ServerFrame::Kv`.
     #[serde(rename = "k")]
     Kv {
-        /// Number, deadline in milliseconds.
+        /// The request number, and the timeout in milliseconds.
         #[serde(rename = "i")]
+        // RENAME: header
         ask: (u64, u64),
-        /// The acts.
+        /// The operations.
         #[serde(rename = "r")]
         request: KvRequest,
     },
-    /// Questions; `Said::Found` answers.
+    /// Key-value reads, answered by `ServerFrame::Read`.
     #[serde(rename = "r")]
     Read {
-        /// Number, deadline in milliseconds.
+        /// The request number, and the timeout in milliseconds.
         #[serde(rename = "i")]
+        // RENAME: header
         ask: (u64, u64),
-        /// The questions.
+        /// The reads.
         reads: Vec<KvRead>,
-        /// How fresh.
+        /// The consistency level.
         consistency: Consistency,
     },
-    /// A sign of life of a lease; `Said::Kept` answers.
+    /// A lease keepalive, answered by `ServerFrame::Renewed`.
+    #[serde(rename = "Keep")]
+    // RENAME: KeepAlive
     Keep {
-        /// Number, deadline in milliseconds.
+        /// The request number, and the timeout in milliseconds.
+        #[serde(rename = "ask")]
+        // RENAME: header
         ask: (u64, u64),
         /// The lease.
         lease: LeaseId,
     },
-    /// The lease ends with this stream. No answer.
+    /// Binds a lease to this stream, so that it ends with the stream. Not answered.
     Bind {
-        /// Whose.
+        /// The lease's namespace.
         namespace: String,
         /// The lease.
         lease: LeaseId,
     },
-    /// The lease ends with this stream no more. No answer.
+    /// Reverses `Bind`. Not answered.
     Unbind {
         /// The lease.
         lease: LeaseId,
     },
-    /// Tasks; `Said::Submitted` answers.
+    /// Task submissions, answered by `ServerFrame::Submitted`.
     Submit {
-        /// Number, deadline in milliseconds.
+        /// The request number, and the timeout in milliseconds.
+        #[serde(rename = "ask")]
+        // RENAME: header
         ask: (u64, u64),
         /// The tasks, each with an idempotency key.
         specs: Vec<TaskSpec>,
     },
-    /// Changes from now on; `Said::Changed` as they come, a refusal last.
+    /// Starts a watch. The node sends `ServerFrame::Changed` frames until one carries an error.
     Watch {
-        /// Number.
+        /// The watch's number.
         id: u64,
-        /// Of what.
+        /// The target and start revision.
         watch: KvWatch,
     },
-    /// No more of them. No answer.
+    /// Cancels a watch. Not answered.
     Unwatch {
         /// The number of the watch.
         id: u64,
     },
 }
 
-/// From node to client.
+/// A frame from node to client. The first field is the number of the request or watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: ServerFrame
 pub enum Said {
     /// To `Kv`.
     #[serde(rename = "k")]
     Kv(u64, Result<KvAnswer, Refusal>),
-    /// To `Read`; the flag marks stale answers.
+    /// To `Read`; the flag marks a stale read.
     #[serde(rename = "r")]
+    // RENAME: Read
     Found(u64, Result<(Vec<Result<KvFound, Refusal>>, bool), Refusal>),
-    /// To `Keep`: the term that begins now, milliseconds.
+    /// To `KeepAlive`: the lease's TTL from now, milliseconds.
+    #[serde(rename = "Kept")]
+    // RENAME: Renewed
     Kept(u64, Result<u64, Refusal>),
     /// To `Submit`, in order.
     Submitted(u64, Result<Vec<Result<Submitted, Refusal>>, Refusal>),
@@ -112,65 +126,58 @@ pub enum Said {
     Changed(u64, Result<Changes, Refusal>),
 }
 
-/// Why a stream cannot go on.
+/// An error from encoding or decoding a frame.
 #[derive(Debug, thiserror::Error)]
+// RENAME: FrameError
 pub enum LinkError {
-    /// A frame is longer than may be; nothing was allocated for it.
-    #[error("a frame of {got} bytes; the limit is {FRAME_BYTES_MAX}")]
+    /// The frame exceeds the limit. Nothing was allocated for it.
+    #[error("frame too large: {got} bytes, limit {FRAME_BYTES_MAX}")]
     TooLong {
-        /// What its head says.
+        /// The frame's declared length, bytes.
         got: usize,
     },
-    /// A frame is not what it should be.
-    #[error("a frame cannot be read: {0}")]
+    /// The frame's body does not decode.
+    #[error("cannot decode frame: {0}")]
+    // RENAME: Malformed
     Garbled(#[from] DecodeError),
 }
 
-/// Appends a frame.
-///
-/// # Errors
-/// `TooLong`; nothing was appended.
+/// Appends a frame to `out`. On `TooLong`, `out` is unchanged.
 pub fn put_frame<T: Serialize>(out: &mut BytesMut, body: &T) -> Result<(), LinkError> {
-    let begin = out.len();
+    let start = out.len();
     out.put_u32(0);
     cbor::append(out, body);
-    let got = out.len() - begin - HEAD_BYTES;
+    let got = out.len() - start - HEADER_BYTES;
     match u32::try_from(got) {
         Ok(length) if got <= FRAME_BYTES_MAX => {
-            if let Some(head) = out.get_mut(begin..begin + HEAD_BYTES) {
+            if let Some(head) = out.get_mut(start..start + HEADER_BYTES) {
                 head.copy_from_slice(&length.to_be_bytes());
             }
             Ok(())
         }
         Ok(_) | Err(_) => {
-            out.truncate(begin);
+            out.truncate(start);
             Err(LinkError::TooLong { got })
         }
     }
 }
 
-/// Takes the first frame off, if it is whole. A length is checked as soon as it is there.
-///
-/// # Errors
-/// `TooLong`.
+/// Removes the first frame if it is complete. An oversized length fails before its body arrives.
 pub fn take_frame(buffer: &mut BytesMut) -> Result<Option<Bytes>, LinkError> {
-    let Some(head) = buffer.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
+    let Some(head) = buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let got = usize::try_from(u32::from_be_bytes(*head)).unwrap_or(usize::MAX);
     if got > FRAME_BYTES_MAX {
         return Err(LinkError::TooLong { got });
     }
-    if buffer.len() < HEAD_BYTES + got {
-        buffer.reserve(HEAD_BYTES + got - buffer.len());
+    if buffer.len() < HEADER_BYTES + got {
+        buffer.reserve(HEADER_BYTES + got - buffer.len());
         return Ok(None);
     }
-    buffer.advance(HEAD_BYTES);
+    buffer.advance(HEADER_BYTES);
     Ok(Some(buffer.split_to(got).freeze()))
 }
 
-/// What a frame says.
-///
-/// # Errors
-/// `Garbled`.
+/// Decodes a frame's body.
 pub fn read_frame<T: DeserializeOwned>(frame: &[u8]) -> Result<T, LinkError> {
     Ok(cbor::decode(frame, FRAME_BYTES_MAX)?)
 }
@@ -180,50 +187,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_survive_however_they_are_cut() {
+    fn frames_decode_when_split_at_any_byte() {
         let frames = [
             Asked::Keep { ask: (1, 2), lease: LeaseId::new(0, 3) },
             Asked::Unwatch { id: u64::MAX },
         ];
         let mut whole = BytesMut::new();
         for frame in &frames {
-            put_frame(&mut whole, frame).expect("short");
+            put_frame(&mut whole, frame).expect("within the limit");
         }
         let mut buffer = BytesMut::new();
         let mut read = Vec::new();
         for byte in whole {
             buffer.put_u8(byte);
-            while let Some(frame) = take_frame(&mut buffer).expect("short") {
-                read.push(read_frame::<Asked>(&frame).expect("ours"));
+            while let Some(frame) = take_frame(&mut buffer).expect("within the limit") {
+                read.push(read_frame::<Asked>(&frame).expect("decodes"));
             }
         }
         assert_eq!(read, frames);
     }
 
     #[test]
-    fn a_length_above_the_limit_is_refused_before_its_body_comes() {
+    fn oversized_length_is_rejected_before_the_body_arrives() {
         let mut buffer = BytesMut::from(u32::MAX.to_be_bytes().as_slice());
         assert!(matches!(take_frame(&mut buffer), Err(LinkError::TooLong { .. })));
         let value = crate::kv::Value(vec![7; FRAME_BYTES_MAX].into());
         let mut out = BytesMut::new();
         assert!(matches!(put_frame(&mut out, &value), Err(LinkError::TooLong { .. })));
-        assert!(out.is_empty(), "nothing of it is left");
+        assert!(out.is_empty(), "no partial frame remains");
     }
 
     #[test]
-    fn the_longest_frame_passes_and_room_is_made_for_it_once() {
+    fn largest_frame_is_accepted_with_one_allocation() {
         let mut whole = BytesMut::new();
         whole.put_u32(u32::try_from(FRAME_BYTES_MAX).expect("it fits"));
         whole.put_bytes(7, FRAME_BYTES_MAX);
         let mut few = BytesMut::from(&whole[..9]);
-        assert!(take_frame(&mut few).is_ok_and(|frame| frame.is_none()), "not whole yet");
-        assert!(few.capacity() >= whole.len(), "so that it is not copied as it grows");
+        assert!(take_frame(&mut few).is_ok_and(|frame| frame.is_none()), "incomplete");
+        assert!(few.capacity() >= whole.len(), "the whole frame is reserved");
         let mut most = BytesMut::from(&whole[..whole.len() - 1]);
-        assert!(take_frame(&mut most).is_ok_and(|frame| frame.is_none()), "not whole yet");
+        assert!(take_frame(&mut most).is_ok_and(|frame| frame.is_none()), "incomplete");
         for buffer in [&few, &most] {
-            assert!(buffer.capacity() <= 2 * whole.len(), "no more than it may need");
+            assert!(buffer.capacity() <= 2 * whole.len(), "the reservation is bounded");
         }
-        let frame = take_frame(&mut whole).expect("as long as may be").expect("whole");
+        let frame = take_frame(&mut whole).expect("within the limit").expect("complete");
         assert_eq!((frame.len(), whole.len()), (FRAME_BYTES_MAX, 0));
     }
 }

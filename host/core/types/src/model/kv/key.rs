@@ -1,89 +1,82 @@
-//! Keys and prefixes: what they may look like, and which group they belong to.
+//! Validation of keys and prefixes, and their mapping to Raft groups.
+//!
+//! The ledger stores these errors in its deduplication table, so their text is part of the state
+//! digest and must not change.
 
-use crate::door::Refusal;
+use crate::error::{Refusal, check_size};
 use crate::id::GroupId;
 use crate::kv::LeaseId;
-use crate::layout::Layout;
 use crate::limits::{KEY_BYTES_MAX, NAMESPACE_BYTES_MAX};
+use crate::sharding::Layout;
 
-/// The first segment of an agent's keys begins with it, and its plugin's name follows.
+/// The prefix of the partition key of an agent's keys. The plugin's name follows it.
+// RENAME: AGENT_KEY_PREFIX
 pub const AGENTS: &str = "agent.";
 
-/// The first segment of a key or a prefix.
+/// The partition key (first segment) of a key or prefix.
+// RENAME: partition_key
 pub fn segment(key: &str) -> &str {
     key.split_once('/').map_or(key, |(first, _rest)| first)
 }
 
-/// The group that holds what is under this first segment of the namespace.
+/// The group that stores this partition of the namespace.
 pub fn group_of(layout: Layout, namespace: &str, segment: &str) -> GroupId {
     layout.of_key(&[namespace.as_bytes(), segment.as_bytes()])
 }
 
-/// The group that keeps a lease. One that is of no shard of the cluster is missed in the first.
+/// The group that owns a lease. An id with an unknown shard maps to the first shard, where the
+/// lookup fails with `NotFound`.
 pub fn group_of_lease(layout: Layout, lease: LeaseId) -> GroupId {
-    let keeps = GroupId(u32::from(lease.shard()));
+    let owner = GroupId(u32::from(lease.shard()));
     let mut shards = layout.shards();
     let first = shards.clone().next().unwrap_or(GroupId::SYSTEM);
-    shards.find(|shard| *shard == keeps).unwrap_or(first)
+    shards.find(|shard| *shard == owner).unwrap_or(first)
 }
 
-/// Whether a namespace can hold keys.
-///
-/// # Errors
-/// `Invalid` or `TooLarge`.
+/// Validates a namespace. Fails with `Invalid` or `TooLarge`.
 pub fn check_namespace(namespace: &str) -> Result<(), Refusal> {
     if namespace.is_empty() {
         return Err(Refusal::Invalid("the namespace is empty".to_owned()));
     }
-    bounded("the namespace", namespace, NAMESPACE_BYTES_MAX)
+    check_size("the namespace", namespace.len(), NAMESPACE_BYTES_MAX)
 }
 
-/// Whether this is a key (or the name of a seat).
-///
-/// # Errors
-/// `Invalid` or `TooLarge`.
+/// Validates a key or a lock's name. Fails with `Invalid` or `TooLarge`.
 pub fn check_key(key: &str) -> Result<(), Refusal> {
     if key.is_empty() {
         return Err(Refusal::Invalid("the key is empty".to_owned()));
     }
-    bounded("the key", key, KEY_BYTES_MAX)?;
+    check_size("the key", key.len(), KEY_BYTES_MAX)?;
     if key.split('/').any(str::is_empty) {
         return Err(Refusal::Invalid(format!(
             "key `{}` has an empty segment; write it without a `/` at its ends and without `//`",
-            shown(key)
+            truncated(key)
         )));
     }
     Ok(())
 }
 
-/// Whether a range can go by this prefix: it must name its first segment whole, `app/` or longer.
-///
-/// # Errors
-/// `Across` where it does not, else `Invalid` or `TooLarge`.
+/// Validates a range prefix. Fails with `Across` unless the prefix includes a whole partition key
+/// (`app/` or longer), and otherwise with `Invalid` or `TooLarge`.
 pub fn check_prefix(prefix: &str) -> Result<(), Refusal> {
-    bounded("the prefix", prefix, KEY_BYTES_MAX)?;
+    check_size("the prefix", prefix.len(), KEY_BYTES_MAX)?;
     match prefix.split_once('/') {
         None => Err(Refusal::Across(format!(
             "the prefix `{prefix}` covers more than one first segment; write `{}/` or longer",
             if prefix.is_empty() { "SEGMENT" } else { prefix }
         ))),
         Some((first, rest)) if first.is_empty() || rest.contains("//") || rest.starts_with('/') => {
-            Err(Refusal::Invalid(format!("the prefix `{}` has an empty segment", shown(prefix))))
+            Err(Refusal::Invalid(format!(
+                "the prefix `{}` has an empty segment",
+                truncated(prefix)
+            )))
         }
-        Some(_sound) => Ok(()),
+        Some(_valid) => Ok(()),
     }
 }
 
-fn shown(text: &str) -> String {
+fn truncated(text: &str) -> String {
     crate::text::clipped(text.to_owned(), 128)
-}
-
-fn bounded(what: &str, text: &str, limit: usize) -> Result<(), Refusal> {
-    if text.len() <= limit {
-        return Ok(());
-    }
-    let bytes = |count| u64::try_from(count).unwrap_or(u64::MAX);
-    Err(Refusal::TooLarge { what: what.to_owned(), got: bytes(text.len()), limit: bytes(limit) })
 }
 
 #[cfg(test)]
@@ -91,12 +84,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_a_path_without_empty_segments() {
-        for sound in ["a", "app/config", "app/ä b/.."] {
-            assert_eq!(check_key(sound), Ok(()), "{sound}");
+    fn key_has_no_empty_segments() {
+        for valid in ["a", "app/config", "app/ä b/.."] {
+            assert_eq!(check_key(valid), Ok(()), "{valid}");
         }
-        for wrong in ["", "/a", "a/", "a//b", "/"] {
-            assert!(matches!(check_key(wrong), Err(Refusal::Invalid(_))), "{wrong}");
+        for invalid in ["", "/a", "a/", "a//b", "/"] {
+            assert!(matches!(check_key(invalid), Err(Refusal::Invalid(_))), "{invalid}");
         }
         let long = "k".repeat(KEY_BYTES_MAX + 1);
         assert!(matches!(check_key(&long), Err(Refusal::TooLarge { .. })));
@@ -104,21 +97,21 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_stays_within_one_first_segment() {
-        for sound in ["app/", "app/con", "app/a/"] {
-            assert_eq!(check_prefix(sound), Ok(()), "{sound}");
+    fn prefix_stays_within_one_partition() {
+        for valid in ["app/", "app/con", "app/a/"] {
+            assert_eq!(check_prefix(valid), Ok(()), "{valid}");
         }
         for across in ["", "app"] {
             assert!(matches!(check_prefix(across), Err(Refusal::Across(_))), "{across}");
         }
-        for wrong in ["/", "/a", "a//"] {
-            assert!(matches!(check_prefix(wrong), Err(Refusal::Invalid(_))), "{wrong}");
+        for invalid in ["/", "/a", "a//"] {
+            assert!(matches!(check_prefix(invalid), Err(Refusal::Invalid(_))), "{invalid}");
         }
         assert_eq!((segment("app/a/b"), segment("app")), ("app", "app"));
     }
 
     #[test]
-    fn a_namespace_is_named_and_short() {
+    fn namespace_is_non_empty_and_bounded() {
         let long = "n".repeat(NAMESPACE_BYTES_MAX + 1);
         assert!(matches!(check_namespace(""), Err(Refusal::Invalid(_))));
         assert!(matches!(
@@ -129,23 +122,23 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_key_as_far_as_people_read() {
-        let told = check_key("app//a").map_err(|refusal| refusal.to_string());
-        assert!(told.is_err_and(|told| told.contains("`app//a`")));
+    fn error_quotes_a_truncated_key() {
+        let message = check_key("app//a").map_err(|error| error.to_string());
+        assert!(message.is_err_and(|message| message.contains("`app//a`")));
         let long = format!("{}//", "k".repeat(500));
-        let told = check_key(&long).map_err(|refusal| refusal.to_string());
-        assert!(told.is_err_and(|told| told.contains("kkk") && told.len() < 300));
+        let message = check_key(&long).map_err(|error| error.to_string());
+        assert!(message.is_err_and(|message| message.contains("kkk") && message.len() < 300));
     }
 
     #[test]
-    fn a_lease_of_no_shard_is_asked_for_in_the_first() {
-        let three = Layout::new(3).expect("a number of shards");
+    fn lease_of_unknown_shard_maps_to_the_first_shard() {
+        let three = Layout::new(3).expect("valid shard count");
         let of = |layout, shard| group_of_lease(layout, LeaseId::new(shard, 1)).0;
         assert_eq!([1, 2, 3, 4, 0].map(|shard| of(three, shard)), [1, 2, 3, 1, 1]);
         assert_eq!([0, 1].map(|shard| of(Layout::ONE, shard)), [0, 0]);
         let spread: std::collections::BTreeSet<_> =
             ["a", "b", "c", "d", "e", "f"].map(|first| group_of(three, "n", first)).into();
-        assert_eq!(spread.len(), 3, "first segments spread over the shards");
+        assert_eq!(spread.len(), 3, "partition keys spread over the shards");
         assert_eq!(group_of(three, "n", "a"), three.of_key(&[b"n", b"a"]));
     }
 }

@@ -1,30 +1,33 @@
-//! What can be done, and what comes of it.
+//! Key-value operations, their validation and their results.
+//!
+//! The ledger stores the errors of [`KvOperation::check`] in its deduplication table, so their text
+//! is part of the state digest and must not change.
 
 use serde::{Deserialize, Serialize};
 
-use crate::door::Refusal;
+use crate::error::{Refusal, check_size};
 use crate::id::{GroupId, Token};
 use crate::kv::key::{check_key, check_namespace, check_prefix};
 use crate::kv::{
     ClientId, KvRecord, LeaseId, LeaseInfo, Revision, SeatKind, Value, group_of, group_of_lease,
     segment,
 };
-use crate::layout::Layout;
 use crate::limits::{KV_ACTS_MAX, KV_OPS_MAX, KV_VALUE_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN};
+use crate::sharding::Layout;
 
-/// What must be true of a key.
+/// A condition on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Expect {
-    /// There is no such key.
+    /// The key does not exist.
     Absent,
-    /// There is one.
+    /// The key exists.
     Present,
-    /// It was put so many times since it was created.
+    /// The key has been written this many times since its creation.
     Version(u64),
-    /// It was changed last at this revision.
+    /// The key was last modified at this revision.
     Modified(Revision),
-    /// It holds this.
+    /// The key has this value.
     Value(Value),
 }
 
@@ -37,45 +40,45 @@ impl Expect {
     }
 }
 
-/// One act on one key, or on the keys under a prefix.
+/// An operation on one key or on the keys under a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Op {
-    /// Read it.
+    /// Reads a key.
     Get {
         /// The key.
         key: String,
     },
-    /// Give it a value.
+    /// Writes a key.
     Put {
         /// The key.
         key: String,
         /// The value.
         value: Value,
-        /// The key goes when this lease ends.
+        /// A lease to attach. The key is deleted when the lease ends.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lease: Option<LeaseId>,
-        /// Refused (`Conflict`) unless this holds.
+        /// A precondition. The write fails with `Conflict` unless it holds.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expect: Option<Expect>,
     },
-    /// Take it away.
+    /// Deletes a key.
     Delete {
         /// The key.
         key: String,
-        /// Refused (`Conflict`) unless this holds.
+        /// A precondition. The delete fails with `Conflict` unless it holds.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expect: Option<Expect>,
     },
-    /// Take away every key under a prefix.
+    /// Deletes every key under a prefix.
     DeleteRange {
-        /// The prefix, within one first segment.
+        /// The prefix, within one partition key.
         prefix: String,
     },
 }
 
 impl Op {
-    /// The key or prefix that it is about.
+    /// The key or prefix that the operation targets.
     pub fn path(&self) -> &str {
         match self {
             Self::Get { key } | Self::Put { key, .. } | Self::Delete { key, .. } => key,
@@ -106,77 +109,77 @@ impl Op {
 pub struct Compare {
     /// The key.
     pub key: String,
-    /// What must be true of it.
+    /// The condition on the key.
     pub is: Expect,
 }
 
-/// Where all conditions hold one list of acts is done, else the other; as one act, or not at all.
+/// An atomic transaction: runs `then` if all conditions hold, and `otherwise` if not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Txn {
     /// The conditions.
     pub compare: Vec<Compare>,
-    /// Done where all hold.
+    /// Operations to run if all conditions hold.
     pub then: Vec<Op>,
-    /// Done where one does not.
+    /// Operations to run if any condition fails.
     #[serde(rename = "else")]
     pub otherwise: Vec<Op>,
 }
 
-/// What can be done to a seat.
+/// An operation on a lock or an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: LockOp
 pub enum SeatAct {
-    /// Take it, or wait for it in order of asking. Asking again tells how it stands.
+    /// Takes the lock, or joins its FIFO queue. Repeating the operation returns the current status.
     Acquire {
-        /// Shown to those who watch while this lease holds the seat.
+        /// The value that watchers see while this lease holds the lock.
         value: Value,
     },
-    /// Give it up, or wait no more.
+    /// Releases the lock, or leaves the queue.
     Release,
-    /// Wait no more. Who holds it goes on, and is told so.
+    /// Leaves the queue. A lease that already holds the lock keeps it, and the result says so.
     Withdraw,
-    /// Its holder shows another value.
+    /// Updates the holder's published value.
     Proclaim {
         /// The value.
         value: Value,
     },
 }
 
-/// One act of a request. Each is done whole or not at all, and has an outcome of its own.
+/// One atomic operation of a request, with its own result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: KvOperation
 pub enum Act {
-    /// On keys.
+    /// An operation on keys.
     Op(Op),
-    /// On keys, where conditions hold.
+    /// A transaction.
     Txn(Txn),
-    /// A lease for things under one first segment.
+    /// Creates a lease for one partition key.
     Grant {
-        /// The first segment.
+        /// The partition key.
         segment: String,
-        /// It ends so long after its last sign of life, milliseconds.
+        /// The lease expires this long after its last keepalive, milliseconds.
         ttl_ms: u64,
     },
-    /// End a lease, and with it what hangs on it.
+    /// Ends a lease, which deletes its keys and releases its locks.
     Revoke(LeaseId),
-    /// On a lock or an election.
+    /// An operation on a lock or an election.
     Seat {
-        /// Which kind.
+        /// Lock or election.
         kind: SeatKind,
-        /// Its name, a key.
+        /// The lock's name, which has the syntax of a key.
         name: String,
-        /// By whom.
+        /// The lease that performs the operation.
         lease: LeaseId,
-        /// What.
+        /// The operation.
         act: SeatAct,
     },
 }
 
 impl Act {
-    /// Whether it can be carried out at all: names, sizes, and all in one first segment.
-    ///
-    /// # Errors
+    /// Validates names and sizes, and that the operation stays within one partition key. Fails with
     /// `Invalid`, `TooLarge` or `Across`.
     pub fn check(&self) -> Result<(), Refusal> {
         match self {
@@ -208,7 +211,7 @@ impl Act {
         }
     }
 
-    /// The group that it belongs to.
+    /// The group that executes the operation.
     pub fn group(&self, layout: Layout, namespace: &str) -> GroupId {
         let of = |segment| group_of(layout, namespace, segment);
         match self {
@@ -252,68 +255,71 @@ impl Txn {
 }
 
 fn check_value(value: &Value) -> Result<(), Refusal> {
-    let bytes = |count| u64::try_from(count).unwrap_or(u64::MAX);
-    if value.0.len() <= KV_VALUE_BYTES_MAX {
-        return Ok(());
-    }
-    let (got, limit) = (bytes(value.0.len()), bytes(KV_VALUE_BYTES_MAX));
-    Err(Refusal::TooLarge { what: "the value".to_owned(), got, limit })
+    check_size("the value", value.0.len(), KV_VALUE_BYTES_MAX)
 }
 
-/// What tells a request from its repeats.
+/// A request's identity, by which the ledger deduplicates retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: RequestId
 pub struct Nonce {
-    /// Who asks.
+    /// The sender.
     pub client: ClientId,
-    /// Which of its requests, from 1; 0 for one that is known by a key.
+    /// The client's sequence number, from 1; 0 for a request with an idempotency key.
     pub seq: u64,
-    /// It waits for no answer to a request below this one, and will repeat none.
+    /// The client neither awaits nor retries any request with a lower sequence number.
+    #[serde(rename = "below")]
+    // RENAME: acked_below
     pub below: u64,
 }
 
 impl Nonce {
-    /// That of the one request that goes by a key, whose digest is given.
+    /// The id of a request with an idempotency key, given the key's digest.
+    // RENAME: from_key
     pub const fn of_key(key: ClientId) -> Self {
         Self { client: key, seq: 0, below: 0 }
     }
 
-    /// Whether a key tells it from others, and not its client's count.
+    /// Whether the id comes from an idempotency key rather than a sequence number.
+    // RENAME: is_keyed
     pub const fn is_of_key(&self) -> bool {
         self.seq == 0
     }
 }
 
-/// Acts that one client asks for together.
+/// A batch of operations from one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvRequest {
-    /// Whose keys.
+    /// The namespace of the keys.
     pub namespace: String,
-    /// So that a repeat is known. Without one a repeat is done again.
+    /// The id for deduplication. Without one, a retry is executed again.
+    #[serde(rename = "nonce")]
+    // RENAME: request_id
     pub nonce: Option<Nonce>,
-    /// At most `KV_ACTS_MAX`. Those of one group are done together, in order.
+    /// At most `KV_OPERATIONS_MAX`. Operations of one group run together, in order.
+    #[serde(rename = "acts")]
+    // RENAME: operations
     pub acts: Vec<Act>,
 }
 
 impl KvRequest {
-    /// Whether it can be sent at all. What is wrong with a single act is that act's own outcome.
-    ///
-    /// # Errors
-    /// `Invalid` for a request that is empty or too long.
+    /// Validates the namespace and the number of operations. Each operation is validated
+    /// separately, and fails in its own result.
     pub fn check(&self) -> Result<(), Refusal> {
         check_namespace(&self.namespace)?;
         if self.acts.len() > KV_ACTS_MAX {
             return Err(Refusal::Invalid(format!(
-                "{} acts in one request; the limit is {KV_ACTS_MAX}",
+                "too many operations in one request: {}, limit {KV_ACTS_MAX}",
                 self.acts.len()
             )));
         }
         if self.acts.is_empty() {
-            return Err(Refusal::Invalid("a request without an act".to_owned()));
+            return Err(Refusal::Invalid("the request has no operations".to_owned()));
         }
         Ok(())
     }
 
-    /// Values that it may read.
+    /// The maximum number of values that the request reads.
+    // RENAME: read_count
     pub fn gets(&self) -> usize {
         let gets = |op: &&Op| matches!(op, Op::Get { .. });
         let of = |act: &Act| match act {
@@ -324,12 +330,12 @@ impl KvRequest {
         self.acts.iter().map(of).sum()
     }
 
-    /// The group that each of its acts belongs to, in order.
+    /// The group of each operation, in order.
     pub fn groups(&self, layout: Layout) -> impl Iterator<Item = GroupId> {
         self.acts.iter().map(move |act| act.group(layout, &self.namespace))
     }
 
-    /// The group that all of it belongs to, where there is one.
+    /// The group of the whole request, if all operations share one.
     pub fn group(&self, layout: Layout) -> Option<GroupId> {
         let mut groups = self.groups(layout);
         let first = groups.next()?;
@@ -337,70 +343,74 @@ impl KvRequest {
     }
 }
 
-/// What came of an act on keys.
+/// The result of an [`Op`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: OpResult
 pub enum OpDone {
     /// To `Get`.
     Got(Option<KvRecord>),
     /// To `Put`.
     Put {
-        /// Where in the history.
+        /// The revision of the write.
         revision: Revision,
         /// The key's version now.
         version: u64,
     },
     /// To `Delete` and `DeleteRange`.
     Deleted {
-        /// How many keys there were.
+        /// The number of deleted keys.
         count: u64,
-        /// Where in the history the last of them went.
+        /// The revision of the last deletion.
         revision: Option<Revision>,
     },
 }
 
-/// How a lease stands with a seat.
+/// A lease's status with respect to a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: LockStatus
 pub enum SeatStand {
-    /// It holds it.
+    /// The lease holds the lock.
     Holds {
-        /// Greater than that of every holder before.
+        /// The fencing token, greater than that of every earlier holder.
         token: Token,
-        /// Since when.
+        /// The revision at which the lease acquired the lock.
         revision: Revision,
     },
-    /// It waits for it.
+    /// The lease is queued.
     Waits {
-        /// How many are before it, the holder included.
+        /// The number of leases ahead, including the holder.
         before: u64,
     },
-    /// Neither.
+    /// The lease neither holds the lock nor waits for it.
     Gone,
 }
 
-/// What came of an act.
+/// The result of a [`KvOperation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: OperationResult
 pub enum Done {
-    /// Of one on keys.
+    /// To `Op`.
     Op(OpDone),
-    /// Of a transaction.
+    /// To `Txn`.
     Txn {
         /// Whether all conditions held.
         held: bool,
-        /// Of each act of the list that was done.
+        /// One result per operation of the branch that ran.
         results: Vec<OpDone>,
     },
-    /// The lease.
+    /// To `Grant`: the new lease.
     Granted(LeaseInfo),
-    /// What hung on it is gone.
+    /// To `Revoke`: the lease and its attachments are gone.
     Revoked,
-    /// How the lease stands now.
+    /// To a lock operation: the lease's new status.
     Seat(SeatStand),
 }
 
-/// What came of a request's acts, in order.
+/// The results of a request's operations, in order.
+// RENAME: KvResponse
 pub type KvAnswer = Vec<Result<Done, Refusal>>;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What can be read and watched.
+//! Key-value reads and watches, and the records that they return.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,22 +7,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{GroupId, Token};
 use crate::kv::{LeaseId, Revision, SeatKind, Value, group_of, group_of_lease, segment};
-use crate::layout::Layout;
+use crate::sharding::Layout;
 
-/// A key and all that is known of it.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvRecord {
     /// The key.
     pub key: Arc<str>,
-    /// What it holds.
+    /// The value.
     pub value: Value,
-    /// When it came to be.
+    /// The revision that created the key.
     pub created: Revision,
-    /// When it was put last.
+    /// The revision of the last write.
     pub modified: Revision,
-    /// How often it was put since it came to be, from 1.
+    /// The number of writes since creation, from 1.
     pub version: u64,
-    /// It goes when this lease ends.
+    /// The attached lease. The key is deleted when the lease ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseId>,
 }
@@ -30,102 +30,107 @@ pub struct KvRecord {
 /// A lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseInfo {
-    /// Which.
+    /// The lease's id.
     pub lease: LeaseId,
-    /// Whose.
+    /// The lease's namespace.
     pub namespace: String,
-    /// The first segment of what may hang on it.
+    /// The partition key of the keys and locks that can be attached.
     pub segment: String,
-    /// It ends so long after its last sign of life, milliseconds.
+    /// The lease expires this long after its last keepalive, milliseconds.
     pub ttl_ms: u64,
-    /// Since when.
+    /// The revision of the grant.
     pub granted: Revision,
-    /// Keys and seats that hang on it.
+    /// The number of attached keys and locks.
     pub holds: u64,
 }
 
-/// Who has a seat.
+/// The holder of a lock or an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
-    /// By this lease.
+    /// The holder's lease.
     pub lease: LeaseId,
-    /// Greater than that of every holder before.
+    /// The fencing token, greater than that of every earlier holder.
     pub token: Token,
-    /// Since when.
+    /// The revision at which the lock was acquired.
     pub revision: Revision,
-    /// What it shows.
+    /// The holder's published value.
     pub value: Value,
 }
 
-/// A lock or an election.
+/// The state of a lock or an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: LockInfo
 pub struct SeatInfo {
-    /// Which kind.
+    /// Lock or election.
     pub kind: SeatKind,
-    /// Its name.
+    /// The lock's name.
     pub name: Arc<str>,
-    /// Who has it.
+    /// The current holder.
     pub holder: Option<Holder>,
-    /// Leases that wait, the next one first.
+    /// The queued leases, next in line first.
     pub waiting: Vec<LeaseId>,
 }
 
-/// A question.
+/// A read request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KvRead {
     /// One key.
     Get {
-        /// Whose.
+        /// The namespace.
         namespace: String,
         /// The key.
         key: String,
     },
     /// The keys under a prefix, in order.
     Range {
-        /// Whose.
+        /// The namespace.
         namespace: String,
-        /// The prefix, within one first segment.
+        /// The prefix, within one partition key.
         prefix: String,
-        /// After the page that ended with this cursor.
+        /// The previous page's cursor.
         cursor: Option<String>,
-        /// At most so many, 1–1,000.
+        /// Page size, 1–1,000.
         limit: u32,
     },
     /// One lease.
     Lease(LeaseId),
     /// Leases of a namespace, in the order of their ids. A full page may not be the last.
     Leases {
-        /// Whose.
+        /// The namespace.
         namespace: String,
-        /// After this one.
+        /// The last lease of the previous page.
         after: Option<LeaseId>,
-        /// At most so many, 1–1,000.
+        /// Page size, 1–1,000.
         limit: u32,
     },
     /// One lock or election.
+    #[serde(rename = "Seat")]
+    // RENAME: Lock
     Seat {
-        /// Whose.
+        /// The namespace.
         namespace: String,
-        /// Which kind.
+        /// Lock or election.
         kind: SeatKind,
-        /// Its name.
+        /// The lock's name.
         name: String,
     },
     /// Locks or elections of a namespace.
+    #[serde(rename = "Seats")]
+    // RENAME: Locks
     Seats {
-        /// Whose.
+        /// The namespace.
         namespace: String,
-        /// Which kind.
+        /// Lock or election.
         kind: SeatKind,
-        /// After the page that ended with this cursor.
+        /// The previous page's cursor.
         cursor: Option<String>,
-        /// At most so many, 1–1,000.
+        /// Page size, 1–1,000.
         limit: u32,
     },
 }
 
 impl KvRead {
-    /// The groups that it asks.
+    /// The groups that the read needs.
     pub fn groups(&self, layout: Layout) -> BTreeSet<GroupId> {
         match self {
             Self::Get { namespace, key: path }
@@ -144,27 +149,29 @@ impl KvRead {
 pub struct RangePage {
     /// The keys.
     pub keys: Vec<KvRecord>,
-    /// Where to go on, if there is more.
+    /// The cursor for the next page, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// Watch after this revision to miss nothing; after that of the first page, where there are several.
+    /// The revision of the read. To miss no change, start a watch at the first page's revision.
     pub as_of: Revision,
 }
 
 /// A page of locks or elections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: LockPage
 pub struct SeatPage {
-    /// The seats.
+    /// The locks or elections.
     pub seats: Vec<SeatInfo>,
-    /// Where to go on, if there is more.
+    /// The cursor for the next page, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// An answer, to the question of like name.
+/// The result of a [`KvRead`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: KvReadResult
 pub enum KvFound {
-    /// To `Get`; watch after the revision to miss nothing.
+    /// To `Get`, with the revision from which a watch misses no change.
     Get(Option<KvRecord>, Revision),
     /// To `Range`.
     Range(RangePage),
@@ -172,81 +179,87 @@ pub enum KvFound {
     Lease(LeaseInfo),
     /// To `Leases`.
     Leases(Vec<LeaseInfo>),
-    /// To `Seat`; watch after the revision to miss nothing.
+    /// To `Lock`, with the revision from which a watch misses no change.
+    #[serde(rename = "Seat")]
+    // RENAME: Lock
     Seat(SeatInfo, Revision),
-    /// To `Seats`.
+    /// To `Locks`.
+    #[serde(rename = "Seats")]
+    // RENAME: Locks
     Seats(SeatPage),
 }
 
-/// What a watch is about.
+/// The target of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: WatchTarget
 pub enum Subject {
     /// One key.
     Key(String),
-    /// The keys under a prefix, within one first segment.
+    /// The keys under a prefix, within one partition key.
     Prefix(String),
     /// A lock or an election.
     Seat(SeatKind, String),
 }
 
-/// A watch.
+/// A watch request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KvWatch {
-    /// Whose.
+    /// The namespace.
     pub namespace: String,
-    /// Of what.
+    /// The key, prefix or lock to watch.
     pub subject: Subject,
-    /// Changes after this revision; from now on where there is none.
+    /// Report changes after this revision, or from now on if `None`.
     pub after: Option<Revision>,
 }
 
 impl KvWatch {
-    /// The group that it watches.
+    /// The group that serves the watch.
     pub fn group(&self, layout: Layout) -> GroupId {
         let (Subject::Key(path) | Subject::Prefix(path) | Subject::Seat(_, path)) = &self.subject;
         group_of(layout, &self.namespace, segment(path))
     }
 }
 
-/// A change.
+/// A change reported by a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Go on after it.
+    /// The change's revision, from which a watch can resume.
     pub revision: Revision,
-    /// What changed.
+    /// The change itself.
     pub what: What,
 }
 
-/// What changed.
+/// The content of a [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+// RENAME: KvEvent
 pub enum What {
-    /// A key has this value now.
+    /// A key was written.
     Put(KvRecord),
-    /// A key is gone.
+    /// A key was deleted.
     Deleted {
         /// The key.
         key: Arc<str>,
-        /// Whether it went with its lease.
+        /// Whether the end of its lease deleted the key.
         expired: bool,
     },
-    /// A seat has this holder now, or none.
+    /// A lock's holder changed.
     Seat {
-        /// Which kind.
+        /// Lock or election.
         kind: SeatKind,
-        /// Its name.
+        /// The lock's name.
         name: Arc<str>,
-        /// Who has it.
+        /// The new holder, if any.
         holder: Option<Holder>,
     },
 }
 
-/// Some changes, in order.
+/// A batch of changes, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
     /// The changes.
     pub changes: Vec<Change>,
-    /// All up to here were looked at: go on after it.
+    /// The revision up to which the log was scanned. Resume the watch from here.
     pub seen: Revision,
 }
 
@@ -255,11 +268,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_within_one_segment_asks_one_group_and_a_list_asks_all_shards() {
-        let three = Layout::new(3).expect("a number of shards");
+    fn partition_reads_use_one_group_and_lists_use_all_shards() {
+        let three = Layout::new(3).expect("valid shard count");
         let namespace = || "n".to_owned();
         for first in ["a", "b", "c", "d"] {
-            let home = group_of(three, "n", first);
+            let owner = group_of(three, "n", first);
             let path = format!("{first}/x");
             let reads = [
                 KvRead::Get { namespace: namespace(), key: path.clone() },
@@ -270,10 +283,10 @@ mod tests {
                     limit: 1,
                 },
                 KvRead::Seat { namespace: namespace(), kind: SeatKind::Lock, name: path.clone() },
-                KvRead::Lease(LeaseId::new(u16::try_from(home.0).expect("a shard"), 7)),
+                KvRead::Lease(LeaseId::new(u16::try_from(owner.0).expect("a shard"), 7)),
             ];
             for read in reads {
-                assert_eq!(read.groups(three), [home].into(), "{read:?}");
+                assert_eq!(read.groups(three), [owner].into(), "{read:?}");
             }
             for subject in [
                 Subject::Key(path.clone()),
@@ -281,13 +294,13 @@ mod tests {
                 Subject::Seat(SeatKind::Lock, path),
             ] {
                 let watch = KvWatch { namespace: namespace(), subject, after: None };
-                assert_eq!(watch.group(three), home, "{watch:?}");
+                assert_eq!(watch.group(three), owner, "{watch:?}");
             }
         }
         let leases = KvRead::Leases { namespace: namespace(), after: None, limit: 1 };
         let kind = SeatKind::Election;
-        let seats = KvRead::Seats { namespace: namespace(), kind, cursor: None, limit: 1 };
-        for read in [leases, seats] {
+        let locks = KvRead::Seats { namespace: namespace(), kind, cursor: None, limit: 1 };
+        for read in [leases, locks] {
             assert_eq!(read.groups(three), [1, 2, 3].map(GroupId).into(), "{read:?}");
         }
     }

@@ -1,47 +1,47 @@
-//! Numbers for a client's requests about keys, so that the log knows a repeat.
+//! Allocation of the request ids by which the ledger deduplicates key-value requests.
 //!
-//! With each request the client says below which number it waits for nothing, and
-//! the log forgets those answers. One request that waits for long would keep all
-//! answers behind it; before they are more than the log keeps for one client, the
-//! client goes on as another one. So whoever numbers with this is never refused for
-//! what it did not say, and never waits for its own slowest request.
+//! Each id acknowledges all responses below some sequence number, and the ledger drops those. One
+//! slow request would keep every later response stored. Before those exceed the per-client limit,
+//! the allocator switches to a new client id. A client therefore never hits that limit and never
+//! waits for its own slowest request.
 
 use std::collections::BTreeSet;
 
 use crate::kv::{ClientId, Nonce};
 use crate::limits::KV_OPEN_MAX;
 
-/// The numbers of one client at a time.
+/// Allocates request ids under one client id at a time.
 #[derive(Debug)]
+// RENAME: RequestIdAllocator
 pub struct Numbers {
     client: ClientId,
     last: u64,
-    open: BTreeSet<u64>,
+    in_flight: BTreeSet<u64>,
 }
 
 impl Numbers {
-    /// Of a client that has asked nothing yet.
+    /// Creates an allocator for a client that has sent no request yet.
     pub const fn new(client: ClientId) -> Self {
-        Self { client, last: 0, open: BTreeSet::new() }
+        Self { client, last: 0, in_flight: BTreeSet::new() }
     }
 
-    /// The nonce of one more request. `another` gives an id that no client has had.
-    pub fn next(&mut self, another: impl FnOnce() -> ClientId) -> Nonce {
-        let oldest = self.open.first().copied().unwrap_or(self.last);
+    /// Allocates the next id. `new_client` must return an unused client id.
+    pub fn next(&mut self, new_client: impl FnOnce() -> ClientId) -> Nonce {
+        let oldest = self.in_flight.first().copied().unwrap_or(self.last);
         if self.last - oldest >= KV_OPEN_MAX - 1 {
-            *self = Self::new(another());
+            *self = Self::new(new_client());
         }
         self.last += 1;
-        self.open.insert(self.last);
-        let below = self.open.first().copied().unwrap_or(self.last);
+        self.in_flight.insert(self.last);
+        let below = self.in_flight.first().copied().unwrap_or(self.last);
         Nonce { client: self.client, seq: self.last, below }
     }
 
-    /// Nobody waits for this request any more.
-    pub fn done(&mut self, nonce: &Nonce) {
-        // The requests of a former client are nobody's concern here.
-        if nonce.client == self.client {
-            self.open.remove(&nonce.seq);
+    /// Marks a request as answered or abandoned.
+    pub fn done(&mut self, id: &Nonce) {
+        // Requests under an earlier client id are no longer tracked.
+        if id.client == self.client {
+            self.in_flight.remove(&id.seq);
         }
     }
 }
@@ -51,32 +51,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_below_is_waited_for_no_more() {
-        let mut numbers = Numbers::new(ClientId(7));
-        let mut next = || numbers.next(|| unreachable!("a few fit"));
+    fn finished_requests_advance_the_acknowledgement() {
+        let mut ids = Numbers::new(ClientId(7));
+        let mut next = || ids.next(|| unreachable!("below the limit"));
         let [first, second] = [next(), next()];
         assert_eq!((first.client, first.seq, first.below), (ClientId(7), 1, 1));
         assert_eq!((second.seq, second.below), (2, 1));
-        numbers.done(&first);
-        let third = numbers.next(|| unreachable!("a few fit"));
+        ids.done(&first);
+        let third = ids.next(|| unreachable!("below the limit"));
         assert_eq!((third.seq, third.below), (3, 2));
-        numbers.done(&second);
-        numbers.done(&third);
-        assert_eq!(numbers.next(|| unreachable!("a few fit")).below, 4);
+        ids.done(&second);
+        ids.done(&third);
+        assert_eq!(ids.next(|| unreachable!("below the limit")).below, 4);
     }
 
     #[test]
-    fn one_that_waits_for_long_is_left_behind_before_the_log_has_too_much() {
-        let mut numbers = Numbers::new(ClientId(1));
-        let slow = numbers.next(|| unreachable!("the first"));
+    fn slow_request_forces_a_new_client_id_before_the_limit() {
+        let mut ids = Numbers::new(ClientId(1));
+        let slow = ids.next(|| unreachable!("below the limit"));
         for seq in 2..=KV_OPEN_MAX {
-            let quick = numbers.next(|| unreachable!("{seq} fits"));
+            let quick = ids.next(|| unreachable!("{seq} fits"));
             assert_eq!((quick.client, quick.seq, quick.below), (ClientId(1), seq, 1));
-            numbers.done(&quick);
+            ids.done(&quick);
         }
-        let other = numbers.next(|| ClientId(2));
+        let other = ids.next(|| ClientId(2));
         assert_eq!((other.client, other.seq, other.below), (ClientId(2), 1, 1));
-        numbers.done(&slow);
-        assert_eq!(numbers.next(|| unreachable!("it has few")).below, 1, "its own first waits");
+        ids.done(&slow);
+        assert_eq!(
+            ids.next(|| unreachable!("it has few")).below,
+            1,
+            "the new client's first request is in flight"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What is refused before it is sent, and where the rest goes.
+//! Tests of operation validation and of routing to groups.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn present(key: &str) -> Compare {
     Compare { key: key.to_owned(), is: Expect::Present }
 }
 
-fn seat(name: &str, act: SeatAct) -> Act {
+fn lock_op(name: &str, act: SeatAct) -> Act {
     let (kind, lease) = (SeatKind::Lock, LeaseId::new(2, 1));
     Act::Seat { kind, name: name.to_owned(), lease, act }
 }
@@ -32,14 +32,14 @@ fn is_invalid(act: &Act) -> bool {
 }
 
 #[test]
-fn a_value_may_be_as_large_as_the_limit_and_no_larger() {
+fn values_are_accepted_up_to_the_size_limit() {
     let larger = KV_VALUE_BYTES_MAX + 1;
     let holds = |bytes| Compare { key: "a".to_owned(), is: Expect::Value(text(bytes)) };
     let acts = |bytes| {
         [
             Act::Op(put("a", text(bytes))),
-            seat("a", SeatAct::Acquire { value: text(bytes) }),
-            seat("a", SeatAct::Proclaim { value: text(bytes) }),
+            lock_op("a", SeatAct::Acquire { value: text(bytes) }),
+            lock_op("a", SeatAct::Proclaim { value: text(bytes) }),
             Act::Txn(Txn { then: vec![put("a", text(bytes))], ..Txn::default() }),
             Act::Txn(Txn { compare: vec![holds(bytes)], ..Txn::default() }),
             Act::Op(Op::Delete { key: "a".to_owned(), expect: Some(holds(bytes).is) }),
@@ -49,14 +49,14 @@ fn a_value_may_be_as_large_as_the_limit_and_no_larger() {
         assert_eq!(act.check(), Ok(()), "{act:?}");
     }
     for act in acts(larger) {
-        let told = act.check();
+        let result = act.check();
         let (got, limit) = (65_537, 65_536);
-        assert_eq!(told, Err(Refusal::TooLarge { what: "the value".to_owned(), got, limit }));
+        assert_eq!(result, Err(Refusal::TooLarge { what: "the value".to_owned(), got, limit }));
     }
 }
 
 #[test]
-fn every_act_names_a_key_or_a_prefix_of_one_segment() {
+fn operations_need_a_valid_key_or_prefix() {
     let delete = |key: &str| Op::Delete { key: key.to_owned(), expect: None };
     let range = |prefix: &str| Op::DeleteRange { prefix: prefix.to_owned() };
     for op in [get("a/b"), put("a/b", text(0)), delete("a/b"), range("a/b")] {
@@ -66,13 +66,13 @@ fn every_act_names_a_key_or_a_prefix_of_one_segment() {
         assert!(is_invalid(&Act::Op(op.clone())), "{op:?}");
     }
     assert!(matches!(Act::Op(range("a")).check(), Err(Refusal::Across(_))));
-    assert!(is_invalid(&seat("a//b", SeatAct::Release)));
-    assert_eq!(seat("a/b", SeatAct::Release).check(), Ok(()));
+    assert!(is_invalid(&lock_op("a//b", SeatAct::Release)));
+    assert_eq!(lock_op("a/b", SeatAct::Release).check(), Ok(()));
     assert_eq!(Act::Revoke(LeaseId::new(0, 1)).check(), Ok(()));
 }
 
 #[test]
-fn a_lease_is_for_one_first_segment_and_a_time_between_the_limits() {
+fn grant_needs_one_partition_key_and_a_ttl_in_range() {
     for ttl_ms in [LEASE_MS_MIN, LEASE_MS_MAX] {
         assert_eq!(grant("app", ttl_ms).check(), Ok(()));
     }
@@ -84,7 +84,7 @@ fn a_lease_is_for_one_first_segment_and_a_time_between_the_limits() {
 }
 
 #[test]
-fn a_transaction_has_a_bounded_number_of_parts_in_one_segment() {
+fn transaction_is_bounded_and_stays_in_one_partition() {
     // The limit counts the conditions and both lists together.
     let txn = |conditions, then, otherwise| {
         Act::Txn(Txn {
@@ -109,12 +109,12 @@ fn a_transaction_has_a_bounded_number_of_parts_in_one_segment() {
     for txn in across {
         assert!(matches!(Act::Txn(txn.clone()).check(), Err(Refusal::Across(_))), "{txn:?}");
     }
-    let wrong = Txn { compare: vec![present("a//b")], ..Txn::default() };
-    assert!(is_invalid(&Act::Txn(wrong)), "a condition is on a key");
+    let invalid = Txn { compare: vec![present("a//b")], ..Txn::default() };
+    assert!(is_invalid(&Act::Txn(invalid)), "a condition needs a valid key");
 }
 
 #[test]
-fn a_request_has_a_namespace_and_a_bounded_number_of_acts() {
+fn request_needs_a_namespace_and_bounded_operations() {
     let request = |namespace: &str, count| KvRequest {
         namespace: namespace.to_owned(),
         nonce: None,
@@ -123,17 +123,17 @@ fn a_request_has_a_namespace_and_a_bounded_number_of_acts() {
     for count in [1, KV_ACTS_MAX] {
         assert_eq!(request("n", count).check(), Ok(()), "{count}");
     }
-    for wrong in [request("n", 0), request("n", KV_ACTS_MAX + 1), request("", 1)] {
-        assert!(matches!(wrong.check(), Err(Refusal::Invalid(_))), "{wrong:?}");
+    for invalid in [request("n", 0), request("n", KV_ACTS_MAX + 1), request("", 1)] {
+        assert!(matches!(invalid.check(), Err(Refusal::Invalid(_))), "{invalid:?}");
     }
 }
 
 #[test]
-fn acts_go_to_the_group_of_their_first_segment() {
-    let three = Layout::new(3).expect("a number of shards");
-    let mut homes = Vec::new();
+fn operations_route_by_partition_key() {
+    let three = Layout::new(3).expect("valid shard count");
+    let mut owners = Vec::new();
     for first in ["a", "b", "c", "d"] {
-        let home = group_of(three, "n", first);
+        let owner = group_of(three, "n", first);
         let path = format!("{first}/x");
         let txn = Txn { then: vec![get(&path)], ..Txn::default() };
         let compared = Txn { compare: vec![present(&path)], ..Txn::default() };
@@ -142,23 +142,24 @@ fn acts_go_to_the_group_of_their_first_segment() {
             Act::Txn(txn),
             Act::Txn(compared),
             grant(first, LEASE_MS_MIN),
-            seat(&path, SeatAct::Release),
+            lock_op(&path, SeatAct::Release),
         ];
         let request = KvRequest { namespace: "n".to_owned(), nonce: None, acts };
-        assert!(request.groups(three).all(|group| group == home), "{first}");
-        assert_eq!(request.group(three), Some(home));
-        homes.push((home, request));
+        assert!(request.groups(three).all(|group| group == owner), "{first}");
+        assert_eq!(request.group(three), Some(owner));
+        owners.push((owner, request));
     }
     let revoke = Act::Revoke(LeaseId::new(3, 1));
     assert_eq!(revoke.group(three, "n"), GroupId(3), "a lease's id names its group");
-    let (home, mut mixed) = homes.pop().expect("some");
-    let (_, other) = homes.into_iter().find(|(other, _)| *other != home).expect("they spread");
+    let (owner, mut mixed) = owners.pop().expect("not empty");
+    let (_, other) =
+        owners.into_iter().find(|(other, _)| *other != owner).expect("keys spread over groups");
     mixed.acts.extend(other.acts);
-    assert_eq!(mixed.group(three), None, "not all of it belongs to one");
+    assert_eq!(mixed.group(three), None, "the request spans groups");
 }
 
 #[test]
-fn a_request_tells_how_many_values_it_may_read() {
+fn request_counts_its_reads() {
     let put = put("a", text(1));
     let txn = Txn {
         compare: vec![present("a")],
@@ -171,7 +172,7 @@ fn a_request_tells_how_many_values_it_may_read() {
 }
 
 #[test]
-fn a_nonce_of_a_key_counts_nothing() {
+fn keyed_request_id_has_no_sequence_number() {
     let client = ClientId(7);
     assert!(Nonce::of_key(client).is_of_key());
     assert!(!Nonce { client, seq: 1, below: 0 }.is_of_key());

@@ -1,0 +1,16 @@
+//! Domain records: agents, tasks, keys, plugins, rollouts and the council. Depends only on `base`.
+
+pub mod agent;
+pub mod attestation;
+pub mod council;
+pub mod history;
+pub mod kv;
+pub mod member;
+pub mod plugin;
+pub mod progress;
+pub mod replay;
+pub mod revision;
+pub mod rollout;
+pub mod sharding;
+pub mod task;
+pub mod view;

@@ -1,0 +1,7 @@
+//! Interfaces to the outside: the node service, HTTP bodies, problem details and stream frames.
+
+pub mod http;
+pub mod http_egress;
+pub mod problem;
+pub mod service;
+pub mod stream_protocol;
