@@ -149,8 +149,7 @@ impl Session {
         (self.sent, Tag(tag.into_bytes().into()))
     }
 
-    /// Verifies that the peer sent this frame in this session. Frames may be lost but not
-    /// reordered.
+    /// Verifies that the peer sent this frame in this session. Frames may be lost, not reordered.
     pub fn check(&mut self, number: u64, tag: &Tag, frame: &[u8]) -> Result<(), BadFrame> {
         let verified = mac(&self.receive_key, number, frame).verify_slice(&tag.0);
         verified.map_err(|_mismatch| BadFrame::Forged)?;

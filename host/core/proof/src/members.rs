@@ -136,7 +136,7 @@ pub enum BadChange {
     #[error("a former member's key cannot be readmitted; generate a new key")]
     Former,
     /// Too few validators would remain.
-    #[error("a council needs 4 members to tolerate a Byzantine node; replace this member instead")]
+    #[error("fewer than 4 members cannot tolerate a Byzantine node; replace this one instead")]
     // RENAME: TooFewMembers
     Few,
     /// The council is at its maximum size.
@@ -212,8 +212,8 @@ impl Members {
     }
 
     /// The key of the validator at this index.
-    pub fn key_at(&self, seat: Seat) -> Option<VoteKey> {
-        self.council.members.get(usize::from(seat.0)).copied()
+    pub fn key_at(&self, index: Seat) -> Option<VoteKey> {
+        self.council.members.get(usize::from(index.0)).copied()
     }
 
     /// The policy pins, by slot name.
@@ -231,10 +231,10 @@ impl Members {
     /// Signs a change as an operator. Returns `None` if the signer is not an operator.
     pub fn sign(&self, change: &Change, operator: &Signer) -> Option<Signed> {
         let position = self.operators.iter().position(|key| *key == operator.key())?;
-        let seat = Seat(u8::try_from(position).ok()?);
+        let index = Seat(u8::try_from(position).ok()?);
         let value = Some(change.digest());
         let step = Step::Precommit;
-        let statement = Statement { seat, height: 0, round: 0, step, value, lock: None };
+        let statement = Statement { seat: index, height: 0, round: 0, step, value, lock: None };
         Some(self.operators().sign(operator, statement))
     }
 
@@ -258,9 +258,9 @@ impl Members {
                 }
             }
             Warrant::Liar(evidence) => {
-                let liar = evidence.liar(&self.council).and_then(|seat| self.key_at(seat));
+                let equivocator = evidence.liar(&self.council).and_then(|index| self.key_at(index));
                 let Change::Evict(key) = change else { return Err(BadChange::Unproven) };
-                if liar != Some(*key) {
+                if equivocator != Some(*key) {
                     return Err(BadChange::Unproven);
                 }
             }
@@ -404,7 +404,7 @@ mod tests {
             assert_eq!(now.council().members.len(), usize::from(next));
         }
         assert_eq!((now.council().epoch, now.seat_of(key(10))), (6, Some(Seat(9))));
-        assert_eq!([9, 10].map(|seat| now.key_at(Seat(seat))), [Some(key(10)), None]);
+        assert_eq!([9, 10].map(|index| now.key_at(Seat(index))), [Some(key(10)), None]);
         assert_eq!(reconfigure(&now, Change::Admit(key(11))), Err(BadChange::Many));
         assert_eq!(reconfigure(&now, Change::Admit(key(3))), Err(BadChange::Present));
         assert_eq!(reconfigure(&now, Change::Evict(key(11))), Err(BadChange::Absent));
@@ -466,10 +466,11 @@ mod tests {
             let batch = Batch { parent: Digest::default(), commands, amendment };
             let body = cbor::encode(&batch);
             let votes = (1..=4).filter_map(|seed| {
-                let seat = members.seat_of(key(seed))?;
+                let index = members.seat_of(key(seed))?;
                 let value = Some(Digest::of(&body));
                 let step = Step::Precommit;
-                let statement = Statement { seat, height: 5, round: 0, step, value, lock: None };
+                let statement =
+                    Statement { seat: index, height: 5, round: 0, step, value, lock: None };
                 Some(members.council().sign(&signer(seed), statement))
             });
             let votes: Vec<Signed> = votes.collect();
@@ -516,8 +517,8 @@ mod tests {
         let now = members(7);
         let vote = |by: u8, value: &[u8]| {
             let value = Some(Digest::of(value));
-            let (seat, step) = (Seat(by - 1), Step::Prevote);
-            let statement = Statement { seat, height: 3, round: 0, step, value, lock: None };
+            let (index, step) = (Seat(by - 1), Step::Prevote);
+            let statement = Statement { seat: index, height: 3, round: 0, step, value, lock: None };
             now.council().sign(&signer(by), statement)
         };
         let evidence = Warrant::Liar(Evidence { one: vote(3, b"x"), other: vote(3, b"y") });
