@@ -13,8 +13,7 @@ impl Client {
         self.send(HttpRequest::post(&["v1", "decisions"]).json(proposal)?).await
     }
 
-    /// Lists decisions above a height, optionally of one topic. Waits up to `wait_ms` for the
-    /// first.
+    /// Lists decisions above a height, optionally of one topic. Waits up to `wait_ms` for one.
     pub async fn council_decisions(
         &self,
         after: u64,

@@ -20,8 +20,7 @@ const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Admits a node, which may then connect as a learner. For an existing member, updates its
-    /// address.
+    /// Admits a node, which may then connect as a learner, or updates a member's address.
     pub async fn add_member(&self, member: &NewMember) -> Result<(), ClientError> {
         self.send_discarding(HttpRequest::post(&["v1", "cluster", "members"]).json(member)?).await
     }

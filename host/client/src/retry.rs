@@ -174,8 +174,7 @@ impl Client {
         self.send_for_parts(request).await.map(|(_headers, bytes, url)| (bytes, url))
     }
 
-    /// Sends the request and reads the headers and body. Retries after a broken body if that is
-    /// safe.
+    /// Sends the request and reads the headers and body. Retries a broken body if that is safe.
     pub(crate) async fn send_for_parts(
         &self,
         request: HttpRequest,

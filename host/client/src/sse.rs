@@ -8,8 +8,7 @@ use reqwest::Response;
 /// Nodes send a comment every 10 s. After three missed ones, the connection counts as lost.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Maximum frame, bytes. A task with 64 KiB each of input and result in base64, plus labels, fits
-/// several times over.
+/// Maximum frame, bytes: several times a task with labels and 64 KiB each of input and result.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 
 /// One event.

@@ -281,8 +281,7 @@ pub struct LockGuard {
 }
 
 impl LockGuard {
-    /// The fencing token, greater than every earlier holder's. Resources should reject smaller
-    /// ones.
+    /// The fencing token, above every earlier holder's. Resources should reject smaller ones.
     pub const fn token(&self) -> Token {
         self.token
     }

@@ -70,8 +70,7 @@ impl Link {
         }
     }
 
-    /// Runs a transaction. Returns whether its conditions held, and the results of the branch
-    /// taken.
+    /// Runs a transaction. Returns whether its conditions held, and the executed branch's results.
     pub async fn txn(&self, namespace: &str, txn: Txn) -> Result<(bool, Vec<OpDone>), ClientError> {
         match self.act(namespace, Act::Txn(txn)).await? {
             Done::Txn { held, results } => Ok((held, results)),
@@ -267,12 +266,7 @@ impl Link {
 
 /// Checks that a request fits in one log command. The node validates each key and value.
 fn check_size(bytes: usize) -> Result<(), ClientError> {
-    if bytes <= COMMAND_BYTES_MAX {
-        return Ok(());
-    }
-    let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-    let (got, limit) = (to_u64(bytes), to_u64(COMMAND_BYTES_MAX));
-    Err(rejected(Refusal::TooLarge { what: "the request".to_owned(), got, limit }))
+    quorate_types::error::check_size("the request", bytes, COMMAND_BYTES_MAX).map_err(rejected)
 }
 
 fn spec_bytes(spec: &TaskSpec) -> usize {

@@ -372,8 +372,7 @@ async fn found(search: &mut Option<JoinHandle<Option<usize>>>) -> Option<usize> 
     }
 }
 
-/// Whether the response suggests a partitioned node, which knows no leader or waits for the old
-/// one.
+/// Whether the response suggests a partitioned node, which has no leader or waits for the old one.
 fn has_no_quorum(response: &Said) -> bool {
     let is_unavailable =
         |error: &Refusal| matches!(error, Refusal::Unavailable(_) | Refusal::Timeout(_));
