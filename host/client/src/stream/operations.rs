@@ -131,7 +131,7 @@ impl Link {
     ) -> Result<(SeatInfo, Revision), ClientError> {
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
         match self.read(KvRead::Seat { namespace, kind, name }, Consistency::Linearizable).await? {
-            KvFound::Seat(seat, as_of) => Ok((seat, as_of)),
+            KvFound::Seat(info, as_of) => Ok((info, as_of)),
             other => Err(self.unexpected_reply(&other)),
         }
     }

@@ -53,7 +53,7 @@ pub(super) enum Command {
     Unwatch(u64),
 }
 
-struct Pending {
+struct PendingRequest {
     frame: Asked,
     reply: oneshot::Sender<Result<Said, Refusal>>,
     /// The deduplication id of a key-value request.
@@ -70,7 +70,7 @@ struct ActiveWatch {
 pub(super) struct SessionTask {
     client: Client,
     commands: mpsc::Receiver<Command>,
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<u64, PendingRequest>,
     /// Request ids are allocated here, in send order. A caller can be overtaken after numbering its
     /// request, and the later request's `acked_below` would then invalidate the earlier one.
     request_ids: Numbers,
@@ -249,7 +249,7 @@ impl SessionTask {
                 }
                 let queued = try_queue_frame(&mut self.out, &frame);
                 let since = Instant::now();
-                self.pending.insert(id, Pending { frame, reply, request_id, since });
+                self.pending.insert(id, PendingRequest { frame, reply, request_id, since });
                 if let Err(error) = queued {
                     self.respond(id, Err(error));
                 }
@@ -272,7 +272,7 @@ impl SessionTask {
         }
     }
 
-    fn forget(&mut self, id: u64) -> Option<Pending> {
+    fn forget(&mut self, id: u64) -> Option<PendingRequest> {
         let pending = self.pending.remove(&id)?;
         if let Some(request_id) = &pending.request_id {
             self.request_ids.done(request_id);

@@ -219,7 +219,7 @@ impl Council {
 
     /// The bytes that a validator signs.
     fn message(&self, statement: &Statement) -> [u8; STATEMENT_BYTES] {
-        let Statement { seat, height, round, step, value, lock } = statement;
+        let Statement { seat: index, height, round, step, value, lock } = statement;
         let mut bytes = [0; STATEMENT_BYTES];
         let mut rest = &mut bytes[..];
         let step = match step {
@@ -235,7 +235,7 @@ impl Council {
             &self.epoch.to_be_bytes(),
             &height.to_be_bytes(),
             &round.to_be_bytes(),
-            &[step, seat.0, u8::from(lock.is_some())],
+            &[step, index.0, u8::from(lock.is_some())],
             &lock_bytes,
             &[u8::from(value.is_some())],
             &value_bytes,
