@@ -1,79 +1,79 @@
-//! How much the ledger holds, and what it refuses to hold.
+//! Size limits of the ledger, and validation of commands against them.
 //!
-//! Bounds are part of the replicated rules: a node with other ones would diverge,
-//! so they are constants of the program and change only with a feature level.
+//! Limits are replicated rules: a node with different limits would diverge. They are therefore
+//! constants, and change only with a feature level.
 
 use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::rollout::{Plan, WHOLE_PPM};
 use quorate_types::text::clipped;
 use quorate_types::{AgentSpec, Payload, Refusal, TaskSpec};
 
-/// The feature level of a new cluster: every command kind that `entry` numbers.
+/// The feature level of a new cluster.
 pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 
-/// The highest feature level of this program.
+/// The highest feature level that this binary supports.
 ///
-/// | level | what it brings |
+/// | level | adds |
 /// |---|---|
-/// | 1 | all that was there before there were levels |
-/// | 2 | voters are reserved: a node that is to vote cannot be removed meanwhile |
-/// | 3 | policies come into their slots by stages, are watched there, and can go back |
-/// | 4 | publishers are trusted, plugins held, and what is changed is put on record |
-/// | 5 | 1,024 slots in place of 64 |
-/// | 6 | what a hosted agent can do changes within its life; only what was in a slot makes older versions old; who was taken back stays known for longer; no slot takes another component as a version that is held |
-/// | 7 | each stage that a policy comes to is put on record |
-/// | 8 | decisions of the council are followed, and slots take what it has decided |
-/// | 9 | results of deterministic tasks can be compared |
+/// | 1 | everything that predates feature levels |
+/// | 2 | voter reservations: a current or future voter cannot be removed |
+/// | 3 | staged policy rollouts, with monitoring and rollback |
+/// | 4 | trusted publishers, the plugin registry and the audit log |
+/// | 5 | 1,024 slots instead of 64 |
+/// | 6 | hosted agents change capabilities without a new incarnation; only an activated version blocks downgrades; rollbacks stay longer in the history; an offered version must match the registered component |
+/// | 7 | an audit entry for each rollout stage |
+/// | 8 | council decisions, which can pin a slot's policy |
+/// | 9 | comparison of the results of deterministic tasks |
 pub const FEATURE_LEVEL_KNOWN: u32 = 9;
 
-/// The level of reservations.
+/// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVES: u32 = 2;
 
-/// The level of rollouts.
+/// The level that adds staged rollouts.
 pub const FEATURE_LEVEL_ROLLOUTS: u32 = 3;
 
-/// The level of the library.
+/// The level that adds the plugin registry and the audit log.
 pub const FEATURE_LEVEL_LIBRARY: u32 = 4;
 
-/// The level of many slots.
+/// The level that raises the slot limit.
 pub(crate) const FEATURE_LEVEL_SLOTS: u32 = 5;
 
-/// The level of agents that learn within their lives.
+/// The level that lets a running agent change its capabilities.
 pub const FEATURE_LEVEL_CAPABILITIES: u32 = 6;
 
-/// The level of stages on record.
+/// The level that audits rollout stages.
 pub(crate) const FEATURE_LEVEL_STAGES: u32 = 7;
 
-/// The level of what the council decides.
+/// The level that adds council decisions.
 pub const FEATURE_LEVEL_COUNCIL: u32 = quorate_types::council::FEATURE_LEVEL;
 
-/// The level of results that are compared.
+/// The level that adds comparison of attested results.
 pub const FEATURE_LEVEL_COMPARED: u32 = 9;
 
-/// Slots that can hold a policy. Each plugin of agents that was ever given another version has one: of
-/// up to some hundred KiB with its history, so that all together stay below what a snapshot carries.
+/// The maximum number of slots. Each agent plugin that was ever upgraded uses one. A slot with its
+/// history takes up to a few hundred KiB, so the total stays within a snapshot's size.
 pub(crate) const fn slots_max(feature_level: u32) -> usize {
     if feature_level < FEATURE_LEVEL_SLOTS { 64 } else { 1024 }
 }
 
-/// Adoptions in one entry: below 1 KiB each, half of what a command may have.
+/// Adoptions per entry. Each is under 1 KiB, so they fill at most half of a command.
 pub(crate) const ADOPTIONS_MAX: usize = 1024;
 
-/// Attempts lost with their agents after which a task is held to be what kills them. A rolling
-/// restart of a large cluster costs a long task an attempt a node, so it is not small.
+/// Lost attempts after which a task is assumed to crash its agents, and is dead-lettered. The limit
+/// is generous because a rolling restart can cost a long task one attempt per node.
 pub(crate) const LOST_MAX: u32 = 20;
 
-/// Routing decisions kept with a task, as `Why` promises.
+/// Routing decisions stored per task, as the task explanation API documents.
 pub(crate) const DECISIONS_MAX: usize = 16;
 
-/// Policy epochs whose assignments are counted; the oldest go first.
+/// Policy epochs with an assignment count. The oldest epoch is evicted first.
 pub(crate) const EPOCHS_MAX: usize = 64;
 
-/// Records that one `Sweep` ends or forgets: 1,024 of a few microseconds each do not delay the
-/// entries behind it noticeably.
+/// Records that one `Sweep` expires or purges. Each takes a few microseconds, so later entries see
+/// no noticeable delay.
 pub(crate) const SWEEP_MAX: usize = 1024;
 
-/// What a refused submitter should wait, milliseconds: time for some hundreds of completions.
+/// The retry delay for a `Busy` error, in milliseconds: enough for a few hundred completions.
 pub(crate) const BUSY_RETRY_MS: u64 = 500;
 
 const NAME_BYTES_MAX: usize = 128;
@@ -83,26 +83,27 @@ const TEXT_BYTES_MAX: usize = 256;
 const SLOTS_PER_AGENT_MAX: u32 = 10_000;
 const ATTEMPTS_MAX: u32 = 1000;
 const RETENTION_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
-/// A task of which as many may lie is done up to eleven times.
+/// At this limit, a task runs up to eleven times.
 const LIARS_MAX: u8 = 5;
 const STAGES_MAX: usize = 16;
 const STAGE_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
-/// A reason or an error as kept; the rest is cut.
+/// The size limit of a policy's configuration.
 const CONFIG_BYTES_MAX: usize = 64 << 10;
 
-/// How many records are held. The same everywhere outside tests.
+/// Capacity limits. Only tests use values other than the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
-    /// Agents of record, retired ones included. Beyond it the longest retired is forgotten; with as
-    /// many alive, registration is refused. 64 Ki records of below 1 KiB stay below 64 MiB.
+    /// Registered agents, including retired ones. At the limit, the longest-retired agent is
+    /// evicted; if none is retired, registration fails. 64 Ki records of under 1 KiB stay below 64
+    /// MiB.
     pub(crate) agents_max: usize,
-    /// Unfinished tasks; more are refused as busy. At 10,000 completions a second ten seconds' worth.
+    /// Unfinished tasks: ten seconds' worth at 10,000 completions a second. More get `Busy`.
     pub(crate) open_max: usize,
-    /// Inline content of unfinished tasks, bytes: 100,000 tasks of 2.5 KiB, or 4,096 of the largest.
+    /// Inline bytes of unfinished tasks: 100,000 tasks of 2.5 KiB, or 4,096 of the largest.
     pub(crate) open_bytes_max: u64,
-    /// Finished records kept before their retention ends.
+    /// Finished tasks. Above this limit, tasks are purged before their retention ends.
     pub(crate) finished_max: usize,
-    /// Inline content of finished records, bytes.
+    /// Inline bytes of finished tasks.
     pub(crate) finished_bytes_max: u64,
 }
 
@@ -118,12 +119,12 @@ impl Default for Bounds {
     }
 }
 
-/// Whether a text about a member, a publisher or a plugin may stand in its list.
+/// Validates a text field of a member, a publisher or a plugin.
 pub(crate) fn check_member_text(what: &str, value: &str) -> Result<(), Refusal> {
     name(what, value)
 }
 
-/// Whether the ledger takes a task of this description.
+/// Validates a task specification.
 ///
 /// # Errors
 /// `Invalid` or `TooLarge`, naming the field.
@@ -135,10 +136,13 @@ pub fn check_task(spec: &TaskSpec) -> Result<(), Refusal> {
     check_payload("input", &spec.input)?;
     spec.idempotency_key.as_deref().map_or(Ok(()), |key| text("idempotency_key", key))?;
     if spec.priority > 9 {
-        return invalid(format!("priority is {}; it goes from 0 to 9", spec.priority));
+        return invalid(format!("priority is {}; it must be from 0 to 9", spec.priority));
     }
     if spec.labels.len() > LABELS_MAX {
-        return invalid(format!("{} labels; at most {LABELS_MAX} are kept", spec.labels.len()));
+        return invalid(format!(
+            "too many labels: {}; the limit is {LABELS_MAX}",
+            spec.labels.len()
+        ));
     }
     for (label, value) in &spec.labels {
         name("a label", label)?;
@@ -147,26 +151,28 @@ pub fn check_task(spec: &TaskSpec) -> Result<(), Refusal> {
             .ok_or_else(|| long(&format!("label `{label}`"), value.len(), TEXT_BYTES_MAX))?;
     }
     if !(1..=ATTEMPTS_MAX).contains(&spec.retry.attempts_max) {
-        return invalid(format!("retry.attempts_max goes from 1 to {ATTEMPTS_MAX}"));
+        return invalid(format!("retry.attempts_max must be from 1 to {ATTEMPTS_MAX}"));
     }
     if spec.retry.jitter_ppm > 1_000_000 {
-        return invalid("retry.jitter_ppm goes from 0 to 1000000".to_owned());
+        return invalid("retry.jitter_ppm must be from 0 to 1000000".to_owned());
     }
     if spec.liars_max > 0 && !spec.deterministic {
-        let why =
-            "liars_max: only results of a task that is declared `deterministic` can be compared";
+        let why = "liars_max requires a task that is declared `deterministic`";
         return invalid(why.to_owned());
     }
     if spec.liars_max > LIARS_MAX {
-        return invalid(format!("liars_max is {}; it goes from 0 to {LIARS_MAX}", spec.liars_max));
+        return invalid(format!(
+            "liars_max is {}; it must be from 0 to {LIARS_MAX}",
+            spec.liars_max
+        ));
     }
     if spec.retention_ms > RETENTION_MS_MAX {
-        return invalid(format!("retention_ms is at most {RETENTION_MS_MAX}, thirty days"));
+        return invalid(format!("retention_ms must be at most {RETENTION_MS_MAX} (30 days)"));
     }
     Ok(())
 }
 
-/// Whether the ledger takes an agent of this description.
+/// Validates an agent specification.
 ///
 /// # Errors
 /// `Invalid` or `TooLarge`, naming the field.
@@ -175,12 +181,12 @@ pub fn check_agent(spec: &AgentSpec) -> Result<(), Refusal> {
     name("name", &spec.name)?;
     capabilities(spec.capabilities.names())?;
     if !(1..=SLOTS_PER_AGENT_MAX).contains(&spec.slots) {
-        return invalid(format!("slots goes from 1 to {SLOTS_PER_AGENT_MAX}"));
+        return invalid(format!("slots must be from 1 to {SLOTS_PER_AGENT_MAX}"));
     }
     Ok(())
 }
 
-/// Whether the ledger takes this content inline, or this blob.
+/// Validates the size of an inline payload or a blob.
 ///
 /// # Errors
 /// `TooLarge`, naming `what`.
@@ -198,7 +204,6 @@ pub fn check_payload(what: &str, payload: &Payload) -> Result<(), Refusal> {
     }
 }
 
-/// Whether a slot takes a policy of these words.
 pub(crate) fn check_policy(policy: &crate::command::Activate) -> Result<(), Refusal> {
     name("slot", &policy.slot)?;
     name("name", &policy.name)?;
@@ -209,32 +214,38 @@ pub(crate) fn check_policy(policy: &crate::command::Activate) -> Result<(), Refu
     Ok(())
 }
 
-/// Whether a policy can go this way into its slot.
+/// Validates a rollout plan.
 ///
 /// # Errors
-/// `Invalid`, with what is too much.
+/// `Invalid`, naming the exceeded limit.
 pub fn check_plan(plan: &Plan) -> Result<(), Refusal> {
     if plan.stages.len() > STAGES_MAX {
-        return invalid(format!("{} stages; at most {STAGES_MAX}", plan.stages.len()));
+        return invalid(format!(
+            "too many stages: {}; the limit is {STAGES_MAX}",
+            plan.stages.len()
+        ));
     }
     if plan.stages.iter().any(|stage| stage.share_ppm > WHOLE_PPM) {
-        return invalid("a stage has more than all calls".to_owned());
+        return invalid("a stage's share of calls must be at most 100%".to_owned());
     }
     let spans = plan.stages.iter().map(|stage| stage.span_ms).chain([plan.soak_ms]);
     if spans.max().is_some_and(|longest| longest > STAGE_MS_MAX) {
-        return invalid("a stage takes seven days at most".to_owned());
+        return invalid("a stage or soak period must last at most 7 days".to_owned());
     }
     Ok(())
 }
 
-/// A reason no longer than is kept.
+/// Truncates a reason or an error to the length that is stored.
 pub(crate) fn clip(reason: String) -> String {
     clipped(reason, REASON_BYTES_MAX)
 }
 
 fn capabilities(names: &[String]) -> Result<(), Refusal> {
     if names.len() > CAPABILITIES_MAX {
-        return invalid(format!("{} capabilities; at most {CAPABILITIES_MAX}", names.len()));
+        return invalid(format!(
+            "too many capabilities: {}; the limit is {CAPABILITIES_MAX}",
+            names.len()
+        ));
     }
     names.iter().try_for_each(|capability| name("a capability", capability))
 }
@@ -249,7 +260,7 @@ fn text(what: &str, value: &str) -> Result<(), Refusal> {
 
 fn bounded(what: &str, value: &str, limit: usize) -> Result<(), Refusal> {
     if value.is_empty() {
-        return invalid(format!("{what} is empty"));
+        return invalid(format!("{what} must not be empty"));
     }
     if value.len() > limit { Err(long(what, value.len(), limit)) } else { Ok(()) }
 }

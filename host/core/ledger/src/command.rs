@@ -1,5 +1,5 @@
-//! What can be proposed. Each kind has a number and a version of its own in the
-//! log ([`crate::entry`]); a published record never changes under its version.
+//! The commands that can be proposed to a group. Each kind has its own number and version in the
+//! log (see [`crate::entry`]). A released encoding never changes without a new version.
 
 use std::collections::BTreeSet;
 
@@ -21,12 +21,12 @@ use crate::bounds::{
 };
 use crate::roster::RosterMember;
 
-/// A command to one of the two machines.
+/// A command for one of the two state machines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// To the system machine.
+    /// A command for the system state machine.
     System(SystemCommand),
-    /// To the shard machine.
+    /// A command for a shard's state machine.
     Shard(ShardCommand),
 }
 
@@ -42,48 +42,47 @@ impl From<ShardCommand> for Command {
     }
 }
 
-/// Nodes, agents of record, slots. Each changes what a shard must adopt, and no task.
+/// A change to nodes, agents or slots. Tasks are unaffected until a shard adopts the change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SystemCommand {
-    /// A node started: `Outcome::NodeUp` gives its incarnation; agents of earlier ones are retired.
+    /// Registers a node's start and retires its earlier agents. Returns `Outcome::NodeUp`.
     NodeUp(NodeUp),
-    /// A node is held to be dead: its agents are retired.
+    /// Declares a node down and retires its agents.
     NodeDown(NodeDown),
-    /// An agent, or a new life of it: `Outcome::Registered`.
+    /// Registers an agent, or its next incarnation. Returns `Outcome::Registered`.
     RegisterAgent(AgentSpec),
-    /// An agent left or died.
+    /// Retires an agent that left or crashed.
     RetireAgent(RetireAgent),
-    /// Put a policy in a slot: `Outcome::Activated`. What is already there is left as it is.
+    /// Activates a policy, unless it is already active. Returns `Outcome::Activated`.
     ActivatePolicy(Activate),
-    /// Every member can read commands of this level.
+    /// Raises the feature level, once every member supports it.
     RaiseFeatureLevel(u32),
-    /// The members that the cluster file names; changes nothing once there is a list.
+    /// Seeds the member list from the config file. Has no effect once the list exists.
     SeedMembers(Vec<RosterMember>),
-    /// A node belongs to the cluster from now on, or has another name or address.
+    /// Adds a member, or changes its name or address.
     AdmitMember(RosterMember),
-    /// A node belongs to it no more, and its id is never given again.
+    /// Removes a member. Its id is never reused.
     RemoveMember(NodeId),
-    /// These vote in a group, or are about to, and are not removed until another set is named. Of
-    /// feature level 2.
+    /// Protects a group's current and future voters from removal, until the group's next
+    /// reservation. Requires feature level 2.
     ReserveVoters(Reservation),
-    /// A new version of a slot's policy, and its way there: `Outcome::Offered` while it is on trial,
-    /// `Outcome::Activated` where it is in the slot at once. Of feature level 3, as the next two.
+    /// Starts a rollout. Returns `Outcome::Offered` if the plan has stages, and
+    /// `Outcome::Activated` if the version is activated immediately. Requires feature level 3.
     OfferPolicy(Offer),
-    /// It goes one stage further.
+    /// Moves a rollout to a later stage. Requires feature level 3.
     AdvancePolicy(Advance),
-    /// It is taken back.
+    /// Rolls a policy version back. Requires feature level 3.
     RevertPolicy(Revert),
-    /// Whose plugins the cluster takes, or which it holds, changes. Of feature level 4, as the next.
+    /// Changes the trusted publishers or the registered plugins. Requires feature level 4.
     ChangeLibrary(LibraryChange),
-    /// Something was denied, and stands in the audit.
+    /// Appends a denied operation to the audit log. Requires feature level 4.
     Note(AuditNote),
-    /// A hosted agent can do something else than before. Of feature level 6.
+    /// Changes a hosted agent's capabilities. Requires feature level 6.
     SetCapabilities(SetCapabilities),
 }
 
 impl Command {
-    /// The feature level that it belongs to: it is proposed, and applied, only where the cluster
-    /// has agreed on as much.
+    /// The feature level that the cluster must reach before this command is proposed or applied.
     pub const fn level(&self) -> u32 {
         match self {
             Self::System(SystemCommand::ReserveVoters(_)) => FEATURE_LEVEL_RESERVES,
@@ -105,180 +104,180 @@ impl Command {
     }
 }
 
-/// Tasks and their leases.
+/// A change to the tasks, leases or keys of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardCommand {
-    /// Tasks, each by itself: `Outcome::Submitted`, in order.
+    /// Submits tasks independently. Returns `Outcome::Submitted`, in the same order.
     Submit(Vec<Submission>),
-    /// Leases, each by itself: `Outcome::Assigned`, in order.
+    /// Grants leases independently. Returns `Outcome::Assigned`, in the same order.
     Assign(Vec<Assignment>),
-    /// A task is done.
+    /// Completes a task.
     Complete {
         /// The task.
         task: TaskId,
-        /// Its lease.
+        /// The lease's fencing token.
         token: Token,
-        /// What it produced.
+        /// The task's result.
         result: Payload,
     },
-    /// An attempt has ended where results are compared. Of feature level 9.
+    /// Ends an attempt of a task whose results are compared. Requires feature level 9.
     Vouch {
         /// The task.
         task: TaskId,
-        /// Its lease.
+        /// The lease's fencing token.
         token: Token,
-        /// With what.
+        /// The attempt's result or failure.
         found: Found,
-        /// The signature of the agent's node: see [`Finding`](quorate_types::finding::Finding).
+        /// The signature of the agent's node over the attestation.
         signature: [Digest; 2],
     },
-    /// An attempt failed.
+    /// Reports a failed attempt.
     Fail {
         /// The task.
         task: TaskId,
-        /// Its lease.
+        /// The lease's fencing token.
         token: Token,
-        /// Why.
+        /// The error message.
         error: String,
-        /// Whether another attempt makes sense.
+        /// Whether the failure is retryable.
         retry: bool,
     },
-    /// These leases went without a sign of life for their term: `Outcome::Requeued`. Leases that
-    /// have ended meanwhile are passed over.
+    /// Expires task leases that had no heartbeat for their term, skipping any that already ended.
+    /// Returns `Outcome::Requeued`.
     Expire {
         /// The leases.
         leases: Vec<(TaskId, Token)>,
-        /// Why.
+        /// The reason to record.
         reason: String,
     },
-    /// The owner wants it no more.
+    /// Cancels a task.
     Cancel(TaskId),
-    /// Record these agents' lives as the system machine has them: `Outcome::Requeued`.
+    /// Copies agent incarnations from the system state machine. Returns `Outcome::Requeued`.
     AdoptAgents {
-        /// The system group's index that they were read at. What was read before a record that the
-        /// shard has already is passed over: it would bring back the dead, or forget the living.
+        /// The system group's index at which the agents were read. The shard ignores a read older
+        /// than its last adoption, which could revive retired agents or evict live ones.
         from: Index,
-        /// The lives.
+        /// The incarnations to record.
         agents: Vec<AgentAdoption>,
     },
-    /// Record this slot's policy as the system machine has it.
+    /// Copies a slot's policy epoch from the system state machine.
     AdoptPolicy(PolicyAdoption),
-    /// End what is past its time and forget what was kept long enough: `Outcome::Swept`.
+    /// Dead-letters overdue tasks and purges those past retention. Returns `Outcome::Swept`.
     Sweep,
-    /// Requests about keys, leases and seats: `Outcome::Kv`, in order.
+    /// Executes requests on keys, leases and locks. Returns `Outcome::Kv`, in the same order.
     Kv(Vec<KvRequest>),
-    /// These leases of keys and seats went without a sign of life for their term. Those that have
-    /// ended meanwhile are passed over.
+    /// Expires key-value leases that had no keepalive for their TTL, skipping any that already
+    /// ended.
     KvExpire(Vec<LeaseId>),
 }
 
-/// Who votes in a group, or is about to.
+/// The current and future voters of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Reservation {
     /// The group.
     pub group: GroupId,
-    /// The voters; of both sets while they change.
+    /// The voters. During a voter change, this is the union of the old and new sets.
     pub voters: BTreeSet<NodeId>,
 }
 
-/// A node started.
+/// The registration of a node that has started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeUp {
     /// The node.
     pub node: NodeId,
-    /// Its name in the cluster file.
+    /// The node's name in the config file.
     pub name: String,
-    /// Where its API listens, if others may know.
+    /// The node's API address, if it is advertised.
     pub api: Option<String>,
-    /// How many shards the cluster has, as this node is set up. The first to say so settles it; a
-    /// node that says otherwise is refused (`Conflict`), for it would look for tasks elsewhere.
+    /// The shard count in the node's config. The first registration fixes the count. A node with
+    /// another count gets `Conflict`, because it would look for tasks in the wrong shards.
     pub shards: u16,
-    /// Drawn by the node when it starts, so that it may propose again: while the node is up, the
-    /// same boot is the same incarnation.
+    /// A random id, chosen at startup, that makes this command idempotent: while the node is up,
+    /// the same boot id gets the same incarnation.
     pub boot: u64,
 }
 
-/// A node is held to be dead.
+/// The declaration that a node is down.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeDown {
     /// The node.
     pub node: NodeId,
-    /// The life that ended. A refusal (`Conflict`) where the node has begun another.
+    /// The incarnation that ended. The command fails with `Conflict` if this is not the latest.
     pub incarnation: Incarnation,
-    /// Why.
+    /// The reason to record.
     pub reason: String,
 }
 
-/// An agent left or died.
+/// The retirement of an agent that left or crashed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RetireAgent {
     /// The agent.
     pub agent: AgentId,
-    /// The life that ended. A refusal (`Conflict`) where the agent has begun another.
+    /// The incarnation that ended. The command fails with `Conflict` if this is not the latest.
     pub incarnation: Incarnation,
-    /// Why.
+    /// The reason to record.
     pub reason: String,
 }
 
-/// An agent can do something else than before, and lives on.
+/// New capabilities for an agent, which keeps its incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetCapabilities {
     /// The agent.
     pub agent: AgentId,
-    /// Its life. A refusal (`Conflict`) where that has ended.
+    /// The agent's incarnation. The command fails with `Conflict` if it has ended.
     pub incarnation: Incarnation,
-    /// All that it can do.
+    /// The complete new set.
     pub capabilities: CapabilitySet,
 }
 
-/// Put a policy in a slot.
+/// A policy to activate in a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Activate {
     /// The slot.
     pub slot: String,
-    /// What to call the policy.
+    /// The policy's name.
     pub name: String,
-    /// The component, a blob.
+    /// The digest of the component's blob.
     pub digest: Digest,
-    /// The WIT world it was built for, with its version.
+    /// The WIT world that the component targets, including its version.
     pub world: String,
-    /// What it is opened with.
+    /// The configuration passed to the policy.
     pub config: Bytes,
 }
 
-/// A new version and its way into the slot.
+/// A new policy version and its rollout plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Offer {
-    /// What, and where to.
+    /// The policy and its slot.
     pub activate: Activate,
-    /// How.
+    /// The rollout plan.
     pub plan: Plan,
-    /// Whose plugin it is, where it is signed. Never written below feature level 4, whose programs do
-    /// not know it.
+    /// The publisher, name and version of a signed plugin. Never written below feature level 4,
+    /// because older binaries reject the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<PluginOrigin>>,
 }
 
-/// A line for the audit.
+/// An entry to append to the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditNote {
-    /// What was to be done.
+    /// The attempted operation.
     pub act: String,
-    /// With what.
+    /// The operation's target.
     pub subject: String,
-    /// Why it was denied, where it was.
+    /// The reason for the denial, if the operation was denied.
     pub denied: Option<String>,
 }
 
-/// A version goes further.
+/// The move of a rollout to a later stage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Advance {
@@ -286,12 +285,12 @@ pub struct Advance {
     pub slot: String,
     /// The version's epoch.
     pub epoch: PolicyEpoch,
-    /// The stage that it shall be in; with as many as its plan has it is in the slot, and with more
-    /// it has soaked. One that it has been in is passed over.
+    /// The target stage. A value equal to the plan's stage count activates the version, and a
+    /// larger one ends its soak period. A stage that was already reached is ignored.
     pub stage: u32,
 }
 
-/// A version is taken back.
+/// The rollback of a policy version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Revert {
@@ -299,71 +298,71 @@ pub struct Revert {
     pub slot: String,
     /// The version's epoch.
     pub epoch: PolicyEpoch,
-    /// Why.
+    /// The reason to record.
     pub reason: String,
-    /// Whether it went by what was measured, and not by command.
+    /// Whether measurements triggered the rollback, rather than an operator.
     pub measured: bool,
 }
 
-/// One routing decision on its way into the log. The leader decided; apply only checks its epochs.
+/// A routing decision made by the leader. Applying it checks the epochs but never runs a policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Assignment {
     /// The task.
     pub task: TaskId,
-    /// Who shall have it.
+    /// The chosen agent.
     pub agent: AgentId,
-    /// Which life of the agent; must be the one that the shard has recorded.
+    /// The agent's incarnation, which must match the one that the shard has adopted.
     pub incarnation: Incarnation,
-    /// The balancer's epoch; must be the one that the shard has recorded.
+    /// The balancer's epoch, which must match the one that the shard has adopted.
     pub policy_epoch: PolicyEpoch,
     /// The policy's name.
     pub policy: String,
-    /// Whether the native fallback answered.
+    /// Whether the native fallback made the decision.
     pub fallback: bool,
-    /// How many agents could have been chosen.
+    /// The number of eligible agents.
     pub candidates: u32,
-    /// What the policy knew of the chosen one.
+    /// The chosen agent's load, as the policy saw it.
     pub reading: LoadReading,
-    /// The lease's term, milliseconds.
+    /// The lease's term, in milliseconds.
     pub term_ms: u64,
-    /// The agent's node, where results are compared. Of feature level 9.
+    /// The node that must sign the result, if results are compared. Requires feature level 9.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<Witness>,
 }
 
-/// What a shard shall think of an agent.
+/// The status that a shard records for an agent's incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
-    /// This life may hold leases.
+    /// The incarnation may hold leases.
     Live,
-    /// This life has ended and no other began.
+    /// The incarnation has ended and has no successor.
     Retired,
-    /// The system machine no longer knows the agent; nor need the shard.
+    /// The system state machine has evicted the agent, so the shard drops it too.
     Forgotten,
 }
 
-/// An agent's life, adopted by a shard: leases of every other life are requeued.
+/// An agent incarnation for a shard to adopt. Leases of all other incarnations are requeued.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AgentAdoption {
     /// The agent.
     pub agent: AgentId,
-    /// Its life. One older than the shard has recorded is passed over.
+    /// The incarnation. The shard ignores it if it has adopted a newer one.
     pub incarnation: Incarnation,
-    /// What to think of it.
+    /// The incarnation's status.
     pub standing: Standing,
-    /// Why its leases are requeued.
+    /// The reason recorded on requeued leases.
     pub reason: String,
 }
 
-/// A slot's policy, adopted by a shard.
+/// A slot's policy for a shard to adopt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyAdoption {
     /// The slot.
     pub slot: String,
-    /// Its activation. One older than the shard has recorded is passed over.
+    /// The policy's epoch. The shard ignores it if it has adopted a newer one.
     pub epoch: PolicyEpoch,
     /// The policy's name.
     pub name: String,

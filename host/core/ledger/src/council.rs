@@ -1,10 +1,10 @@
-//! What the cluster follows of its council: who votes there, and what some slots take by its
-//! decision alone. Of feature level 8.
+//! Verification of council decisions, which set the council's members and pin slots to policies.
+//! Requires feature level 8.
 //!
-//! Whoever leads this log could write anything into it, so nobody believes him: every node checks each
-//! decision when it applies the entry, by the members that it knows from the decisions before, and comes
-//! to the same. Two things are taken on the word of others: with whom the council began, from who first
-//! says it; and a whole state, by a node that is too far behind for the log, from who leads.
+//! A Raft leader could write anything to the log, so no node trusts it. Each node verifies a
+//! decision when it applies the entry, against the members established by earlier decisions, and
+//! all reach the same verdict. Two things are taken on trust: the council's genesis, from the first
+//! entry that carries it, and a snapshot that the leader sends to a lagging node.
 
 use quorate_proof::decision::Decision;
 use quorate_proof::members::{Genesis, Members};
@@ -17,21 +17,21 @@ use crate::outcome::Outcome;
 use crate::shard::Moment;
 use crate::system::{Policy, Step, System};
 
-/// What is denied. The words are in the state, so that they are the same in every version.
+/// Builds a denial. The audit log stores the text, so it must be the same in every release.
 fn denied(why: &str) -> Refusal {
     Refusal::Denied(format!("the council did not decide this: {why}"))
 }
 
 impl System {
-    /// Follows a decision, once it was found true.
+    /// Verifies a council decision and applies it.
     pub(crate) fn heed(&mut self, at: Moment, heed: &Heed, events: &mut Vec<EventKind>) -> Step {
         let decision = read(heed).ok_or_else(|| denied("it is no decision"))?;
         let known = self.members().cloned();
         let known =
             known.or_else(|| begun(heed)).ok_or_else(|| denied("there is none like that"))?;
         if decision.certificate.epoch < known.council().epoch {
-            // Who has signed it may be no member any more, and his key anybody's.
-            let why = "the cluster follows a later decision of its council already";
+            // The signers may no longer be members, and their keys may have leaked.
+            let why = "stale decision: the cluster already follows a later council epoch";
             return Err(Refusal::Conflict(why.to_owned()));
         }
         let members = known
@@ -42,11 +42,11 @@ impl System {
         Ok(Outcome::Done)
     }
 
-    /// Whether the council lets this into its slot.
+    /// Checks that the council has not pinned the slot to another policy.
     pub(crate) fn check_mandate(&self, policy: &Policy) -> Result<(), Refusal> {
         let Policy { slot, name, digest, config, epoch, .. } = policy;
         if *epoch == PolicyEpoch(0) && slot == SLOT_BALANCER {
-            // The native answer, which is in every program.
+            // The native default is part of every binary, so it is always allowed.
             return Ok(());
         }
         let mandate = self.members().and_then(|members| members.mandates().get(slot));
@@ -81,7 +81,7 @@ fn begun(heed: &Heed) -> Option<Members> {
     cbor::decode::<Genesis>(&heed.genesis.0, usize::MAX).ok()?.begin().ok()
 }
 
-/// What the audit says of a decision that is to be followed.
+/// Describes a decision for the audit log.
 pub(crate) fn told(heed: &Heed) -> String {
     read(heed).map_or("which nobody can read".to_owned(), |decision| {
         let proof = decision.certificate;

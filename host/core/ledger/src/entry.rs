@@ -1,5 +1,5 @@
-//! A command as it lies in the log: kind (u16), version (u16), the leader's wall
-//! time in microseconds (u64), all big-endian, then the body in CBOR.
+//! The log encoding of a command: kind (u16), version (u16) and the leader's wall time in
+//! microseconds (u64), all big-endian, followed by the body in CBOR.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
@@ -12,10 +12,10 @@ use crate::command::{AgentAdoption, Command, ShardCommand, SystemCommand};
 use crate::outcome::ApplyError;
 
 const HEADER_BYTES: usize = 12;
-/// What most entries fit in.
+/// The initial buffer size, which fits most entries.
 const USUAL_BYTES: usize = 512;
 
-/// Kinds as numbered in the log. A number is never given again.
+/// Command kinds as numbered in the log. A number is never reused.
 mod kind {
     pub(super) const NODE_UP: u16 = 1;
     pub(super) const NODE_DOWN: u16 = 2;
@@ -47,12 +47,13 @@ mod kind {
     pub(super) const VOUCH: u16 = 112;
 }
 
-/// The only version that any kind has yet.
+/// The version of every command kind so far.
 const VERSION: u16 = 1;
 
 impl Command {
-    /// The entry to propose. `at` is the proposing leader's wall time; ledger time is the larger
-    /// of it and of what came before. Whoever proposes keeps it within `COMMAND_BYTES_MAX`.
+    /// Encodes the command as a log entry. `at` is the proposing leader's wall time, and ledger
+    /// time advances to it if it is later. The caller must keep the entry within
+    /// `COMMAND_BYTES_MAX`.
     pub fn encode(&self, at: Time) -> Bytes {
         match self {
             Self::System(command) => encode_system(command, at),
@@ -60,7 +61,7 @@ impl Command {
         }
     }
 
-    /// Whether an entry, once it is applied, has made this node a member at some time.
+    /// Returns whether `entry` seeds or admits `node` as a member.
     pub fn admits(entry: &[u8], node: NodeId) -> bool {
         let kinds = [kind::SEED_MEMBERS, kind::ADMIT_MEMBER].map(u16::to_be_bytes);
         if !kinds.iter().any(|kind| entry.starts_with(kind)) {
@@ -75,7 +76,7 @@ impl Command {
         }
     }
 
-    /// The command in an entry, and its stamp.
+    /// Decodes a log entry into its command and timestamp.
     pub fn decode(entry: &[u8]) -> Result<(Self, Time), ApplyError> {
         let short = || ApplyError::Short(entry.len());
         let (header, body) = entry.split_first_chunk::<HEADER_BYTES>().ok_or_else(short)?;
@@ -195,7 +196,7 @@ fn write<T: Serialize>(kind: u16, at: Time, body: &T) -> Bytes {
 }
 
 fn read<T: DeserializeOwned>(kind: u16, body: &[u8]) -> Result<T, ApplyError> {
-    // An entry that lies in the log was accepted by a quorum; its size is no longer a question.
+    // A quorum has already accepted the entry, so no size limit applies.
     cbor::decode(body, usize::MAX)
         .map_err(|error| ApplyError::Body { kind, reason: error.to_string() })
 }

@@ -1,5 +1,5 @@
-//! The replicated state of one group: entries in, outcomes and events out. It has
-//! both machines; which of them its entries may speak to is the group's role.
+//! The replicated state of one group: applies log entries and returns outcomes and events. A ledger
+//! contains both state machines, and the group's role decides which accept commands.
 
 use quorate_types::{AgentId, Digest, Faults, GroupId, Index, Layout, Role, Time};
 
@@ -15,7 +15,7 @@ use crate::system::System;
 /// The slot whose epoch every assignment carries.
 pub const SLOT_BALANCER: &str = "balancer";
 
-/// The state after some prefix of the log. A clone is cheap and independent.
+/// The state after a prefix of the log. Clones are cheap and independent.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     pub(crate) index: Index,
@@ -23,17 +23,17 @@ pub struct Ledger {
     pub(crate) system: System,
     pub(crate) shard: Shard,
     role: Role,
-    /// The highest feature level of this program; no part of the state.
+    /// The highest feature level that this binary supports. Not part of the replicated state.
     known: u32,
 }
 
 impl Ledger {
-    /// The state before the first entry, in a cluster of one group.
+    /// Creates the empty state of a single-group cluster.
     pub fn new(faults: &Faults) -> Self {
         Self::of(Layout::ONE, GroupId::SYSTEM, faults)
     }
 
-    /// The state of this group before its first entry.
+    /// Creates the empty state of `group`.
     pub fn of(layout: Layout, group: GroupId, faults: &Faults) -> Self {
         let role = layout.role(group);
         Self { role, ..Self::with_bounds(group, faults, Bounds::default()) }
@@ -50,10 +50,10 @@ impl Ledger {
         }
     }
 
-    /// Applies the entry at `index`. Indices grow; gaps (entries of the log's own) are fine.
+    /// Applies the entry at `index`. Indices must increase, but may skip Raft's own entries.
     ///
     /// # Errors
-    /// The node must stop; the state is unchanged.
+    /// After any error, the state is unchanged and the node must stop.
     pub fn apply(&mut self, index: Index, entry: &[u8]) -> Result<Applied, ApplyError> {
         let again = index == self.index && self.shard.kv.faults.applied_twice;
         if index <= self.index && !again {
@@ -65,13 +65,13 @@ impl Ledger {
         {
             return Err(ApplyError::Level { raised, known: self.known });
         }
-        // What an older program would stop at, this one does not go past either: the state follows
-        // what the cluster agreed on, whoever applies it.
+        // A command above the agreed level would stop an older binary, so it stops this one too.
+        // The state must depend only on the agreed level, and not on the binary.
         let level = command.level();
         if level > self.known {
             return Err(ApplyError::Level { raised: level, known: self.known });
         }
-        // A shard does not know what was agreed on; who proposes to it does.
+        // A shard does not know the agreed level, so its proposers must check it.
         if level > self.feature_level() && matches!(command, Command::System(_)) {
             return Err(ApplyError::Early { level, agreed: self.feature_level() });
         }
@@ -85,7 +85,7 @@ impl Ledger {
         })
     }
 
-    /// Whether this group carries the machine that a command is for.
+    /// Checks that this group runs the state machine that the command is for.
     fn admit(&self, command: &Command) -> Result<(), ApplyError> {
         match (self.role, command) {
             (Role::Both, _)
@@ -107,8 +107,7 @@ impl Ledger {
         Applied { outcome, events }
     }
 
-    /// Ledger time never runs back: a leader whose clock is behind does not stop it for long, nor
-    /// undo what it did.
+    /// Advances ledger time. The time never goes back: a leader with a slow clock only pauses it.
     pub(crate) fn advance(&mut self, stamp: Time) {
         if stamp > self.time {
             self.shard.kv.pass(stamp.since(self.time));
@@ -117,37 +116,37 @@ impl Ledger {
         }
     }
 
-    /// The group whose state this is.
+    /// The group that this state belongs to.
     pub const fn group(&self) -> GroupId {
         self.shard.group
     }
 
-    /// The last entry applied.
+    /// The index of the last applied entry.
     pub const fn index(&self) -> Index {
         self.index
     }
 
-    /// Ledger time: the largest stamp so far.
+    /// Ledger time: the largest timestamp applied so far.
     pub const fn time(&self) -> Time {
         self.time
     }
 
-    /// Commands up to this level may be proposed.
+    /// The agreed feature level. Commands up to this level may be proposed.
     pub const fn feature_level(&self) -> u32 {
         self.system.counters.feature_level
     }
 
-    /// The highest feature level that this program knows.
+    /// The highest feature level that this binary supports.
     pub const fn knows_level(&self) -> u32 {
         self.known
     }
 
-    /// A digest of the content, kept up to date with each entry: equal on every replica at one index.
+    /// The incrementally maintained digest of the state, equal on all replicas at the same index.
     pub fn digest(&self) -> Digest {
         self.digest_with(self.system.sum(), self.shard.sum())
     }
 
-    /// The same digest, from scratch.
+    /// Computes the digest from scratch.
     pub fn recompute_digest(&self) -> Digest {
         self.digest_with(self.system.recompute_sum(), self.shard.recompute_sum())
     }
@@ -159,10 +158,10 @@ impl Ledger {
         sum.digest()
     }
 
-    /// What a shard must yet adopt of what the system machine has decided; nothing most of the time.
-    /// Whoever leads the shard proposes these until there are none. The whole may take more than one
-    /// round: one entry carries a bounded number of agents. A state of the system machine from
-    /// before what the shard has recorded gives none. Looks at every agent.
+    /// Returns the commands that bring `shard` up to date with `system`, usually none. The shard's
+    /// leader proposes them until none are left, which can take several rounds because an entry
+    /// holds a limited number of agents. Returns none if `system` is older than the shard's last
+    /// adoption. Scans every agent.
     pub fn adoptions(system: &Self, shard: &Self) -> Vec<ShardCommand> {
         let from = system.index;
         let (system, shard) = (&system.system, &shard.shard);
@@ -190,7 +189,7 @@ impl Ledger {
     }
 }
 
-/// What a shard must record of an agent, where it has not.
+/// Returns the adoption that the shard is missing for an agent, if any.
 fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption> {
     let recorded = shard.agents.get(&id);
     let Some(agent) = system.agents.get(&id) else {

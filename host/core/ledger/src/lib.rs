@@ -1,17 +1,18 @@
-//! The replicated state: who the nodes and agents of record are, which policy is
-//! in which slot, and what became of every task.
+//! The replicated state machine: nodes, agents, the policy in each slot, tasks and keys.
 //!
-//! Two machines, `System` and `Shard`, each with its own commands; one group
-//! carries both, and an *adoption* entry takes what the first decided into the
-//! second. Acts across machines are fenced, not atomic: the system commits a new
-//! epoch (an agent's incarnation, a policy's activation), then the shard records
-//! it, and from that entry on refuses every assignment under another one.
+//! There are two state machines, `System` and `Shard`, each with its own commands. A group runs
+//! either or both. An *adoption* entry copies a change from the system into a shard. Changes that
+//! span both are fenced rather than atomic: the system commits a new epoch (an agent's incarnation
+//! or a policy's activation), the shard adopts it, and from that entry on the shard rejects
+//! assignments under any other epoch.
 //!
-//! Everything here is a function of the entries applied, in order. No clock
-//! (ledger time is stamped by the leader and never runs back), no entropy (jitter
-//! is drawn from the task's id), no floats, no hash maps. The maps are persistent,
-//! so a clone costs a few reference counts and readers hold a view for as long as
-//! they like. Two replicas at one index have one [`Ledger::digest`].
+//! The state is a deterministic function of the applied entries. The crate has no clock (the leader
+//! stamps each entry), no entropy (jitter is seeded by the task id), no floats and no hash maps.
+//! The maps are persistent, so a clone costs a few reference counts and readers can hold a view
+//! indefinitely. Replicas at the same index have the same [`Ledger::digest`].
+//!
+//! Reasons, audit entries and cached key-value errors are part of the state. Their text must not
+//! change, or nodes of different releases would compute different digests.
 
 #![forbid(unsafe_code)]
 

@@ -1,10 +1,9 @@
-//! What the cluster knows of plugins, and the record of what changed what it is or runs.
-//! Of feature level 4: nothing of this is written before.
+//! The plugin registry and the audit log. Nothing here is written below feature level 4.
 //!
-//! A publisher is trusted by command. A release is a plugin that the cluster holds under its name
-//! and version. The newest version of a plugin that was ever in a slot is kept for
-//! good, so that nobody brings back an older one with its faults. The audit is kept in the
-//! state itself: who reads it reads what a quorum has, and its oldest entries go first.
+//! An operator trusts publishers by command. A release is a plugin stored under its name and
+//! version. The newest activated version of each plugin is remembered, which prevents downgrades to
+//! versions with known bugs. The audit log is replicated state, so readers see what a quorum has
+//! committed. Its oldest entries are evicted first.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -28,31 +27,30 @@ use crate::set_hash::{Canon, Canonical, canonical};
 use crate::shard::Moment;
 use crate::system::{Step, System};
 
-/// People and teams whose plugins a cluster runs.
+/// Trusted publishers: the people and teams whose plugins a cluster runs.
 const PUBLISHERS_MAX: usize = 64;
-/// Each refers to a blob of a megabyte or more.
+/// Stored releases. Each refers to a blob of a megabyte or more.
 const RELEASES_MAX: usize = 1024;
-/// Plugins whose newest version is known: as many as could be held.
+/// Plugins whose newest version is remembered: one for each release that can be stored.
 const ORIGINS_MAX: usize = 1024;
-/// Below 1 KiB each.
+/// Audit entries, each under 1 KiB.
 const AUDIT_MAX: usize = 1000;
-/// Of these, entries of what was denied.
+/// Denials among the audit entries.
 const DENIALS_MAX: usize = 500;
 const GRANTS_MAX: usize = 32;
 
-/// A record of the library, or of what else the cluster takes on its own terms.
+/// A record of the plugin registry, the audit log or the council.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Item {
     Publisher(Publisher),
     Release(Release),
-    /// The newest version of a plugin that was in a slot.
+    /// The newest activated version of a plugin.
     Newest(PluginOrigin),
     Audit(AuditEntry),
-    /// Who votes in the council that is followed, and what slots take by its decision.
+    /// The council's members and the slots that it has pinned.
     Members(Box<Members>),
 }
 
-/// Where a record stands.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Place {
     Publisher(PublisherKey),
@@ -116,7 +114,9 @@ impl System {
             LibraryChange::Trust(publisher) => {
                 check_member_text("the publisher's name", &publisher.name)?;
                 if publisher.grants.len() > GRANTS_MAX {
-                    return Err(Refusal::Invalid(format!("at most {GRANTS_MAX} grants")));
+                    return Err(Refusal::Invalid(format!(
+                        "too many grants; the limit is {GRANTS_MAX}"
+                    )));
                 }
                 publisher
                     .grants
@@ -148,7 +148,8 @@ impl System {
         self.check_trusted(*publisher, name, *version)?;
         match self.release(name, *version) {
             Some(held) if held != release => Err(Refusal::Conflict(format!(
-                "`{name}` {version} is another component; a version is never changed: give it a new one"
+                "`{name}` {version} is already registered with another component; versions are \
+                 immutable, so use a new version"
             ))),
             Some(_) | None => Ok(()),
         }
@@ -168,20 +169,21 @@ impl System {
         )))
     }
 
-    /// Whether a plugin may be offered to a slot.
+    /// Checks that a plugin may be offered to a slot.
     ///
     /// # Errors
-    /// A newer version of it was in use, or the cluster holds this one as another component.
+    /// `Denied` if the publisher is not trusted, a newer version was in use, or this version is
+    /// registered with another component.
     pub(crate) fn check_offered(
         &self,
         origin: &PluginOrigin,
         digest: Digest,
     ) -> Result<(), Refusal> {
         let PluginOrigin { publisher, name, version } = origin;
-        // It may have fallen from trust while members compiled its plugin.
+        // The publisher may have lost trust while the members compiled the plugin.
         self.check_trusted(*publisher, name, *version)?;
         if let Some(newest) = self.trust().newer_than(origin) {
-            // It becomes part of the state, so that no program may word it otherwise.
+            // The audit log stores this text, so it must be the same in every release.
             let why = format!(
                 "`{name}` {version} is older than {newest}, which was in use; `quorate policy rollback` \
                  goes back to the last one that was watched to its end"
@@ -204,20 +206,20 @@ impl System {
         as_release(self.library.get(&Place::Release(name.to_owned(), version))?)
     }
 
-    /// Remembers the plugin that is in use: no older version of it is taken from now on.
+    /// Records an activated version, so that older versions are denied from now on.
     ///
     /// # Errors
-    /// There is no room for one more.
+    /// `Full` if no more plugins can be remembered.
     pub(crate) fn remember_newest(&mut self, origin: PluginOrigin) -> Result<(), Refusal> {
         if self.trust().newer_than(&origin).is_some() {
-            // While this one was on trial, a newer one of the same name came into another slot.
+            // A newer version was activated in another slot during this version's canary.
             return Ok(());
         }
         self.make_room_for_newest();
         self.keep(Item::Newest(origin), ORIGINS_MAX, "plugins in use")
     }
 
-    /// Forgets a plugin of somebody who is not trusted any more, where there is no room for another.
+    /// Evicts a remembered version of a distrusted publisher, if the table is full.
     fn make_room_for_newest(&mut self) {
         let newest = |item: &Arc<Item>| {
             if let Item::Newest(origin) = item.as_ref() { Some(origin.publisher) } else { None }
@@ -233,7 +235,7 @@ impl System {
         }
     }
 
-    /// Puts down what was done, or was denied.
+    /// Appends a completed or denied operation to the audit log.
     pub(crate) fn note(&mut self, at: Moment, note: AuditNote) -> Step {
         let AuditNote { act, subject, denied } = note;
         let (index, at) = (at.index, at.now);
@@ -241,7 +243,7 @@ impl System {
         let (act, subject, denied) = (line(act), line(subject), denied.map(line));
         let is_denial = |item: &Item| matches!(item, Item::Audit(entry) if entry.denied.is_some());
         let denials = self.library.range(AUDIT).filter(|(_place, item)| is_denial(item));
-        // Who is denied a thousand times does not wash out what was done.
+        // Denials have their own limit, so a flood of them cannot evict all completed operations.
         let oldest = if denials.clone().count() >= DENIALS_MAX {
             denials.map(|(place, _item)| place).next().cloned()
         } else if self.library.range(AUDIT).count() >= AUDIT_MAX {
@@ -262,7 +264,7 @@ impl System {
             |other: &&Place| std::mem::discriminant(*other) == std::mem::discriminant(&place);
         if !self.library.contains_key(&place) && self.library.keys().filter(alike).count() >= most {
             let what = format!("the cluster's list of {what}");
-            let next = "remove some, or distrust a publisher, first".to_owned();
+            let next = "remove a plugin or distrust a publisher first".to_owned();
             return Err(Refusal::Full { what, next });
         }
         self.store_item(item);
@@ -292,21 +294,21 @@ fn as_release(item: &Item) -> Option<&Release> {
     if let Item::Release(release) = item { Some(release) } else { None }
 }
 
-/// The library.
+/// The plugin registry and the audit log.
 impl Ledger {
-    /// By what nodes judge plugins.
+    /// The trusted publishers and newest versions, against which nodes verify plugins.
     pub fn trust(&self) -> Trust {
         self.system.trust()
     }
 
-    /// Whose plugins the cluster takes, and which it holds.
+    /// The trusted publishers, the stored releases and the council that the cluster follows.
     pub fn library(&self) -> Library {
         let releases = self.system.releases().cloned().collect();
         let council = self.system.followed();
         Library { publishers: self.system.trust().publishers, releases, council }
     }
 
-    /// The newest entries of the audit, the newest first.
+    /// Returns the latest audit entries, newest first.
     pub fn audit(&self, most: usize) -> Vec<AuditEntry> {
         let entries = self.system.library.range(AUDIT).rev().take(most);
         let entry = |item: &Item| {
@@ -316,8 +318,8 @@ impl Ledger {
     }
 }
 
-/// What of a command is for the audit, should it be done: what the cluster is, and what it runs.
-/// What nodes do by themselves is told by events.
+/// Returns the audit entry for a command that changes the cluster's configuration or plugins.
+/// Commands that nodes issue on their own produce events instead.
 pub(crate) fn audited(command: &SystemCommand) -> Option<AuditNote> {
     let (act, subject) = match command {
         SystemCommand::OfferPolicy(offer) => {

@@ -1,5 +1,5 @@
-//! What came of an entry. A refusal is an outcome like any other: every replica
-//! refuses alike. An [`ApplyError`] is not: the node must stop.
+//! The results of applying an entry or restoring a snapshot. A rejection is an ordinary outcome,
+//! identical on every replica. An [`ApplyError`] is fatal: the node must stop.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,183 +10,183 @@ use quorate_types::{
     Token,
 };
 
-/// The answer to whoever proposed.
+/// The response to the proposer of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Done, or done before.
+    /// The command took effect, now or earlier.
     Done,
-    /// To `NodeUp`: the node's incarnation.
+    /// The node's incarnation, in response to `NodeUp`.
     NodeUp(Incarnation),
-    /// To `RegisterAgent`: the agent, and its life from now on.
+    /// The agent's id and new incarnation, in response to `RegisterAgent`.
     Registered(AgentId, Incarnation),
-    /// To `ActivatePolicy`: the epoch, and the index that activated it.
+    /// The policy's epoch and the index that activated it, in response to `ActivatePolicy`.
     Activated(PolicyEpoch, Index),
-    /// To `OfferPolicy`, where it is on trial: the epoch.
+    /// The new version's epoch, in response to an `OfferPolicy` with stages.
     Offered(PolicyEpoch),
-    /// To `Submit`, in order.
+    /// One result per task, in response to `Submit`.
     Submitted(Vec<Result<Submitted, Refusal>>),
-    /// To `Assign`, in order: the lease's token.
+    /// One fencing token or error per assignment, in response to `Assign`.
     Assigned(Vec<Result<Token, Unassigned>>),
-    /// To `Expire` and `AdoptAgents`.
+    /// The response to `Expire` and `AdoptAgents`.
     Requeued {
-        /// Leases taken back; their tasks wait again.
+        /// The number of revoked leases whose tasks were requeued.
         requeued: u32,
-        /// Leases taken back whose tasks had lost too many attempts and are dead letters.
+        /// The number of revoked leases whose tasks lost too many attempts and were dead-lettered.
         dead: u32,
     },
-    /// To `Sweep`.
+    /// The response to `Sweep`.
     Swept {
-        /// Tasks past their deadline or queue timeout, now dead letters.
+        /// The number of tasks dead-lettered for passing their deadline or queue timeout.
         dead: u32,
-        /// Finished records forgotten.
+        /// The number of finished tasks purged.
         forgotten: u32,
-        /// Whether there is more to do at this ledger time: propose again.
+        /// Whether work remains at this ledger time, so that the leader should propose again.
         more: bool,
     },
-    /// To `Kv`, in order.
+    /// One response per request, in response to `Kv`.
     Kv(Vec<KvAnswer>),
-    /// Nothing was changed.
+    /// The command was rejected. Only the audit log may have changed.
     Refused(Refusal),
 }
 
-/// Why an assignment was not made. The leader picks again.
+/// The reason that an assignment was rejected. The leader then picks again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Unassigned {
-    /// There is no such task (any more).
+    /// The task does not exist, or was purged.
     #[error("the task does not exist")]
     NoTask,
-    /// It does not wait for an agent.
+    /// The task is not waiting for an agent.
     #[error("the task is {0}")]
     NotWaiting(TaskState),
-    /// It waits for a time first.
+    /// The task may not start before this time.
     #[error("the task may not start before ledger time {0}")]
     TooEarly(Time),
-    /// The shard has recorded another life of the agent, or that this one has ended.
-    #[error("the agent's life on record is {recorded:?}")]
+    /// The shard has adopted another incarnation of the agent, or this one is retired.
+    #[error("agent incarnation mismatch: the shard has adopted {recorded:?}")]
     Agent {
-        /// The life that may hold leases, if one may.
+        /// The incarnation that may hold leases, if any.
         recorded: Option<Incarnation>,
     },
-    /// The shard has recorded another epoch of the balancer.
-    #[error("the balancer's epoch on record is {recorded}")]
+    /// The shard has adopted another epoch of the balancer.
+    #[error("balancer epoch mismatch: the shard has adopted {recorded}")]
     Policy {
-        /// That epoch.
+        /// The adopted epoch.
         recorded: PolicyEpoch,
     },
-    /// Results are compared, and no node is named that could sign this one, or one that already has.
-    #[error("the results are compared, and another node has to be named for this one")]
+    /// Results are compared, but the attester is missing or may not run the task again.
+    #[error("results are compared, but the attesting node is missing or excluded")]
     Witness,
-    /// A lease needs a term.
+    /// The lease's term is zero.
     #[error("the lease's term is zero")]
     Term,
 }
 
-/// An applied entry.
+/// The result of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The answer to whoever proposed.
+    /// The response to the proposer.
     pub outcome: Outcome,
-    /// What happened, in order.
+    /// The events for watchers, in order.
     pub events: Vec<EventKind>,
 }
 
-/// Why an entry could not be applied. The node must stop: to skip it would be to diverge.
+/// A failure to apply an entry. The node must stop, because skipping the entry would diverge.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// Shorter than an entry's header.
-    #[error("an entry of {0} bytes has no header")]
+    /// The entry is shorter than its header.
+    #[error("truncated log entry: {0} bytes are shorter than the header")]
     Short(usize),
-    /// Written by a newer version of this program.
-    #[error("command kind {kind} version {version} is not known here; update this node")]
+    /// A newer binary wrote the entry.
+    #[error("unknown command kind {kind} version {version}; upgrade this node")]
     Unknown {
-        /// The kind.
+        /// The command kind.
         kind: u16,
-        /// Its version.
+        /// The kind's version.
         version: u16,
     },
-    /// A known kind with another body.
-    #[error("the body of command kind {kind} is damaged: {reason}")]
+    /// The body does not decode as its kind.
+    #[error("corrupt body in command kind {kind}: {reason}")]
     Body {
-        /// The kind.
+        /// The command kind.
         kind: u16,
-        /// What the decoder said.
+        /// The decoder's error.
         reason: String,
     },
-    /// The log was not applied in order.
-    #[error("entry {got} cannot follow entry {last}")]
+    /// The entry is out of order.
+    #[error("log entry out of order: {got} cannot follow {last}")]
     Order {
-        /// The last entry applied.
+        /// The index of the last applied entry.
         last: Index,
-        /// The entry given.
+        /// The index of this entry.
         got: Index,
     },
-    /// A command for a machine that this group does not carry.
+    /// The command is for a state machine that this group does not run.
     #[error(
-        "the entry speaks to a machine that this group does not carry ({role:?}); `shards` in this \
-         node's file is not the number that the cluster was made with"
+        "the entry is for a state machine that this group does not run (role {role:?}); set \
+         `shards` in this node's config file to the number that the cluster was created with"
     )]
     Role {
-        /// What the group carries.
+        /// The group's role.
         role: Role,
     },
-    /// The cluster has agreed on commands that this program does not know.
+    /// The cluster's feature level is higher than this binary supports.
     #[error(
-        "the cluster is at feature level {raised} and this program knows {known}: start the one that \
-         the other members run (`quorate --version` at each), or a newer one"
+        "the cluster is at feature level {raised} but this binary supports {known}; run the same \
+         version as the other members (see `quorate --version`), or a newer one"
     )]
     Level {
-        /// Agreed.
+        /// The cluster's level.
         raised: u32,
-        /// Known here.
+        /// The highest supported level.
         known: u32,
     },
-    /// A command that the cluster has not agreed on yet; whoever proposed it was wrong to.
-    #[error("an entry is of feature level {level} and the cluster has agreed on {agreed}")]
+    /// The command is above the agreed feature level, which is a bug in its proposer.
+    #[error("the entry needs feature level {level} but the cluster is at {agreed}")]
     Early {
-        /// The entry's.
+        /// The command's level.
         level: u32,
-        /// Agreed.
+        /// The cluster's level.
         agreed: u32,
     },
 }
 
-/// Why a snapshot could not be restored.
+/// A failure to restore a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// It is another group's.
-    #[error("the snapshot is of group {found}, and this is group {wanted}")]
+    /// The snapshot belongs to another group.
+    #[error("snapshot group mismatch: found {found}, expected {wanted}")]
     Group {
-        /// Whose it is.
+        /// The snapshot's group.
         found: GroupId,
-        /// Whose it should be.
+        /// The group being restored.
         wanted: GroupId,
     },
-    /// Of a cluster that has agreed on commands that this program does not know.
+    /// The snapshot's feature level is higher than this binary supports.
     #[error(
-        "the snapshot is of feature level {agreed} and this program knows {known}: start the one that \
-         the other members run (`quorate --version` at each), or a newer one"
+        "the snapshot is at feature level {agreed} but this binary supports {known}; run the same \
+         version as the other members (see `quorate --version`), or a newer one"
     )]
     Level {
-        /// Agreed.
+        /// The snapshot's level.
         agreed: u32,
-        /// Known here.
+        /// The highest supported level.
         known: u32,
     },
-    /// Shorter than its header.
-    #[error("a snapshot of {0} bytes has no header")]
+    /// The snapshot is shorter than its header.
+    #[error("truncated snapshot: {0} bytes are shorter than the header")]
     Short(usize),
-    /// Written by another version of this program, or no snapshot at all.
-    #[error("snapshot kind {kind} version {version} is not known here")]
+    /// The data is in an unsupported format, or is not a snapshot.
+    #[error("unknown snapshot kind {kind} version {version}; use the release that wrote it")]
     Unknown {
-        /// The kind.
+        /// The kind in the header.
         kind: u16,
-        /// Its version.
+        /// The version in the header.
         version: u16,
     },
-    /// Cannot be read.
-    #[error("the snapshot's body is damaged: {0}")]
+    /// The body does not decode.
+    #[error("corrupt snapshot body: {0}")]
     Body(String),
-    /// Its records do not have the digest that it states.
-    #[error("the snapshot's records do not have the digest that it states")]
+    /// The records do not match the digest in the header.
+    #[error("corrupt snapshot: the records do not match the stored digest")]
     Digest,
 }

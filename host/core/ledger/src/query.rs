@@ -1,5 +1,5 @@
-//! What can be read from a ledger: for the leader that assigns, for whoever keeps
-//! leases alive, for the doors.
+//! Read-only queries on one group's ledger, used by the assigning leader, lease keepalives and the
+//! API.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,23 +21,23 @@ use crate::roster::Roster;
 use crate::shard::Places;
 use crate::system::{Agent, Node, Policy};
 
-/// Tasks on a page, at most.
+/// The maximum number of tasks on a page.
 const PAGE_MAX: usize = 1000;
-/// A page as a node sends it to another, bytes: a frame is four times as large, and a page ends
-/// before a task that it has no room for.
+/// The maximum encoded size of a page: a quarter of a frame. A page ends before the first task that
+/// does not fit.
 const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 const _: () = assert!(2 * INLINE_BYTES_MAX < PAGE_BYTES_MAX);
-/// Records looked at for a page, at most: a filter that few pass gives short pages, not slow ones.
+/// Records scanned per page, so that a selective filter gives short pages rather than slow ones.
 const SCAN_MAX: usize = 10_000;
 
 /// Tasks.
 impl Ledger {
-    /// Whether another state surely has the same agents of record.
+    /// Returns true if both states share one agent table. Equal tables may still give false.
     pub fn has_agents_of(&self, other: &Self) -> bool {
         self.system.agents.ptr_eq(&other.system.agents)
     }
 
-    /// A task.
+    /// Looks up a task.
     pub fn task(&self, id: TaskId) -> Option<TaskView> {
         self.shard.task(id).map(|task| task.view())
     }
@@ -52,12 +52,12 @@ impl Ledger {
         self.shard.task(id).map(|task| task.spec.trace)
     }
 
-    /// Whether a task of this id once was, and its record is no longer kept.
+    /// Returns whether the task once existed and has been purged.
     pub fn was_forgotten(&self, id: TaskId) -> bool {
         self.shard.numbered(id) && self.shard.task(id).is_none()
     }
 
-    /// Adds tasks of this shard to a page, in order of their ids; false once the page is full.
+    /// Appends this shard's tasks to a page, in id order. Returns false once the page is full.
     pub(crate) fn fill_page(
         &self,
         filter: &TaskFilter,
@@ -78,7 +78,7 @@ impl Ledger {
             if let Some(view) = wanted.map(|task| task.view()) {
                 let bytes = cbor::encode(&view).len();
                 if bytes > room.bytes && !page.tasks.is_empty() {
-                    // The cursor is that of the record before.
+                    // The cursor stays at the previous record.
                     return false;
                 }
                 room.bytes = room.bytes.saturating_sub(bytes);
@@ -90,7 +90,7 @@ impl Ledger {
         true
     }
 
-    /// Tasks by state in a namespace; states that no task is in are left out.
+    /// Counts a namespace's tasks by state, omitting states with no tasks.
     pub fn counts(&self, namespace: &str) -> BTreeMap<TaskState, u64> {
         let census = self.shard.places.census.get(namespace);
         let counts = census.into_iter().flat_map(|census| {
@@ -99,17 +99,17 @@ impl Ledger {
         counts.filter(|(_state, count)| *count > 0).collect()
     }
 
-    /// Namespaces that have a task.
+    /// The namespaces that have tasks.
     pub fn namespaces(&self) -> impl Iterator<Item = &str> {
         self.shard.places.census.keys().map(Arc::as_ref)
     }
 
-    /// Every blob that some task of this group or some slot refers to.
+    /// The blobs that this group's tasks, slots and releases refer to.
     pub fn blobs(&self) -> impl Iterator<Item = Digest> {
         self.shard.places.blobs.keys().copied().chain(self.components())
     }
 
-    /// The components that are in slots, on their way there, or may come back.
+    /// The components that are active, in a rollout, kept for rollback or stored as releases.
     fn components(&self) -> impl Iterator<Item = Digest> {
         let courses = self.system.courses.values().flat_map(|course| {
             let coming = course.rollout.as_ref().map(|rollout| rollout.policy.digest);
@@ -117,16 +117,16 @@ impl Ledger {
         });
         let now = self.system.policies.values().map(|policy| policy.digest);
         let held = self.system.releases().map(|release| release.digest);
-        // The native answer is no component.
+        // The native default has no component.
         now.chain(courses).chain(held).filter(|digest| *digest != Digest::default())
     }
 
-    /// What keys of this group name. Those that are blobs are needed as well; some may be none.
+    /// The digests that appear in this group's values. Any of them that is a blob must be retained.
     pub fn named_by_keys(&self) -> impl Iterator<Item = Digest> {
         self.shard.kv.named.all()
     }
 
-    /// Whether some record of this group refers to this blob.
+    /// Returns whether any record of this group refers to the blob.
     pub fn refers_to(&self, blob: &Digest) -> bool {
         self.shard.places.blobs.contains_key(blob)
             || self.shard.kv.named.has(blob)
@@ -134,7 +134,7 @@ impl Ledger {
     }
 }
 
-/// What a page has room for yet.
+/// The remaining capacity of a page of tasks.
 pub(crate) struct Room {
     pub(crate) tasks: usize,
     pub(crate) bytes: usize,
@@ -148,33 +148,33 @@ impl Room {
     }
 }
 
-/// The namespace that is listed.
+/// The filter's namespace, or the default one.
 pub(crate) fn namespace_of(filter: &TaskFilter) -> &str {
     if filter.namespace.is_empty() { NAMESPACE_DEFAULT } else { &filter.namespace }
 }
 
-/// What the leader must do next.
+/// Pending work for the leader.
 impl Ledger {
-    /// What is wanted by tasks that are ready at `now`.
+    /// The requirements of each queue that has a task ready at `now`.
     pub fn wanted(&self, now: Time) -> impl Iterator<Item = &Arc<Wanted>> {
         let queues = self.shard.places.queues.iter();
         queues.filter(move |(_wanted, queue)| queue.is_ready(now)).map(|(wanted, _queue)| wanted)
     }
 
-    /// Up to `limit` tasks that want exactly this and may be leased at `now`, first come first:
-    /// (task, priority).
+    /// Returns up to `limit` (task, priority) pairs with exactly these requirements that are ready
+    /// at `now`, by priority and then by age.
     pub fn ready_tasks(&self, wanted: &Wanted, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
         let queue = self.shard.places.queues.get(wanted);
         queue.map_or_else(Vec::new, |queue| queue.ready(now, limit))
     }
 
-    /// The earliest time after `now` at which a task that may not be leased yet will be ready.
+    /// The earliest time after `now` at which a delayed task becomes ready.
     pub fn next_ready(&self, now: Time) -> Option<Time> {
         let after = (Bound::Excluded((now, TaskId(u64::MAX))), Bound::Unbounded);
         self.shard.places.wakes.range(after).next().map(|(from, _id)| *from)
     }
 
-    /// The earliest time at which `Sweep` will have something to do.
+    /// The earliest time at which `Sweep` has work to do.
     pub fn next_due(&self) -> Option<Time> {
         self.shard.next_due(self.time)
     }
@@ -187,30 +187,30 @@ impl Ledger {
         self.shard.task(task)?.lease_view()
     }
 
-    /// A task's lease with the work.
+    /// A task's lease together with its specification.
     pub fn grant(&self, task: TaskId) -> Option<LeaseGrant> {
         let task = self.shard.task(task)?;
         let lease = task.lease_view()?;
         Some(LeaseGrant { lease, spec: task.spec.as_ref().clone() })
     }
 
-    /// What this node says at the end of a lease, but for its signature; none where results are not compared.
+    /// The unsigned attestation for an attempt's result. `None` if results are not compared.
     pub fn finding(&self, task: TaskId, token: Token, found: &Found) -> Option<Finding> {
         let task = self.shard.task(task)?;
         task.finding(task.lease().filter(|lease| lease.token == token)?, found)
     }
 
-    /// Under which lease something was found last, where results are compared.
+    /// The token of the lease that produced the task's latest attestation.
     pub fn newest_finding(&self, task: TaskId) -> Option<Token> {
         self.shard.task(task)?.found.last().map(|finding| finding.token)
     }
 
-    /// Whether several nodes must find the same.
+    /// Returns whether the task needs matching results from several nodes.
     pub fn is_compared(&self, task: TaskId) -> bool {
         self.shard.task(task).is_some_and(|task| task.spec.liars_max > 0)
     }
 
-    /// Every lease, by agent.
+    /// All task leases, ordered by agent.
     pub fn leases(&self) -> impl Iterator<Item = LeaseView> {
         self.shard.places.leases.values().flatten().filter_map(|id| self.lease(*id))
     }
@@ -221,12 +221,13 @@ impl Ledger {
         held.filter_map(|id| self.lease(*id))
     }
 
-    /// How many leases an agent holds.
+    /// The number of leases that an agent holds.
     pub fn leases_count(&self, agent: AgentId) -> usize {
         self.shard.places.leases.get(&agent).map_or(0, imbl::OrdSet::len)
     }
 
-    /// The life of an agent that assignments must carry now; none where the shard has adopted none.
+    /// The incarnation that assignments to an agent must carry, if the shard has adopted a live
+    /// one.
     pub fn assignable(&self, agent: AgentId) -> Option<Incarnation> {
         self.shard.assignable(agent)
     }
@@ -234,64 +235,63 @@ impl Ledger {
 
 /// Nodes, agents and slots.
 impl Ledger {
-    /// Agents that live, by id.
+    /// The live agents, ordered by id.
     pub fn agents(&self) -> impl Iterator<Item = &Agent> {
         self.system.live.iter().filter_map(|id| self.agent(*id))
     }
 
-    /// An agent, alive or retired.
+    /// Looks up a live or retired agent.
     pub fn agent(&self, id: AgentId) -> Option<&Agent> {
         self.system.agents.get(&id).map(Arc::as_ref)
     }
 
-    /// The agent of this name.
+    /// Looks up an agent by name.
     pub fn agent_named(&self, namespace: &str, name: &str) -> Option<&Agent> {
         let named = (namespace.to_owned(), name.to_owned());
         self.system.names.get(&named).and_then(|id| self.agent(*id))
     }
 
-    /// Agents that live and may be given such work: those of its namespace that have all of its
-    /// capabilities.
+    /// The live agents that are in the required namespace and have all required capabilities.
     pub fn agents_for(&self, wanted: &Wanted) -> impl Iterator<Item = &Agent> {
         self.agents().filter(|agent| agent.spec.serves(wanted))
     }
 
-    /// Nodes of record, up or down, by id.
+    /// The registered nodes, up or down, ordered by id.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.system.nodes.values().map(Arc::as_ref)
     }
 
-    /// A node of record.
+    /// Looks up a registered node.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.system.nodes.get(&id).map(Arc::as_ref)
     }
 
-    /// The cluster's members; two equal pointers are one list.
+    /// The member list. Pointer equality implies that the list is unchanged.
     pub const fn roster(&self) -> &Arc<Roster> {
         &self.system.roster
     }
 
-    /// What is in a slot.
+    /// The active policy of a slot.
     pub fn policy(&self, slot: &str) -> Option<&Policy> {
         self.system.policies.get(slot).map(Arc::as_ref)
     }
 
-    /// The course of a slot; none where nothing came into it by a plan.
+    /// A slot's rollout history. `None` if no version was ever offered to the slot.
     pub fn course(&self, slot: &str) -> Option<&Course> {
         self.system.courses.get(slot).map(Arc::as_ref)
     }
 
-    /// The epoch that the shard has adopted for a slot: what assignments must carry.
+    /// The epoch that the shard has adopted for a slot, which assignments must carry.
     pub fn adopted_epoch(&self, slot: &str) -> PolicyEpoch {
         self.shard.adopted_epoch(slot)
     }
 
-    /// Whether the shard lets tasks be assigned under this epoch of the balancer.
+    /// Returns whether the shard accepts assignments under this balancer epoch.
     pub fn assigns_under(&self, epoch: PolicyEpoch) -> bool {
         self.shard.assigns_under(epoch)
     }
 
-    /// Assignments made under each epoch of a slot.
+    /// The number of assignments made under each epoch of a slot.
     pub fn decisions(&self, slot: &str) -> BTreeMap<PolicyEpoch, u64> {
         let counted = (slot == SLOT_BALANCER).then(|| self.shard.decided.values());
         let counted = counted.into_iter().flatten();

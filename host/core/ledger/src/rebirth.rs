@@ -1,15 +1,12 @@
-//! A state that begins another era of its cluster: restored from a backup, or what is
-//! left of a cluster that lost its quorum.
+//! Starts a new cluster generation from a backup, or from a survivor after quorum loss.
 //!
-//! What happened behind this state in the era before is not known here, but others
-//! may have seen it: they hold revisions, fencing tokens, leases, ids and incarnations
-//! that were given there. So every counter leaps ahead, further than the era before can
-//! have come, and no number is given twice. Nobody who worked or held something then
-//! does so now: nodes are down, agents retired, leases ended, seats free; watchers are
-//! told to list again. What the records say stays as it is.
+//! The previous generation may have continued past this state, and clients may hold revisions,
+//! fencing tokens, leases, ids and incarnations from that period. Every counter therefore jumps
+//! further than the previous generation can have reached, so no number is reused. All nodes are
+//! marked down, agents retired, leases ended and locks released, and watchers must list again.
+//! Other records are unchanged.
 //!
-//! A function of the state and of its arguments: every member that begins the era
-//! from one backup has one state.
+//! The reset is deterministic: all members that start from the same backup get the same state.
 
 use quorate_types::{GroupId, Incarnation, Index, NodeId, Token};
 
@@ -20,26 +17,26 @@ use crate::roster::{Roster, RosterMember};
 use crate::shard::{Moment, Shard};
 use crate::system::{Agent, Node, Retired, System};
 
-/// How far counters leap: at 100,000 entries a second, eight days of what is not known. Ids of 48
-/// bits stand 4,096 such leaps.
+/// The amount added to each counter by a generation reset. This covers eight days of lost history
+/// at 100,000 entries a second. A 48-bit id allows 4,096 resets.
 pub const LEAP: u64 = 1 << 36;
 
-/// How the era begins.
+/// The parameters of a new generation.
 #[derive(Clone, Debug)]
 pub struct Rebirth {
-    /// Its members.
+    /// The new member list.
     pub members: Vec<RosterMember>,
-    /// Ids up to this one were given before and are not given again.
+    /// The highest node id already used. Ids up to this one are not reused.
     pub ids_given: NodeId,
-    /// What befell leases, agents and nodes, for people.
+    /// The reason recorded on the ended leases, agents and nodes.
     pub reason: String,
 }
 
 impl Ledger {
-    /// This state, whose log ended at `last`, as the first of another era; its place is `LEAP`
-    /// behind `last`.
+    /// Turns this state, whose log ended at `last`, into the first state of a new generation. The
+    /// new index is `last + GENERATION_GAP`.
     pub fn reborn(mut self, last: Index, rebirth: &Rebirth) -> Self {
-        assert!(self.index <= last, "a state is not ahead of its log");
+        assert!(self.index <= last, "the state is ahead of its log");
         self.index = Index(last.0 + LEAP);
         let at = Moment { now: self.time, index: self.index };
         if self.group() == GroupId::SYSTEM {
@@ -55,13 +52,14 @@ impl System {
         let Rebirth { members, ids_given, reason } = rebirth;
         self.store_roster(Roster::of(members.clone(), *ids_given));
         self.counters.agents += LEAP;
-        // It may be of another cluster, or lost: whoever can do this could not be kept from anything.
+        // The council may be lost or belong to another cluster. Dropping it gives away nothing,
+        // because an operator who can reset the generation already controls the cluster.
         if let Some(followed) = self.followed() {
             self.forget_item(&Place::Members);
             let subject = format!("{}: its slots are free", followed.council.short());
             let note = AuditNote { act: "forget council".to_owned(), subject, denied: None };
             let noted = self.note(at, note);
-            assert!(noted.is_ok(), "the audit takes everything");
+            assert!(noted.is_ok(), "appending to the audit log cannot fail");
         }
         for node in self.nodes.clone().values() {
             let down = Some(node.down.clone().unwrap_or_else(|| reason.clone()));
@@ -81,11 +79,11 @@ impl Shard {
     fn reborn(&mut self, at: Moment, reason: &str) {
         self.counters.tasks += LEAP;
         self.counters.token = Token(self.counters.token.0 + LEAP);
-        // Watchers of tasks are told to list again, so nobody hears of these.
+        // Task watchers must list again, so these events are discarded.
         let mut unheard = Vec::new();
         for (id, token) in self.held_leases() {
             let lost = self.lose(at, id, token, reason, &mut unheard);
-            assert!(lost.is_some(), "the lease of {id} was just read");
+            assert!(lost.is_some(), "the indexed lease of {id} is missing");
         }
         self.retire_recorded();
         self.kv.reborn(at);

@@ -1,5 +1,5 @@
-//! A task's record: what was asked, where it stands, how it got there. Everything
-//! that an index needs to know is computed from it.
+//! A task's record: its specification, current stage and attempt history. Every index key is
+//! computed from this record.
 
 use std::sync::Arc;
 
@@ -15,114 +15,93 @@ use quorate_types::{
 use crate::bounds::DECISIONS_MAX;
 use crate::set_hash::{Canon, Canonical, Mark, canonical};
 
-/// Where a task stands, with what only that stand has.
+/// A task's state, with the data specific to that state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Stage {
-    /// Waits for an agent.
     Queued,
-    /// Waits for `at`, then for an agent.
+    /// Waiting for the backoff to end at ledger time `at`, and then for an agent.
     Retrying {
-        /// Ledger time of the next attempt.
         at: Time,
     },
-    /// An agent has it.
     Leased(Lease),
-    /// Done.
     Completed {
-        /// When.
         at: Time,
-        /// Under which lease.
         token: Token,
-        /// With what.
         result: Payload,
     },
-    /// Given up.
     DeadLetter {
-        /// When.
         at: Time,
     },
-    /// No longer wanted.
     Cancelled {
-        /// When.
         at: Time,
     },
 }
 
-/// A lease.
+/// An agent's exclusive right to run a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Lease {
-    /// Who holds it.
     pub(crate) agent: AgentId,
-    /// Which life of the holder.
     pub(crate) incarnation: Incarnation,
-    /// Its fencing token.
     pub(crate) token: Token,
-    /// The policy that chose the holder.
+    /// The epoch of the policy that chose the agent.
     pub(crate) policy_epoch: PolicyEpoch,
-    /// Its term, milliseconds.
     pub(crate) term_ms: u64,
-    /// The holder's node, where results are compared.
+    /// The node that must sign the result, if results are compared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) witness: Option<Witness>,
 }
 
-/// A task's record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Task {
-    /// Its id.
     pub(crate) id: TaskId,
-    /// As submitted.
     pub(crate) spec: Arc<TaskSpec>,
-    /// The digest of `spec`: hashed once, compared when its key comes again.
+    /// The digest of `spec`, computed once and compared when the idempotency key is reused.
     #[serde(skip)]
     pub(crate) body: Digest,
-    /// What it asks of its agent, shared with the queue that it waits in.
+    /// The requirements on the next agent, shared with the task's queue.
     #[serde(skip)]
     pub(crate) wanted: Arc<Wanted>,
-    /// The submitting node's nonce, where there is no idempotency key.
+    /// The submitting node's nonce, if there is no idempotency key.
     pub(crate) nonce: Option<Nonce>,
-    /// Ledger time of submission.
     pub(crate) created: Time,
-    /// Where it stands.
     pub(crate) stage: Stage,
-    /// Leases given so far.
+    /// Leases granted so far.
     pub(crate) attempts: u32,
-    /// Failures reported so far.
+    /// Failures reported by agents.
     pub(crate) failures: u32,
-    /// Attempts lost with their agents so far.
+    /// Attempts lost because the agent or its lease was lost.
     pub(crate) lost: u32,
-    /// The lease under which a failure was reported last, so that a repeat of that report is known.
+    /// The token of the last reported failure, used to detect a duplicate report.
     pub(crate) failed: Option<Token>,
-    /// Why it failed last.
+    /// The last error.
     pub(crate) error: Option<String>,
-    /// The last few decisions, oldest first.
+    /// The latest routing decisions, oldest first.
     pub(crate) decisions: Vec<Decision>,
-    /// What was found so far, where results are compared.
+    /// The signed results so far, if results are compared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) found: Vec<Finding>,
-    /// Blobs that were found and that the result may be, while there is none.
+    /// Attested blobs that may become the result, retained until the task finishes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) blobs: Vec<Digest>,
-    /// Where attempts came to nothing, where results are compared.
+    /// Failed or lost attempts per node, if results are compared.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) setbacks: Vec<Setback>,
 }
 
-/// Attempts of one node that came to nothing.
+/// The failed or lost attempts of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Setback {
-    /// The node.
     pub(crate) node: NodeId,
-    /// How many; one that is for good counts for all that it has.
+    /// The number of attempts. A non-retryable failure counts as the node's whole allowance.
     pub(crate) times: u32,
 }
 
 canonical!(Setback { node, times });
 
-/// (node, incarnation, count) of a submission.
+/// The (node, incarnation, sequence number) of a submission.
 pub(crate) type Nonce = (u64, u64, u64);
 
 impl Canonical for Lease {
@@ -130,7 +109,7 @@ impl Canonical for Lease {
         let Self { agent, incarnation, token, policy_epoch, term_ms, witness } = self;
         (*agent, *incarnation, *token).write(canon);
         (*policy_epoch, *term_ms).write(canon);
-        // As programs of an older feature level have it, where there is none.
+        // An absent attester adds nothing, so the digest matches that of older feature levels.
         if let Some(witness) = witness {
             witness.write(canon);
         }
@@ -183,7 +162,7 @@ impl Canonical for Task {
         failed.write(canon);
         error.write(canon);
         decisions.write(canon);
-        // As programs of an older feature level have it, where there is none.
+        // Empty lists add nothing, so the digest matches that of older feature levels.
         if !(found.is_empty() && blobs.is_empty() && setbacks.is_empty()) {
             found.write(canon);
             blobs.write(canon);
@@ -193,12 +172,11 @@ impl Canonical for Task {
 }
 
 impl Task {
-    /// Its hash in the set of all records.
     pub(crate) fn mark(&self) -> Mark {
         Mark::of("task", self)
     }
 
-    /// What it asks of its next agent.
+    /// Computes the requirements on the next agent, excluding nodes that may not run it again.
     pub(crate) fn wants(&self) -> Wanted {
         let mut elsewhere: Vec<NodeId> =
             self.found.iter().map(|finding| finding.witness.node).chain(self.failed_at()).collect();
@@ -207,7 +185,6 @@ impl Task {
         Wanted { elsewhere, ..self.spec.wanted() }
     }
 
-    /// The public word for its stage.
     pub(crate) const fn state(&self) -> TaskState {
         match self.stage {
             Stage::Queued => TaskState::Queued,
@@ -219,7 +196,6 @@ impl Task {
         }
     }
 
-    /// Its lease, while it has one.
     pub(crate) const fn lease(&self) -> Option<&Lease> {
         match &self.stage {
             Stage::Leased(lease) => Some(lease),
@@ -231,7 +207,6 @@ impl Task {
         }
     }
 
-    /// When it ended, once it has.
     pub(crate) const fn finished(&self) -> Option<Time> {
         match self.stage {
             Stage::Completed { at, .. } | Stage::DeadLetter { at } | Stage::Cancelled { at } => {
@@ -241,7 +216,7 @@ impl Task {
         }
     }
 
-    /// From when on it may be leased, if it waits for that.
+    /// The earliest time at which the task may be leased, if it is waiting.
     pub(crate) fn ready_from(&self) -> Option<Time> {
         match self.stage {
             Stage::Queued => Some(self.spec.not_before.unwrap_or(Time::ZERO)),
@@ -253,8 +228,8 @@ impl Task {
         }
     }
 
-    /// When it becomes a dead letter by time alone: its deadline, or its queue timeout while it
-    /// was never leased.
+    /// The time at which the task times out: its deadline, or its queue timeout if that is earlier
+    /// and the task was never leased.
     pub(crate) fn due(&self) -> Option<Time> {
         if self.finished().is_some() {
             return None;
@@ -264,13 +239,12 @@ impl Task {
         [self.spec.deadline, queue].into_iter().flatten().min()
     }
 
-    /// When its record may be forgotten, once it has ended.
+    /// The end of a finished task's retention.
     pub(crate) fn expires(&self) -> Option<Time> {
         let retention = std::time::Duration::from_millis(self.spec.retention_ms);
         self.finished().map(|at| at + retention)
     }
 
-    /// What it produced.
     pub(crate) const fn result(&self) -> Option<&Payload> {
         match &self.stage {
             Stage::Completed { result, .. } => Some(result),
@@ -282,7 +256,7 @@ impl Task {
         }
     }
 
-    /// Content that the record itself holds, bytes.
+    /// The size of the inline input and result.
     pub(crate) fn inline_bytes(&self) -> u64 {
         let inline = |payload: &Payload| match payload {
             Payload::Inline(bytes) => bytes.len(),
@@ -292,7 +266,7 @@ impl Task {
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
 
-    /// Notes a decision, and forgets the oldest beyond the bound.
+    /// Appends a routing decision, evicting the oldest at the limit.
     pub(crate) fn decided(&mut self, decision: Decision) {
         if self.decisions.len() == DECISIONS_MAX {
             self.decisions.remove(0);
@@ -300,14 +274,13 @@ impl Task {
         self.decisions.push(decision);
     }
 
-    /// Notes how the attempt under `token` ended.
+    /// Records how the attempt under `token` ended.
     pub(crate) fn attempt_ended(&mut self, token: Token, how: String) {
         if let Some(last) = self.decisions.last_mut().filter(|last| last.token == token) {
             last.ended = Some(how);
         }
     }
 
-    /// The record as the doors show it.
     pub(crate) fn view(&self) -> TaskView {
         TaskView {
             id: self.id,
@@ -324,7 +297,6 @@ impl Task {
         }
     }
 
-    /// The lease as the doors show it.
     pub(crate) fn lease_view(&self) -> Option<LeaseView> {
         self.lease().map(|lease| LeaseView {
             task: self.id,
@@ -337,8 +309,7 @@ impl Task {
         })
     }
 
-    /// What watchers are told now that it stands where it stands. `lease` is the one that began or
-    /// ended with this step.
+    /// The event for the task's current state. `lease` is the one that just started or ended.
     pub(crate) fn event(&self, lease: Option<&Lease>, reason: Option<String>) -> EventKind {
         EventKind::Task {
             task: self.id,

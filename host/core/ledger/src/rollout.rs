@@ -1,10 +1,10 @@
-//! The course of a slot: what was in it, what is, and what is on its way there.
+//! Staged rollouts of policy versions, and each slot's rollout history.
 //!
-//! A new version is *offered* with a plan and has its epoch from then on. It *advances* from
-//! stage to stage, then into the slot, where it soaks; it is *reverted* from wherever it is. Who
-//! decides each step measures; here it is only put on record, so that all nodes follow it
-//! at one index and whoever leads next goes on from there. An epoch is given once: what comes
-//! back into the slot comes back under a new one.
+//! A new version is *offered* with a plan and gets its epoch then. The version *advances* through
+//! the canary stages, is activated, and soaks. It can be *reverted* at any point. The leader
+//! decides each step from measurements. This module only records the steps, so that all nodes
+//! follow at the same index and a new leader can continue. An epoch is never reused: a restored
+//! policy gets a new one.
 
 use std::sync::Arc;
 
@@ -23,52 +23,52 @@ use crate::set_hash::{Canon, Canonical, canonical};
 use crate::shard::Moment;
 use crate::system::{Policy, Step, System};
 
-/// Lines of a slot's history; the oldest go first.
+/// Entries in a slot's history. The oldest are evicted first.
 const LINES_MAX: usize = 64;
 
-/// A new version on its way.
+/// A rollout in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rollout {
     /// The new version.
     pub policy: Policy,
-    /// Its way.
+    /// The rollout plan.
     pub plan: Plan,
-    /// The stage that it is in, from 0; with as many as the plan has it is in the slot.
+    /// The current stage, from 0. A value equal to the plan's stage count means active and soaking.
     pub stage: u32,
-    /// Since when it is, by the ledger's time.
+    /// The ledger time at which the current stage started.
     pub since: Time,
-    /// Whose plugin it is, as long as it is on trial: only what is in a slot makes older versions old.
-    /// None below feature level 6, whose programs do not know it.
+    /// The signed plugin's identity, held until activation because only an activated version blocks
+    /// downgrades. Always `None` below feature level 6, because older binaries reject the field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<PluginOrigin>,
 }
 
 impl Rollout {
-    /// The present stage; none once it is in the slot.
+    /// The current shadow or canary stage. `None` once the version is active.
     pub fn trial(&self) -> Option<&Stage> {
         usize::try_from(self.stage).ok().and_then(|stage| self.plan.stages.get(stage))
     }
 
-    /// How long what it is in takes, milliseconds.
+    /// The duration of the current stage or soak period, in milliseconds.
     pub fn span_ms(&self) -> u64 {
         self.trial().map_or(self.plan.soak_ms, |stage| stage.span_ms)
     }
 }
 
-/// The course of a slot.
+/// A slot's current rollout, rollback target and past rollout events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Course {
     /// The slot.
     pub slot: String,
-    /// The newest epoch given.
+    /// The highest epoch allocated.
     pub given: PolicyEpoch,
-    /// What is on its way, or soaks.
+    /// The version that is in a canary stage or soaking.
     pub rollout: Option<Rollout>,
-    /// What was in the slot before.
+    /// The policy that a rollback restores.
     pub before: Option<Policy>,
-    /// What befell it, the newest last.
+    /// Past rollout events, oldest first.
     pub steps: Vec<Line>,
 }
 
@@ -98,7 +98,7 @@ impl Canonical for Rollout {
         plan.write(canon);
         stage.write(canon);
         since.write(canon);
-        // As the programs have it that know of none.
+        // An absent origin adds nothing, so the digest matches that of older feature levels.
         if let Some(origin) = origin {
             origin.write(canon);
         }
@@ -106,7 +106,7 @@ impl Canonical for Rollout {
 }
 
 impl Policy {
-    /// What is in a slot that nothing was put in: the native answer, which is no component.
+    /// The policy of an empty slot: the native default, which has no component.
     pub(crate) fn native(slot: &str) -> Self {
         Self {
             slot: slot.to_owned(),
@@ -139,8 +139,8 @@ impl Course {
         EventKind::Policy { slot, name, epoch, step, group: GroupId::SYSTEM }
     }
 
-    /// Forgets the oldest lines above their bound. A version that was taken back too often is known by
-    /// those lines, so where `keeps_falls` they go after the others, as long as they are the fewer.
+    /// Evicts the oldest entries above the limit. Rollback entries identify versions that failed
+    /// too often, so with `keep_rollbacks` they are evicted only once they fill the older half.
     pub(crate) fn trim(&mut self, keeps_falls: bool) {
         while self.steps.len() > LINES_MAX {
             let mut older = self.steps.iter().take(LINES_MAX / 2);
@@ -149,7 +149,7 @@ impl Course {
         }
     }
 
-    /// Begins the stage that the rollout is in.
+    /// Starts the rollout's current stage. Returns `None` if no stage is left.
     fn begin_stage(&mut self, at: Moment) -> Option<EventKind> {
         let rollout = self.rollout.as_mut()?;
         rollout.since = at.now;
@@ -161,7 +161,7 @@ impl Course {
 }
 
 impl System {
-    /// Takes an offer: the version is on trial, or in the slot at once.
+    /// Starts a rollout, or activates the version immediately if the plan has no stages.
     pub(crate) fn offer(&mut self, at: Moment, offer: Offer, events: &mut Vec<EventKind>) -> Step {
         let Offer { activate, plan, origin } = offer;
         check_plan(&plan)?;
@@ -173,7 +173,7 @@ impl System {
             let now = &rollout.policy;
             let same = Policy { epoch: now.epoch, index: now.index, ..policy.clone() };
             if (now, &rollout.plan) == (&same, &plan) {
-                // It was offered before, and whoever did so does not know.
+                // This is a retry of the same offer.
                 return Ok(Outcome::Offered(now.epoch));
             }
             return Err(Refusal::Conflict(format!(
@@ -188,7 +188,7 @@ impl System {
             && !plan.stages.is_empty()
         {
             return Err(Refusal::Conflict(format!(
-                "`{}` is new in slot `{}` and still watched; wait, or: quorate policy promote",
+                "`{}` is still soaking in slot `{}`; wait, or run: quorate policy promote",
                 rollout.policy.name, course.slot
             )));
         }
@@ -203,7 +203,7 @@ impl System {
         }
         let epoch = policy.epoch;
         course.given = epoch;
-        // What had not yet shown that it is sound is nothing to go back to.
+        // A version that is still soaking is unproven, so the rollback target stays the same.
         let sound = course.rollout.take().and(course.before.clone());
         course.rollout = Some(Rollout { policy, plan, stage: 0, since: at.now, origin });
         match course.begin_stage(at) {
@@ -219,7 +219,7 @@ impl System {
         Ok(outcome)
     }
 
-    /// The next stage, the slot, or the end of the soak. One that was begun already is passed over.
+    /// Moves to the next stage, activates the version, or ends its soak. Ignores duplicates.
     pub(crate) fn advance(
         &mut self,
         at: Moment,
@@ -260,7 +260,7 @@ impl System {
         Ok(Outcome::Done)
     }
 
-    /// Takes a version back: from its trial, or out of the slot, where what was there before returns.
+    /// Aborts a canary, or replaces the active version with the previous one.
     pub(crate) fn revert(
         &mut self,
         at: Moment,
@@ -282,12 +282,13 @@ impl System {
         let now = self.policies.get(&slot).filter(|policy| policy.epoch == epoch).cloned();
         let now = now.ok_or_else(|| over(&slot, epoch))?;
         let Some(before) = course.before.take() else {
-            let why = format!("there is nothing that slot `{slot}` could go back to");
+            let why = format!("slot `{slot}` has no previous policy to roll back to");
             return Err(Refusal::Conflict(why));
         };
         let before = match self.check_mandate(&before) {
             Ok(()) => before,
-            // What fails goes without a decision, but nothing undecided comes for it.
+            // A failing policy needs no council decision to go, but its replacement must be
+            // allowed.
             Err(_undecided) if measured && slot == SLOT_BALANCER => Policy::native(&slot),
             Err(undecided) => return Err(undecided),
         };
@@ -301,7 +302,7 @@ impl System {
         Ok(Outcome::Done)
     }
 
-    /// Takes back what is on trial and not what the council wants in its slot.
+    /// Aborts the canaries that conflict with the council's pinned policies.
     pub(crate) fn withdraw_undecided(&mut self, at: Moment, events: &mut Vec<EventKind>) {
         let on_trial = |rollout: &Rollout| {
             rollout.trial().is_some() && self.check_mandate(&rollout.policy).is_err()
@@ -317,7 +318,6 @@ impl System {
         }
     }
 
-    /// Puts the new version into the slot.
     fn enter(&mut self, at: Moment, course: &mut Course, events: &mut Vec<EventKind>) {
         let Some(mut rollout) = course.rollout.take() else { return };
         rollout.policy.index = at.index;
@@ -325,7 +325,7 @@ impl System {
         (rollout.stage, rollout.since) = (u32::try_from(trials).unwrap_or(u32::MAX), at.now);
         let policy = rollout.policy.clone();
         let before = self.policies.get(&course.slot).map(|before| Policy::clone(before));
-        // It may still get a part of the calls, and return.
+        // The previous policy may still serve some calls or be restored, so it must be allowed too.
         let before = before
             .filter(|before| course.slot != SLOT_BALANCER || self.check_mandate(before).is_ok());
         course.before = Some(before.unwrap_or_else(|| Policy::native(&course.slot)));
@@ -334,7 +334,7 @@ impl System {
         self.store_policy(policy);
     }
 
-    /// The newest epoch given to a slot.
+    /// The highest epoch allocated for a slot.
     pub(crate) fn epoch_given(&self, slot: &str) -> PolicyEpoch {
         let now = self.policies.get(slot).map_or(PolicyEpoch(0), |policy| policy.epoch);
         now.max(self.courses.get(slot).map_or(PolicyEpoch(0), |course| course.given))
@@ -349,5 +349,7 @@ impl System {
 }
 
 fn over(slot: &str, epoch: PolicyEpoch) -> Refusal {
-    Refusal::Conflict(format!("epoch {epoch} of slot `{slot}` is over, or never was"))
+    Refusal::Conflict(format!(
+        "epoch {epoch} is not current in slot `{slot}`; see: quorate policy ls"
+    ))
 }

@@ -1,16 +1,14 @@
-//! Who belongs to the cluster: the list that the transport admits by and that
-//! groups take their replicas from.
+//! The cluster's member list. The transport admits only members, and groups take their replicas
+//! from the list.
 //!
-//! The cluster file only begins it: the first leader seeds the list from its own
-//! file, and from then on the log has the say. Node ids are given in growing order,
-//! so that an id which was ever given is never given again, however long ago its
-//! node was removed; a Raft vote is bound to it for ever.
+//! The first leader seeds the list from its config file, and after that the log is authoritative.
+//! Node ids only increase, so an id is never reused after its node is removed. This matters because
+//! a Raft vote is permanently bound to the id.
 //!
-//! Voters change in each group's own log, members in the system group's. Between the
-//! two stands the *reservation*: before a group's voters change its leader names the
-//! old and the new ones here, afterwards the new ones, and who is named is not removed.
-//! So whichever of a change of voters and a removal is logged first, the other is
-//! refused.
+//! Voters change in each group's own log, but members change in the system group's. A *reservation*
+//! orders the two. A group's leader reserves the old and new voters before a change, and the new
+//! ones afterwards. A reserved node cannot be removed and a removed node cannot be reserved, so
+//! whichever is logged second is rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,39 +24,39 @@ use crate::set_hash::{Canon, Canonical, Mark, canonical};
 use crate::shard::Moment;
 use crate::system::{Node, System};
 
-/// Members of one cluster. Gossip names all of them in one frame, and no transport dials more.
+/// The maximum cluster size. Gossip lists all members in one frame, and no transport dials more.
 const MEMBERS_MAX: usize = 64;
 
-/// A node that belongs to the cluster.
+/// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RosterMember {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// For people.
+    /// A display name.
     pub name: String,
-    /// The libp2p peer id of its key: who proves to have this key is this node.
+    /// The libp2p peer id of the node's key. Proving possession of the key authenticates the node.
     pub peer: String,
-    /// Where it listens, as its wire reads it.
+    /// The listen address, in the transport's format.
     pub address: String,
 }
 
-/// The list.
+/// The cluster's members and voter reservations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Roster {
     members: BTreeMap<NodeId, RosterMember>,
-    /// The highest id ever given; 0 before the list was begun.
+    /// The highest id ever used, or 0 before the list is seeded.
     last_id: NodeId,
-    /// Who votes in a group, or is about to; of no group before its voters have changed once.
-    /// Nothing of it is written at feature level 1, whose programs do not know it.
+    /// The current and future voters of each group whose voters have ever changed. Never written at
+    /// feature level 1, because older binaries reject the field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     reserved: BTreeMap<GroupId, BTreeSet<NodeId>>,
 }
 
 canonical!(RosterMember { id, name, peer, address });
 
-/// Without the reservations, which are marked by themselves.
+/// Excludes the reservations, which are hashed separately.
 impl Canonical for Roster {
     fn write(&self, canon: &mut Canon) {
         let Self { members, last_id, reserved: _ } = self;
@@ -68,7 +66,7 @@ impl Canonical for Roster {
 }
 
 impl Roster {
-    /// A list of these members, where ids up to `ids_given` were given before.
+    /// Creates a list in which ids up to `max_node_id` count as used.
     pub(crate) fn of(members: Vec<RosterMember>, ids_given: NodeId) -> Self {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|member| (member.id, member)).collect();
@@ -76,39 +74,38 @@ impl Roster {
         Self { members, last_id, reserved: BTreeMap::new() }
     }
 
-    /// Whether the log has a list; before it does, the cluster file's counts.
+    /// Returns whether the list is seeded. Until then, the members in the config file apply.
     pub const fn begun(&self) -> bool {
         self.last_id.0 > 0
     }
 
-    /// A member.
+    /// Looks up a member.
     pub fn get(&self, id: NodeId) -> Option<&RosterMember> {
         self.members.get(&id)
     }
 
-    /// Whether no node can become a member under this id any more: it was given before, or is below
-    /// one that was.
+    /// Returns whether the id is unusable: not a member's, and not above the highest id ever used.
     pub fn is_former(&self, id: NodeId) -> bool {
         id <= self.last_id && !self.members.contains_key(&id)
     }
 
-    /// Every member, by id.
+    /// All members, ordered by id.
     pub fn members(&self) -> impl Iterator<Item = &RosterMember> {
         self.members.values()
     }
 
-    /// Who is reserved as a voter of a group, where its voters have changed.
+    /// The reserved voters of a group, if its voters have ever changed.
     pub fn reserved(&self, group: GroupId) -> Option<&BTreeSet<NodeId>> {
         self.reserved.get(&group)
     }
 
-    /// The group that a node votes in, or is about to.
+    /// The first group in which the node is a reserved voter.
     pub fn reserved_in(&self, id: NodeId) -> Option<GroupId> {
         let mut groups = self.reserved.iter();
         groups.find(|(_group, voters)| voters.contains(&id)).map(|(group, _)| *group)
     }
 
-    /// The smallest id that was never given.
+    /// The lowest id that a new member can use.
     pub const fn next_id(&self) -> NodeId {
         NodeId(self.last_id.0 + 1)
     }
@@ -127,8 +124,8 @@ impl Roster {
         match self.members.get(&member.id) {
             Some(known) if known.peer != member.peer => {
                 return Err(Refusal::Conflict(format!(
-                    "node {} is a member with the peer id {}; another key is another node, which \
-                     needs an id of its own: the next free is {}",
+                    "node {} is already a member with peer id {}; a different key needs a new \
+                     node id, and the next free id is {}",
                     member.id,
                     known.peer,
                     self.next_id()
@@ -137,15 +134,15 @@ impl Roster {
             Some(_known) => {}
             None if self.is_former(member.id) => {
                 return Err(Refusal::Conflict(format!(
-                    "node id {} was given before, or is below one that was, and none is ever given \
-                     twice; the next free is {}",
+                    "node id {} was already used or skipped, and ids are never reused; the next \
+                     free id is {}",
                     member.id,
                     self.next_id()
                 )));
             }
             None if self.members.len() >= MEMBERS_MAX => {
                 return Err(Refusal::Invalid(format!(
-                    "a cluster has at most {MEMBERS_MAX} members"
+                    "a cluster has at most {MEMBERS_MAX} members; remove one first"
                 )));
             }
             None => self.last_id = member.id,
@@ -159,7 +156,7 @@ impl Roster {
         check_member_text("peer", &member.peer)?;
         check_member_text("address", &member.address)?;
         if member.id.0 == 0 || member.id.0 == u64::MAX {
-            return Err(Refusal::Invalid(format!("{} is no node id; ids begin at 1", member.id)));
+            return Err(Refusal::Invalid(format!("invalid node id {}; ids start at 1", member.id)));
         }
         let others = self.members.values().filter(|other| other.id != member.id);
         let doubled = others.filter_map(|other| {
@@ -172,9 +169,10 @@ impl Roster {
         });
         match doubled.min_by_key(|(_what, id)| *id) {
             None => Ok(()),
-            Some((what, id)) => {
-                Err(Refusal::Conflict(format!("node {id} has the {what} of node {}", member.id)))
-            }
+            Some((what, id)) => Err(Refusal::Conflict(format!(
+                "node {id} already has the {what} of node {}",
+                member.id
+            ))),
         }
     }
 }
@@ -200,7 +198,7 @@ impl System {
         Ok(Outcome::Done)
     }
 
-    /// A member that is there no more is removed: asked twice, the second changes nothing.
+    /// Removes a member and retires its agents. Removing it again has no effect.
     pub(crate) fn remove_member(
         &mut self,
         at: Moment,
@@ -216,12 +214,13 @@ impl System {
         }
         if self.roster.members.len() == 1 {
             return Err(Refusal::Conflict(format!(
-                "node {id} is the last member; a cluster of none cannot be come back to"
+                "node {id} is the last member and cannot be removed"
             )));
         }
         if let Some(group) = self.roster.reserved_in(id) {
             return Err(Refusal::Conflict(format!(
-                "node {id} votes in group {group}, or is about to; set the voters without it first"
+                "node {id} votes in group {group}, or is about to; set the voters without it \
+                 first"
             )));
         }
         let mut roster = Roster::clone(&self.roster);
@@ -236,7 +235,7 @@ impl System {
         Ok(Outcome::Done)
     }
 
-    /// Names who is not to be removed for the sake of a group.
+    /// Replaces a group's reservation.
     pub(crate) fn reserve_voters(&mut self, reservation: Reservation) -> Result<Outcome, Refusal> {
         self.expect_roster()?;
         let Reservation { group, voters } = reservation;
@@ -253,18 +252,17 @@ impl System {
         Ok(Outcome::Done)
     }
 
-    /// A node that was removed, or never admitted, begins no life.
+    /// Rejects a node that was removed or never admitted.
     pub(crate) fn expect_member(&self, id: NodeId) -> Result<(), Refusal> {
         if !self.roster.begun() || self.roster.get(id).is_some() {
             return Ok(());
         }
         Err(Refusal::Conflict(format!(
-            "node {id} is not a member of the cluster; add it under the id {}",
+            "node {id} is not a member of the cluster; add it with id {}",
             self.roster.next_id()
         )))
     }
 
-    /// Replaces the list.
     pub(crate) fn store_roster(&mut self, roster: Roster) {
         self.roster.marks().for_each(|mark| self.sum.remove(mark));
         roster.marks().for_each(|mark| self.sum.add(mark));
@@ -275,12 +273,12 @@ impl System {
         if self.roster.begun() {
             return Ok(());
         }
-        Err(Refusal::Conflict("the list of members is not in the log yet; try again".to_owned()))
+        Err(Refusal::Conflict("the member list is not committed yet; try again".to_owned()))
     }
 }
 
 impl Roster {
-    /// What the list adds to the digest: nothing before there is one.
+    /// The list's contribution to the digest, which is empty until the list is seeded.
     pub(crate) fn marks(&self) -> impl Iterator<Item = Mark> {
         let reserved = self.reserved.iter().map(|(group, voters)| {
             Mark::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))

@@ -1,13 +1,12 @@
-//! The digest of a set of records, kept up to date by one addition or subtraction
-//! a change: the sum, modulo 2^256, of the SHA-256 of each record (`AdHash` of
-//! Bellare and Micciancio, Eurocrypt 1997).
+//! An incremental digest of a set of records: the sum, modulo 2^256, of each record's SHA-256
+//! (`AdHash`, Bellare and Micciancio, Eurocrypt 1997). A change costs one addition or subtraction.
 //!
-//! It is there to find replicas that diverged. It does not withstand somebody who
-//! chooses records so that sums collide; nothing here relies on that.
+//! The digest detects diverged replicas. It does not resist an attacker who chooses records so that
+//! sums collide, and nothing relies on such resistance.
 //!
-//! A record's bytes are written by [`Canonical`]: fixed-width big-endian numbers,
-//! lengths before contents, a tag before every choice. The `canonical!` macro names
-//! every field of a struct, so that a new field that is left out does not compile.
+//! [`Canonical`] defines a record's bytes: fixed-width big-endian numbers, a length before each
+//! sequence and a tag before each variant. The `canonical!` macro destructures every field, so
+//! omitting a new field is a compile error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,12 +21,12 @@ use quorate_types::{
     Payload, PolicyEpoch, Retry, TaskId, TaskSpec, Time, Timeouts, Token, TraceId,
 };
 
-/// The hash of one record, as a 256-bit number, least significant word first.
+/// The hash of one record as a 256-bit number, least significant limb first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark([u64; 4]);
 
 impl Mark {
-    /// The hash of `record` among records of this `kind`.
+    /// Hashes `record`, with `kind` for domain separation.
     pub(crate) fn of<T: Canonical + ?Sized>(kind: &str, record: &T) -> Self {
         let Digest(bytes) = digest_of(kind, record);
         let (words, _rest) = bytes.as_chunks::<8>();
@@ -40,7 +39,7 @@ impl Mark {
 }
 
 impl Mark {
-    /// Its words, for a record that speaks of another by its hash.
+    /// The limbs, for a record that includes another record by its hash.
     pub(crate) const fn words(&self) -> &[u64; 4] {
         &self.0
     }
@@ -54,12 +53,11 @@ pub(crate) fn digest_of<T: Canonical + ?Sized>(kind: &str, record: &T) -> Digest
     Digest(canon.0.finalize().into())
 }
 
-/// The digest of a set of marks, whatever their order.
+/// An order-independent digest of a set of record hashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SetHash([u64; 4]);
 
 impl SetHash {
-    /// Puts a record in.
     pub(crate) fn add(&mut self, Mark(mark): Mark) {
         let mut carry = false;
         for (limb, word) in self.0.iter_mut().zip(mark) {
@@ -70,7 +68,7 @@ impl SetHash {
         }
     }
 
-    /// Takes out a record that was put in.
+    /// Removes a record that was added earlier.
     pub(crate) fn remove(&mut self, Mark(mark): Mark) {
         let mut borrow = false;
         for (limb, word) in self.0.iter_mut().zip(mark) {
@@ -81,7 +79,7 @@ impl SetHash {
         }
     }
 
-    /// Puts in all of another set.
+    /// Adds all records of another set.
     pub(crate) fn join(&mut self, Self(other): Self) {
         self.add(Mark(other));
     }
@@ -96,12 +94,10 @@ impl SetHash {
     }
 }
 
-/// Where canonical bytes go.
 pub(crate) struct Canon(Sha256);
 
-/// A value with one canonical form.
+/// A value with a canonical byte encoding for hashing.
 pub(crate) trait Canonical {
-    /// Writes that form.
     fn write(&self, canon: &mut Canon);
 }
 
@@ -313,7 +309,7 @@ impl Canonical for TaskSpec {
         idempotency_key.write(canon);
         labels.write(canon);
         (*trace, *retention_ms).write(canon);
-        // Programs of an older feature level have neither, and the same digest.
+        // Plain tasks omit both fields, so the digest matches that of older feature levels.
         if self.is_compared() {
             (*deterministic, *liars_max).write(canon);
         }
@@ -340,6 +336,6 @@ mod tests {
     fn equal_bytes_at_other_borders_are_another_record() {
         let split = |a: &str, b: &str| digest_of("pair", &(a.to_owned(), b.to_owned()));
         assert_ne!(split("ab", "c"), split("a", "bc"));
-        assert_ne!(digest_of("a", &1_u64), digest_of("b", &1_u64), "kinds are apart");
+        assert_ne!(digest_of("a", &1_u64), digest_of("b", &1_u64), "kinds separate hash domains");
     }
 }

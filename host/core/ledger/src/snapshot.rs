@@ -1,6 +1,6 @@
-//! The whole state as bytes: kind (u16), version (u16), digest (32 bytes), then CBOR
-//! items: a head with counts, and record after record. Places are not written; a
-//! restored ledger computes them anew, and its digest, which must be the one stated.
+//! The snapshot format: kind (u16), version (u16) and digest (32 bytes), then CBOR items: a header
+//! with record counts, followed by the records. Indexes are not stored. Restoring rebuilds them and
+//! recomputes the digest, which must match the stored one.
 
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
@@ -17,7 +17,7 @@ use crate::roster::Roster;
 use crate::shard::{self, Adopted, AdoptedPolicy, Decided};
 use crate::system::{self, Agent, Node, Policy};
 
-/// The kind of a snapshot of a group, whatever it carries: both machines are in it.
+/// The kind of a group's snapshot. Every snapshot has both state machines, whatever the role.
 const KIND: u16 = 1001;
 const VERSION: u16 = 3;
 const HEADER_BYTES: usize = 36;
@@ -30,35 +30,34 @@ struct Head {
     time: Time,
     system: system::Counters,
     shard: shard::Counters,
-    /// Not in snapshots of before there was a list.
+    /// Absent in snapshots that predate the member list.
     #[serde(default)]
     roster: Roster,
     nodes: u64,
     agents: u64,
     policies: u64,
-    /// Not in snapshots of before there were any, nor where there are none: an older program would
-    /// not know the word.
+    /// Omitted when zero, because older binaries reject the field.
     #[serde(default, skip_serializing_if = "is_none")]
     courses: u64,
-    /// As with courses.
+    /// Omitted when zero, for the same reason.
     #[serde(default, skip_serializing_if = "is_none")]
     library: u64,
     tasks: u64,
     adopted_agents: u64,
     adopted_policies: u64,
     decided: u64,
-    /// Not in snapshots of before there was a store.
+    /// Absent in snapshots that predate the key-value store.
     #[serde(default)]
     kv: kv::keep::Head,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for it so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_none(count: &u64) -> bool {
     *count == 0
 }
 
 impl Ledger {
-    /// The whole state, with its kind, version and digest.
+    /// Serialises the whole state, preceded by its kind, version and digest.
     pub fn snapshot(&self) -> Bytes {
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let head = Head {
@@ -79,7 +78,7 @@ impl Ledger {
             decided: count(self.shard.decided.len()),
             kv: self.shard.kv.head(),
         };
-        // Pages that nothing is written to cost nothing, and a copy of all of it does.
+        // Reserve up front: untouched pages are free, but growing would copy the whole buffer.
         let mut bytes = BytesMut::with_capacity(self.shard.kv.bytes_about());
         bytes.extend_from_slice(&KIND.to_be_bytes());
         bytes.extend_from_slice(&VERSION.to_be_bytes());
@@ -98,11 +97,11 @@ impl Ledger {
         bytes.freeze()
     }
 
-    /// The state that a snapshot holds, in the place of an empty one of the same group.
+    /// Restores a snapshot into `empty`, a new ledger of the same group.
     ///
     /// # Errors
-    /// When the bytes are not a snapshot of this version, are of another group, or do not have the
-    /// digest they state.
+    /// Fails if the format or feature level is unsupported, the group differs or the data is
+    /// corrupt.
     pub fn restore(empty: Self, snapshot: &[u8]) -> Result<Self, RestoreError> {
         let short = || RestoreError::Short(snapshot.len());
         let (header, mut rest) = snapshot.split_first_chunk::<HEADER_BYTES>().ok_or_else(short)?;
@@ -153,7 +152,7 @@ impl Ledger {
         }
         for _task in 0..head.tasks {
             if !ledger.shard.restore_task(read(rest)?) {
-                return Err(RestoreError::Body("a task is in it twice".to_owned()));
+                return Err(RestoreError::Body("duplicate task id".to_owned()));
             }
         }
         for _adopted in 0..head.adopted_agents {
@@ -167,7 +166,7 @@ impl Ledger {
         }
         for _record in 0..ledger.shard.kv.restore_head(head.kv) {
             if !ledger.shard.kv.restore(read(rest)?) {
-                return Err(RestoreError::Body("a change of a key fits none".to_owned()));
+                return Err(RestoreError::Body("inconsistent key-value record".to_owned()));
             }
         }
         Ok(ledger)

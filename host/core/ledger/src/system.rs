@@ -1,7 +1,7 @@
-//! The system machine: nodes, agents of record, slots, the feature level.
+//! The system state machine: nodes, agents, members, slots, plugins and the feature level.
 //!
-//! A start of a node, a registration and an activation each begin a new epoch that
-//! fences the ones before. What that means for tasks is the shard's to adopt.
+//! A node start, an agent registration and a policy activation each start a new epoch that fences
+//! the earlier ones. Tasks are affected only once their shard adopts the new epoch.
 
 use std::sync::Arc;
 
@@ -29,77 +29,75 @@ use crate::roster::Roster;
 use crate::set_hash::{Mark, SetHash, canonical};
 use crate::shard::Moment;
 
-/// A node of record.
+/// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its life, from 1.
+    /// The node's incarnation, from 1.
     pub incarnation: Incarnation,
-    /// Its name in the cluster file.
+    /// The node's name in the config file.
     pub name: String,
-    /// Where its API listens, if others may know.
+    /// The node's API address, if it is advertised.
     pub api: Option<String>,
-    /// Drawn by the node when it started.
+    /// The random id that the node chose at startup.
     pub boot: u64,
-    /// Why this life has ended, if it has.
+    /// The reason that this incarnation ended, if it has.
     pub down: Option<String>,
 }
 
-/// How an agent's life ended.
+/// The end of an agent's incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Retired {
-    /// Ledger time.
+    /// The ledger time of retirement.
     pub at: Time,
-    /// Why.
+    /// The reason for retirement.
     pub reason: String,
 }
 
-/// An agent of record.
+/// A registered agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Agent {
-    /// Its id.
+    /// The agent's id.
     pub id: AgentId,
-    /// Its life, from 1.
+    /// The agent's incarnation, from 1.
     pub incarnation: Incarnation,
-    /// As registered.
+    /// The specification from the registration.
     pub spec: AgentSpec,
-    /// Set once this life has ended.
+    /// Set once this incarnation has ended.
     pub retired: Option<Retired>,
 }
 
-/// What is in a slot.
+/// A policy version in a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Policy {
     /// The slot.
     pub slot: String,
-    /// What is plugged in.
+    /// The policy's name.
     pub name: String,
-    /// The component, a blob.
+    /// The digest of the component's blob.
     pub digest: Digest,
-    /// The WIT world it was built for.
+    /// The WIT world that the component targets.
     pub world: String,
-    /// What it is opened with.
+    /// The configuration passed to the policy.
     pub config: Bytes,
-    /// Its activation, from 1. Epoch 0 is the native answer, before any activation.
+    /// The version's epoch, from 1. Epoch 0 is the native default, before any activation.
     pub epoch: PolicyEpoch,
-    /// The log index that activated it.
+    /// The log index that activated the version.
     pub index: Index,
 }
 
-/// The counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Counters {
-    /// Commands up to this level may be proposed.
     pub(crate) feature_level: u32,
-    /// Agents numbered so far; the first is 1.
+    /// The last agent id allocated. Ids start at 1.
     pub(crate) agents: u64,
-    /// How many shards the cluster has; 0 before the first node has said so.
+    /// The cluster's shard count, or 0 until the first node registers.
     pub(crate) shards: u16,
 }
 
@@ -109,29 +107,27 @@ canonical!(Agent { id, incarnation, spec, retired });
 canonical!(Policy { slot, name, digest, world, config, epoch, index });
 canonical!(Counters { feature_level, agents, shards });
 
-/// The state of the system machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct System {
     pub(crate) counters: Counters,
     pub(crate) nodes: OrdMap<NodeId, Arc<Node>>,
     pub(crate) agents: OrdMap<AgentId, Arc<Agent>>,
     pub(crate) policies: OrdMap<String, Arc<Policy>>,
-    /// Only of slots that were given something at feature level 3 or above.
+    /// Only for slots that were offered a version, which requires feature level 3.
     pub(crate) courses: OrdMap<String, Arc<Course>>,
-    /// Nothing before feature level 4.
+    /// Empty below feature level 4.
     pub(crate) library: OrdMap<Place, Arc<Item>>,
     pub(crate) roster: Arc<Roster>,
-    /// Agents by namespace and name; derived.
+    /// Derived: agents by namespace and name.
     pub(crate) names: OrdMap<Arc<(String, String)>, AgentId>,
-    /// Agents that live; derived.
+    /// Derived: the live agents.
     pub(crate) live: OrdSet<AgentId>,
-    /// Agents that do not, longest retired first; derived.
+    /// Derived: the retired agents, longest retired first.
     retired: OrdSet<(Time, AgentId)>,
     pub(crate) sum: SetHash,
     bounds: Bounds,
 }
 
-/// The answer of a step: a refusal changes nothing, but that a denial is on record.
 pub(crate) type Step = Result<Outcome, Refusal>;
 
 impl System {
@@ -140,14 +136,15 @@ impl System {
         Self { counters, bounds, ..Self::default() }
     }
 
-    /// The transition table.
+    /// Applies a command, and audits it if it succeeded or was denied.
     pub(crate) fn apply(
         &mut self,
         at: Moment,
         command: SystemCommand,
         events: &mut Vec<EventKind>,
     ) -> Outcome {
-        // Since then nobody proposes that but who goes around the rules for offers.
+        // From the council's level on, only a proposer that bypasses rollouts uses
+        // `ActivatePolicy`.
         let is_late = matches!(command, SystemCommand::ActivatePolicy(_));
         let noted_from = if is_late { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_LIBRARY };
         let noted = audited(&command);
@@ -169,7 +166,7 @@ impl System {
             SystemCommand::Note(note) => self.note(at, note),
             SystemCommand::SetCapabilities(change) => self.set_capabilities(change, events),
         };
-        // By the level that the command leaves behind, as the first programs that had an audit did.
+        // Use the level after the command, as the first releases with an audit log did.
         let noted = noted.filter(|_note| self.counters.feature_level >= noted_from);
         let step = match (step, noted) {
             (Ok(outcome), Some(note)) => self.note(at, note).map(|_noted| outcome),
@@ -187,8 +184,8 @@ impl System {
         let settled = self.counters.shards;
         if settled != 0 && settled != up.shards {
             return Err(Refusal::Conflict(format!(
-                "the cluster has {settled} shards, for good, and node {} is set up with {}; set \
-                 `shards = {settled}` under [cluster] in its node file",
+                "the cluster's shard count is fixed at {settled}, but node {} is configured with \
+                 {}; set `shards = {settled}` under [cluster] in its config file",
                 up.node, up.shards
             )));
         }
@@ -209,7 +206,7 @@ impl System {
         let node = self.nodes.get(&id).ok_or_else(|| Refusal::NotFound(format!("node {id}")))?;
         if node.incarnation != incarnation {
             return Err(Refusal::Conflict(format!(
-                "node {id} is in its life {}, not {incarnation}",
+                "node {id} is at incarnation {}, not {incarnation}",
                 node.incarnation
             )));
         }
@@ -275,33 +272,33 @@ impl System {
         Ok(Outcome::Registered(id, incarnation))
     }
 
-    /// An agent does not outlive its node's life, nor begin after it.
+    /// Checks that the agent's node is up, in the incarnation that the specification names.
     fn check_life(&self, spec: &AgentSpec) -> Result<(), Refusal> {
         let id = spec.node;
         let node = self.nodes.get(&id).ok_or_else(|| Refusal::NotFound(format!("node {id}")))?;
         if node.incarnation != spec.node_incarnation {
             return Err(Refusal::Conflict(format!(
-                "node {id} is in its life {}, not {}",
+                "node {id} is at incarnation {}, not {}",
                 node.incarnation, spec.node_incarnation
             )));
         }
         match &node.down {
             Some(reason) => Err(Refusal::Conflict(format!(
-                "node {id} was declared down in its life {}: {reason}; it must start a new one",
+                "node {id} was declared down in incarnation {}: {reason}; it must register again",
                 node.incarnation
             ))),
             None => Ok(()),
         }
     }
 
-    /// Forgets the longest retired agent when there are too many of record.
+    /// Evicts the longest-retired agent if the table is full.
     fn make_room(&mut self) -> Result<(), Refusal> {
         if self.agents.len() < self.bounds.agents_max {
             return Ok(());
         }
         let Some((_at, oldest)) = self.retired.get_min().copied() else {
             return Err(Refusal::Busy {
-                what: "the registry of agents".to_owned(),
+                what: "the agent registry".to_owned(),
                 retry_after_ms: BUSY_RETRY_MS,
             });
         };
@@ -324,7 +321,7 @@ impl System {
         let agent = agent.ok_or_else(|| Refusal::NotFound(format!("agent {id}")))?;
         if agent.incarnation != incarnation {
             return Err(Refusal::Conflict(format!(
-                "agent {id} is in its life {}, not {incarnation}",
+                "agent {id} is at incarnation {}, not {incarnation}",
                 agent.incarnation
             )));
         }
@@ -339,7 +336,7 @@ impl System {
         let agent = self.agents.get(&id).ok_or_else(|| Refusal::NotFound(format!("agent {id}")))?;
         if agent.incarnation != incarnation || agent.retired.is_some() {
             return Err(Refusal::Conflict(format!(
-                "life {incarnation} of agent {id} is over; register it again"
+                "incarnation {incarnation} of agent {id} has ended; register it again"
             )));
         }
         let spec = AgentSpec { capabilities, ..agent.spec.clone() };
@@ -372,12 +369,12 @@ impl System {
         Ok(outcome)
     }
 
-    /// What is to be put into a slot, under the epoch that it will have.
+    /// Validates a policy and gives it the slot's next epoch.
     pub(crate) fn next_version(&self, at: Moment, activate: Activate) -> Result<Policy, Refusal> {
         check_policy(&activate)?;
         let most = slots_max(self.counters.feature_level);
         if !self.policies.contains_key(&activate.slot) && self.policies.len() >= most {
-            return Err(Refusal::Invalid(format!("there are {most} slots in use already")));
+            return Err(Refusal::Invalid(format!("all {most} policy slots are in use")));
         }
         let epoch = PolicyEpoch(self.epoch_given(&activate.slot).0 + 1);
         let Activate { slot, name, digest, world, config } = activate;
@@ -386,7 +383,7 @@ impl System {
         Ok(policy)
     }
 
-    /// The answer where the same is in the slot already.
+    /// Returns the original outcome if the same policy is already active.
     pub(crate) fn in_slot(&self, policy: &Policy) -> Option<Outcome> {
         let now = self.policies.get(&policy.slot)?;
         let same = **now == Policy { epoch: now.epoch, index: now.index, ..policy.clone() };
@@ -409,7 +406,7 @@ fn name_of(agent: &Agent) -> (String, String) {
     (agent.spec.namespace.clone(), agent.spec.name.clone())
 }
 
-/// Records, their digest and their places change here and nowhere else.
+/// Writers that keep the records, their digest and their indexes consistent.
 impl System {
     pub(crate) fn store_node(&mut self, node: Node) {
         self.sum.add(Mark::of("node", &node));
@@ -468,19 +465,18 @@ impl System {
         Some(item)
     }
 
-    /// Puts back the counters.
     pub(crate) fn restore_counters(&mut self, counters: Counters) {
         self.counters = counters;
     }
 
-    /// The set hash of all that this machine holds.
+    /// The set hash of this state machine.
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
         sum.add(Mark::of("system", &self.counters));
         sum
     }
 
-    /// The same, from scratch.
+    /// Computes the set hash from scratch.
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
         sum.add(Mark::of("system", &self.counters));

@@ -1,4 +1,4 @@
-//! The ledger by scenario, and by a model that random histories are held against.
+//! Scenario tests of the ledger, and random histories checked against an oracle.
 
 mod compared;
 mod compat;

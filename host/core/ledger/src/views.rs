@@ -1,6 +1,5 @@
-//! The state of all groups as one node has applied them: what needs more than one
-//! group to be answered. The groups stand at their own indices; what one knows of
-//! another may be a moment older.
+//! One node's view of all groups, for queries that span groups. Each group is at its own index, so
+//! one group's record of another can lag slightly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,32 +22,32 @@ use crate::rollout::Rollout;
 use crate::roster::Roster;
 use crate::system::{Agent, Node, Policy};
 
-/// One ledger a group. A clone costs a few reference counts.
+/// The latest applied ledger of each group. A clone costs a few reference counts.
 #[derive(Clone, Debug)]
 pub struct Views {
     layout: Layout,
-    /// By the group's number.
+    /// Indexed by group id.
     groups: Vec<Arc<Ledger>>,
 }
 
 impl Views {
-    /// Before anything was applied.
+    /// Creates empty views.
     pub fn new(layout: Layout) -> Self {
         Self::with(layout, &Faults::none())
     }
 
-    /// The same, of a program that has these faults.
+    /// Creates empty views with injected bugs.
     pub fn with(layout: Layout, faults: &Faults) -> Self {
         let empty = |group| Arc::new(Ledger::of(layout, group, faults));
         Self { layout, groups: layout.groups().map(empty).collect() }
     }
 
-    /// How the groups share the work.
+    /// The cluster's sharding.
     pub const fn layout(&self) -> Layout {
         self.layout
     }
 
-    /// A group has come this far. One that is not of the layout is left out.
+    /// Replaces a group's ledger. Ignores a group that the cluster does not have.
     pub fn set(&mut self, group: GroupId, view: Arc<Ledger>) {
         let at = usize::try_from(group.0).unwrap_or(usize::MAX);
         if let Some(slot) = self.groups.get_mut(at) {
@@ -56,17 +55,17 @@ impl Views {
         }
     }
 
-    /// A group's state; none where it is not of the layout.
+    /// A group's ledger, if the cluster has the group.
     pub fn group(&self, group: GroupId) -> Option<&Arc<Ledger>> {
         self.groups.get(usize::try_from(group.0).ok()?)
     }
 
-    /// The group with the system machine.
+    /// The ledger of the system group.
     pub fn system(&self) -> &Arc<Ledger> {
         &self.groups[0]
     }
 
-    /// The groups with a shard, by number.
+    /// The ledgers of the shard groups, ordered by id.
     pub fn shards(&self) -> impl Iterator<Item = &Arc<Ledger>> {
         self.layout.shards().filter_map(|group| self.group(group))
     }
@@ -78,7 +77,7 @@ impl Views {
 
 /// Tasks and leases.
 impl Views {
-    /// A task.
+    /// Looks up a task.
     pub fn task(&self, id: TaskId) -> Option<TaskView> {
         self.shard_of(id)?.task(id)
     }
@@ -93,12 +92,12 @@ impl Views {
         self.shard_of(id)?.trace_of(id)
     }
 
-    /// Whether a task of this id once was, and its record is no longer kept.
+    /// Returns whether the task once existed and has been purged.
     pub fn was_forgotten(&self, id: TaskId) -> bool {
         self.shard_of(id).is_some_and(|shard| shard.was_forgotten(id))
     }
 
-    /// A task's routing history.
+    /// A task's routing history, and the reason that it is waiting.
     pub fn why(&self, id: TaskId) -> Option<Why> {
         let shard = self.shard_of(id)?;
         let task = shard.shard.task(id)?;
@@ -128,14 +127,14 @@ impl Views {
             return Some(self.nobody_serves(&task.wanted));
         }
         let until = if able.iter().any(|agent| self.may_ask(agent)) {
-            "to ask for work"
+            "to poll for work"
         } else {
-            "with a free slot"
+            "with free capacity"
         };
-        Some(format!("agents that could take it: {}; it waits for one {until}", able.len()))
+        Some(format!("eligible agents: {}; waiting for one {until}", able.len()))
     }
 
-    /// Whether an agent outside has room for more, and only has to say so.
+    /// Returns whether an external agent has free capacity and only needs to poll.
     fn may_ask(&self, agent: &Agent) -> bool {
         let slots = usize::try_from(agent.spec.slots).unwrap_or(usize::MAX);
         !agent.spec.hosted && self.leases_count(agent.id) < slots
@@ -147,32 +146,32 @@ impl Views {
                 && agent.spec.capabilities.covers(&wanted.capabilities)
         });
         match elsewhere.count() {
-            0 => format!("no agent that lives has {wanted}"),
+            0 => format!("no live agent has {wanted}"),
             others => format!(
-                "no agent that lives has {wanted}; agents of other namespaces that have them, and \
-                 serve only their own: {others}"
+                "no live agent has {wanted}; matching agents in other namespaces, which cannot \
+                 take it: {others}"
             ),
         }
     }
 
-    /// Some tasks, in order of their ids. A page may be short, even empty, and have a cursor.
+    /// Lists one page of tasks, in id order. A short or empty page can still have a cursor.
     ///
     /// # Errors
-    /// `Invalid` for a cursor that no page gave.
+    /// `Invalid` for a malformed cursor.
     pub fn tasks(&self, filter: &TaskFilter) -> Result<TaskPage, Refusal> {
         let after = filter.cursor.as_deref().map(str::parse::<TaskId>).transpose();
-        let after = after.map_err(|error| Refusal::Invalid(format!("the cursor: {error}")))?;
+        let after = after.map_err(|error| Refusal::Invalid(format!("invalid cursor: {error}")))?;
         let counts = self.counts(namespace_of(filter));
         let mut page = TaskPage { counts, ..TaskPage::default() };
         let mut room = Room::of(filter);
-        // A shard's ids lie before those of the next, so that the cursor passes over whole shards.
+        // Each shard's ids precede the next shard's, so one cursor spans all shards.
         if self.shards().all(|shard| shard.fill_page(filter, after, &mut room, &mut page)) {
             page.cursor = None;
         }
         Ok(page)
     }
 
-    /// Tasks by state in a namespace; states that no task is in are left out.
+    /// Counts a namespace's tasks by state, omitting states with no tasks.
     pub fn counts(&self, namespace: &str) -> BTreeMap<TaskState, u64> {
         let mut counts = BTreeMap::new();
         for (state, count) in self.shards().flat_map(|shard| shard.counts(namespace)) {
@@ -181,7 +180,7 @@ impl Views {
         counts
     }
 
-    /// Whether some record refers to this blob.
+    /// Returns whether any record refers to the blob.
     pub fn refers_to(&self, blob: &Digest) -> bool {
         self.groups.iter().any(|group| group.refers_to(blob))
     }
@@ -191,22 +190,22 @@ impl Views {
         self.shard_of(task)?.lease(task)
     }
 
-    /// A task's lease with the work.
+    /// A task's lease together with its specification.
     pub fn grant(&self, task: TaskId) -> Option<LeaseGrant> {
         self.shard_of(task)?.grant(task)
     }
 
-    /// What this node says at the end of a lease, but for its signature; none where results are not compared.
+    /// The unsigned attestation for an attempt's result. `None` if results are not compared.
     pub fn finding(&self, task: TaskId, token: Token, found: &Found) -> Option<Finding> {
         self.shard_of(task)?.finding(task, token, found)
     }
 
-    /// Whether several nodes must find the same.
+    /// Returns whether the task needs matching results from several nodes.
     pub fn is_compared(&self, task: TaskId) -> bool {
         self.shard_of(task).is_some_and(|shard| shard.is_compared(task))
     }
 
-    /// Under which lease something was found last, where results are compared.
+    /// The token of the lease that produced the task's latest attestation.
     pub fn newest_finding(&self, task: TaskId) -> Option<Token> {
         self.shard_of(task)?.newest_finding(task)
     }
@@ -216,23 +215,23 @@ impl Views {
         self.shards().flat_map(move |shard| shard.leases_of(agent))
     }
 
-    /// How many leases an agent holds.
+    /// The number of leases that an agent holds.
     pub fn leases_count(&self, agent: AgentId) -> usize {
         self.shards().map(|shard| shard.leases_count(agent)).sum()
     }
 
-    /// Leases that were ever given to an agent.
+    /// The number of leases ever granted to an agent.
     pub fn given(&self, agent: AgentId) -> u64 {
         self.shards().map(|shard| shard.shard.given(agent)).sum()
     }
 }
 
-/// Keys, leases and seats.
+/// Keys, leases and locks.
 impl Views {
-    /// An answer from what every group that is asked has applied.
+    /// Reads from the applied state of each group involved, and merges the results.
     ///
     /// # Errors
-    /// As the ledger of a group gives them.
+    /// The same as [`Ledger::kv_read`].
     pub fn kv_read(&self, read: &KvRead) -> Result<KvFound, Refusal> {
         let groups = read.groups(self.layout);
         let mut found = groups.iter().filter_map(|group| self.group(*group));
@@ -243,22 +242,22 @@ impl Views {
 
 /// Nodes, agents and slots.
 impl Views {
-    /// Agents that live, by id.
+    /// The live agents, ordered by id.
     pub fn agents(&self) -> impl Iterator<Item = &Agent> {
         self.system().agents()
     }
 
-    /// An agent, alive or retired.
+    /// Looks up a live or retired agent.
     pub fn agent(&self, id: AgentId) -> Option<&Agent> {
         self.system().agent(id)
     }
 
-    /// Agents that live and may be given such work.
+    /// The live agents that meet the requirements.
     pub fn agents_for(&self, wanted: &Wanted) -> impl Iterator<Item = &Agent> {
         self.system().agents_for(wanted)
     }
 
-    /// Agents that live, as the doors show them; `reading` is left empty.
+    /// The API's view of the live agents that match the filter, without their load.
     pub fn agent_views(&self, filter: &AgentFilter) -> Vec<AgentView> {
         let wanted = CapabilitySet::from(filter.capabilities.clone());
         let shown = self.agents().filter(|agent| {
@@ -275,32 +274,32 @@ impl Views {
         views.collect()
     }
 
-    /// Nodes of record, up or down, by id.
+    /// The registered nodes, up or down, ordered by id.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.system().nodes()
     }
 
-    /// Who belongs to the cluster.
+    /// The member list.
     pub fn roster(&self) -> &Arc<Roster> {
         self.system().roster()
     }
 
-    /// A node of record.
+    /// Looks up a registered node.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
         self.system().node(id)
     }
 
-    /// What is in a slot.
+    /// The active policy of a slot.
     pub fn policy(&self, slot: &str) -> Option<&Policy> {
         self.system().policy(slot)
     }
 
-    /// The epoch that every shard has adopted for a slot, or a newer one.
+    /// The lowest epoch that any shard has adopted for a slot.
     pub fn adopted_epoch(&self, slot: &str) -> PolicyEpoch {
         self.shards().map(|shard| shard.adopted_epoch(slot)).min().unwrap_or_default()
     }
 
-    /// The slots as the doors show them; `nodes` is left empty.
+    /// The API's view of every slot, with `nodes` left empty.
     pub fn policies(&self) -> Vec<PolicyView> {
         let system = &self.system().system;
         let new = system.courses.keys().filter(|slot| !system.policies.contains_key(*slot));

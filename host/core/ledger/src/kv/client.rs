@@ -1,14 +1,13 @@
-//! Answers that are kept so that a request which comes again is answered again and
-//! not done again (Raft thesis, section 6.3). A client numbers its requests, and says
-//! with each below which number it waits for nothing: those answers go. A request
-//! that goes by a key is all that its client asks.
+//! Request deduplication with client sessions (Raft thesis, section 6.3): a retry gets the cached
+//! response and is not executed again. A client numbers its requests, and each request acknowledges
+//! all responses below some number, which are then dropped. A request with an idempotency key is a
+//! session of its own.
 //!
-//! Nothing that was done is done again until its client was silent for [`SILENT_MAX`].
-//! Where answers take too much room, those of whoever was silent longest go and their
-//! numbers stay, so that a repeat is refused. Where there are too many clients, new ones
-//! are refused until the first has been silent for long enough; none is forgotten early.
+//! No request is executed twice until its session has been idle for [`SESSION_TTL`]. If responses
+//! use too much memory, those of the longest-idle sessions are evicted, but their numbers stay, so
+//! a retry is rejected. If there are too many sessions, new ones are rejected until one expires.
 //!
-//! Silence is counted by a clock of its own, which no jump of a leader's takes along.
+//! Idle time is measured by a session clock that limits the effect of jumps in the leader's clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,22 +21,22 @@ use quorate_types::{Digest, Refusal, Time, cbor};
 use super::{Kv, weight};
 use crate::set_hash::{Canon, Canonical, Mark};
 
-/// Twice the longest deadline of a door, within which repeats come, and room for six jumps.
+/// Twice the longest API deadline, within which retries arrive, plus a margin for six clock jumps.
 pub(super) const SILENT_MAX: Duration = Duration::from_secs(660);
-/// What ledger time can add to the clock of silence at once. A leader's clock that jumps, by an hour
-/// or a day, counts as this; where entries are rarer, answers are kept for longer.
+/// The most that one entry advances the session clock. A jump of an hour or a day counts as this
+/// much. If entries are further apart, responses are cached for longer.
 pub(super) const STEP_MAX: Duration = Duration::from_secs(10);
-/// Answers forgotten by one entry, beside two for each request in it, which is more than can come.
-/// The last client may have more of them, 4,096 at most: a few milliseconds.
+/// Responses expired per entry, plus two per request so that expiry outpaces growth. The last
+/// session can exceed this by up to 4,096 responses, which take a few milliseconds.
 const FORGOTTEN_MAX: usize = 16;
-/// What an answer may hold, bytes: below what one node sends another.
+/// The maximum size of a response, which must fit in a frame between nodes.
 pub(super) const ANSWER_BYTES_MAX: u64 = 1 << 20;
-/// What an answer may hold and be kept whole, bytes. So all that one client waits for takes no more
-/// than about half of the room.
+/// The largest response that is cached in full. This limits one client's unacknowledged responses
+/// to about half of the cache.
 pub(super) const KEPT_BYTES_MAX: u64 = 16 << 10;
-/// What an answer takes in memory beside its outcomes, bytes.
+/// The memory overhead of a response, excluding its results.
 const ANSWER_BYTES: u64 = 320;
-/// What an outcome takes beside the values in it, bytes.
+/// The memory overhead of a result, excluding its values.
 const OUTCOME_BYTES: u64 = 96;
 
 pub(super) fn too_much() -> Refusal {
@@ -48,18 +47,17 @@ pub(super) fn too_much() -> Refusal {
     }
 }
 
-/// An answer that was given.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Answered {
-    /// With `below` as it was known then.
+    /// The request's nonce, with `below` as the session knew it then.
     pub(crate) nonce: Nonce,
-    /// By the clock of silence.
+    /// The time on the session clock.
     pub(crate) at: Time,
-    /// Of the acts, where a key tells the request: another may come under the same one.
+    /// The digest of the operations, to detect reuse of an idempotency key for another request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) body: Option<Digest>,
-    /// Empty where it was too long to be kept.
+    /// Empty if the response was too large to cache.
     pub(crate) answer: KvAnswer,
 }
 
@@ -92,12 +90,11 @@ fn read_bytes(done: &OpDone) -> u64 {
     }
 }
 
-/// What tells the acts under one key from others.
 pub(super) fn body_of(acts: &[Act]) -> Digest {
     Digest::of(&cbor::encode(&acts))
 }
 
-/// Whether an act changes nothing, whatever it finds.
+/// Returns whether an operation is read-only in every branch.
 pub(super) fn is_read(act: &Act) -> bool {
     let reads = |op: &Op| matches!(op, Op::Get { .. });
     match act {
@@ -107,30 +104,30 @@ pub(super) fn is_read(act: &Act) -> bool {
     }
 }
 
-/// Whether a request shall come again, under the same key if it has one.
+/// Returns whether every operation failed for lack of capacity, so that a retry should execute.
 fn found_no_room(answer: &KvAnswer) -> bool {
     let no_room = |one| matches!(one, &Err(Refusal::Busy { .. } | Refusal::Full { .. }));
     answer.iter().all(no_room)
 }
 
-/// Which answer: whose, to which request.
+/// A client and the sequence number of its request.
 pub(super) type At = (ClientId, u64);
 
-/// One who asks. Where answers to it are kept, the newest of them says all this.
+/// A client's session. While it has cached responses, the session can be rebuilt from them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Client {
-    /// Answers that are kept; with none it is known by what follows alone.
+    /// The number of cached responses.
     #[serde(skip)]
     answers: usize,
-    /// Its requests below this number are done no more.
+    /// Requests below this number are no longer executed.
     below: u64,
-    /// When it asked last, by the clock of silence.
+    /// The time of the last request, on the session clock.
     used: Time,
 }
 
 impl Client {
-    /// Clients are ordered by seconds, so that a busy one moves rarely.
+    /// The key in the idle order. Whole seconds keep a busy session from moving on every request.
     fn place(&self, id: ClientId) -> (u64, ClientId) {
         (second(self.used), id)
     }
@@ -145,12 +142,12 @@ fn second(at: Time) -> u64 {
 }
 
 impl Kv {
-    /// Ledger time went on by so much.
+    /// Advances the session clock after ledger time has advanced.
     pub(crate) fn pass(&mut self, span: Duration) {
         self.counters.clock += span.min(STEP_MAX);
     }
 
-    /// The answer to a request that was answered before, or may not be done (any more).
+    /// Returns the cached response to a retry, or an error if the request must not be executed.
     pub(super) fn answered(
         &self,
         nonce: &Nonce,
@@ -166,23 +163,24 @@ impl Kv {
         Some(vec![Err(refusal); acts])
     }
 
-    /// Whether a request that was not answered may be done.
+    /// Checks that a request without a cached response may be executed.
     fn may_ask(&self, nonce: &Nonce) -> Result<(), Refusal> {
         let Some(client) = self.clients.get(&nonce.client) else { return self.may_come(nonce) };
         if nonce.seq < client.below {
             return Err(no_answer(nonce));
         }
         let most = self.bounds.answers_max;
-        // What it waits for no more goes only with a request that is done, but counts no more.
+        // Responses that this request acknowledges do not count, although they are dropped only
+        // later.
         let waits = || self.answers.range((nonce.client, nonce.below)..=(nonce.client, u64::MAX));
         if client.answers >= most && waits().count() >= most {
-            return Err(super::full("the table of this client's answers", most));
+            return Err(super::full("this client's response cache", most));
         }
         Ok(())
     }
 
-    /// Whether there is room for one more client. Those who go by a key leave an eighth to those who
-    /// number their requests, or a flood of keys would shut out nodes and streams.
+    /// Checks that there is capacity for another session. Idempotency keys may use only seven
+    /// eighths of the table, so that a flood of keys cannot lock out nodes and streams.
     fn may_come(&self, nonce: &Nonce) -> Result<(), Refusal> {
         let all = self.bounds.clients_max;
         let most = if nonce.is_of_key() { all - all / 8 } else { all };
@@ -192,13 +190,12 @@ impl Kv {
         let goes = self.first_silent().map_or(0, |(used, _id)| used + SILENT_MAX.as_secs() + 1);
         let left_s = goes.saturating_sub(second(self.counters.clock)).max(1);
         Err(Refusal::Busy {
-            what: format!("the table of those whose requests are not done twice ({most} at most)"),
+            what: format!("the deduplication table ({most} clients at most)"),
             retry_after_ms: left_s * 1000,
         })
     }
 
-    /// Keeps the answer to a request, so that it is not done again: nor one that was refused, for the
-    /// log may have it twice.
+    /// Caches a response. Errors are cached too, because the log may contain the request twice.
     pub(super) fn remember(
         &mut self,
         nonce: Nonce,
@@ -212,7 +209,7 @@ impl Kv {
         }
         let answer = if long { KvAnswer::new() } else { answer.clone() };
         let below = self.clients.get(&nonce.client).map_or(0, |client| client.below);
-        // Nobody may say of the request itself that it is over.
+        // A request cannot acknowledge itself.
         let nonce = Nonce { below: nonce.below.min(nonce.seq).max(below), ..nonce };
         self.keep(Answered { nonce, at: self.counters.clock, body, answer });
         while self.totals.answer_bytes > self.bounds.answer_bytes_max {
@@ -222,7 +219,7 @@ impl Kv {
         }
     }
 
-    /// Puts an answer where it belongs, whether it is new or from a snapshot.
+    /// Stores a new or restored response, and updates its session.
     pub(super) fn keep(&mut self, answered: Answered) {
         let Nonce { client: id, seq, below } = answered.nonce;
         let before = self.clients.get(&id).copied();
@@ -233,7 +230,7 @@ impl Kv {
         self.sum.add(mark);
         self.totals.answer_bytes += bytes;
         let twice = self.answers.insert((id, seq), Arc::new((answered, mark)));
-        assert!(twice.is_none(), "a request is answered once");
+        assert!(twice.is_none(), "duplicate cached response");
         client.answers += 1;
         let below = client.below;
         self.drop_answers(&mut client, id, |seq| seq < below);
@@ -252,7 +249,7 @@ impl Kv {
         self.idle.insert(client.place(id));
     }
 
-    /// Lets the first answers to a client go, as long as their numbers are `over`.
+    /// Drops a session's oldest responses while their sequence numbers satisfy `should_drop`.
     fn drop_answers(&mut self, client: &mut Client, id: ClientId, over: impl Fn(u64) -> bool) {
         while let Some((&at, _kept)) = self.answers.get_next(&(id, 0))
             && at.0 == id
@@ -266,7 +263,7 @@ impl Kv {
         }
     }
 
-    /// Lets the answers to a client go. What it asked so far is not done again.
+    /// Evicts a session's responses, but still prevents its past requests from executing again.
     fn let_go(&mut self, id: ClientId) {
         let Some(mut client) = self.clients.get(&id).copied() else { return };
         let last = self.answers.range((id, 0)..=(id, u64::MAX)).next_back();
@@ -276,32 +273,32 @@ impl Kv {
         self.store_spent(id, client);
     }
 
-    /// Puts a client without answers where it belongs, whether they went or it is from a snapshot.
+    /// Stores a session without responses, after an eviction or from a snapshot.
     pub(super) fn store_spent(&mut self, id: ClientId, client: Client) {
-        assert_eq!(client.answers, 0, "{id:?} has no answers left");
+        assert_eq!(client.answers, 0, "{id:?} still has cached responses");
         self.sum.add(client.mark(id));
         self.spent.insert(client.place(id));
         self.clients.insert(id, client);
     }
 
-    /// Clients without answers, in the order of their silence.
+    /// The sessions without responses, longest idle first.
     pub(super) fn spent(&self) -> impl Iterator<Item = (ClientId, Client)> {
         let of = |(_second, id): &(u64, ClientId)| Some((*id, *self.clients.get(id)?));
         self.spent.iter().filter_map(of)
     }
 
-    /// The marks of answers and of clients without any, from scratch.
+    /// Recomputes the hashes of all responses and of the sessions without any.
     pub(super) fn client_marks(&self) -> impl Iterator<Item = Mark> {
         let answers = self.answers.values().map(|kept| kept.0.mark());
         answers.chain(self.spent().map(|(id, client)| client.mark(id)))
     }
 
-    /// Who was silent longest, with the second of its last request.
+    /// The longest-idle session, with the second of its last request.
     fn first_silent(&self) -> Option<(u64, ClientId)> {
         [&self.idle, &self.spent].into_iter().filter_map(OrdSet::get_min).min().copied()
     }
 
-    /// Forgets some of those that were silent for too long, before so many requests.
+    /// Expires a bounded number of idle sessions, before an entry with `requests` requests.
     pub(super) fn forget_silent(&mut self, requests: usize) {
         let now = second(self.counters.clock);
         let mut left = FORGOTTEN_MAX + 2 * requests;
@@ -329,8 +326,8 @@ impl Kv {
 
 fn another_request() -> Refusal {
     Refusal::Conflict(
-        "the idempotency key already belongs to another request; use another key, or send what was \
-         sent before"
+        "the idempotency key already belongs to another request; use another key, or resend the \
+         original request"
             .to_owned(),
     )
 }
@@ -339,7 +336,8 @@ fn no_answer(nonce: &Nonce) -> Refusal {
     let which =
         if nonce.is_of_key() { "under this key".to_owned() } else { format!("{}", nonce.seq) };
     Refusal::Conflict(format!(
-        "request {which} came before or too late: its answer is kept no more, and it is not done now"
+        "request {which} is a duplicate or arrived too late, and its response is no longer \
+         cached; it was not executed now, so read the keys to check"
     ))
 }
 

@@ -1,5 +1,5 @@
-//! The store in a snapshot: counters and counts in its head, then record after record.
-//! A change that put what is still there refers to it.
+//! The key-value store's part of a snapshot: a header with counters and a record count, then the
+//! records. A logged put whose value is still current refers to the key instead of copying it.
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ use super::client::{Answered, Client};
 use super::window::Told;
 use super::{Counters, Kept, Kv, Lease, Seat, key_mark};
 
-/// What the head says. Absent in snapshots of before there was a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Head {
@@ -19,30 +18,28 @@ pub(crate) struct Head {
     records: u64,
 }
 
-/// A record.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Record {
     Key(Arc<str>, KvRecord),
     Lease(Lease),
     Seat(Seat),
     Answered(Answered),
-    /// A client without answers.
+    /// A session without cached responses.
     Spent(ClientId, Client),
     Change(Revision, Arc<str>, Changed),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Changed {
-    /// What the key holds now.
+    /// A put of the key's current value.
     Put(Arc<str>),
-    /// What the key held then.
+    /// A put of a value that was later replaced or deleted.
     Was(KvRecord),
     Deleted(Arc<str>, bool),
     Seat(SeatKind, Arc<str>, Option<Holder>),
 }
 
 impl Kv {
-    /// What the head says.
     pub(crate) fn head(&self) -> Head {
         let records = self.totals.keys
             + self.totals.seats
@@ -53,13 +50,13 @@ impl Kv {
         Head { counters: self.counters, records: u64::try_from(records).unwrap_or(u64::MAX) }
     }
 
-    /// What the records take in a snapshot, about, bytes.
+    /// The approximate size of the records in a snapshot.
     pub(crate) fn bytes_about(&self) -> usize {
         let bytes = self.totals.bytes + self.totals.answer_bytes + self.window.bytes;
         usize::try_from(bytes).unwrap_or(0)
     }
 
-    /// Every record, in the order in which they can be put back.
+    /// All records, in an order in which they can be restored.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
         let leases = self.leases.values().map(|lease| Record::Lease(Lease::clone(lease)));
         let keys = self.spaces.iter().flat_map(|(namespace, space)| {
@@ -94,13 +91,13 @@ impl Kv {
         }
     }
 
-    /// Begins to fill an empty store; so many records follow.
+    /// Starts restoring into an empty store. Returns the number of records that follow.
     pub(crate) fn restore_head(&mut self, head: Head) -> u64 {
         self.counters = head.counters;
         head.records
     }
 
-    /// Puts a record back; false where it fits nothing that is there.
+    /// Restores a record. Returns false if it is inconsistent with the earlier ones.
     pub(crate) fn restore(&mut self, record: Record) -> bool {
         match record {
             Record::Lease(lease) => self.store_lease(lease),

@@ -1,5 +1,5 @@
-//! Leases. One is for things under one first segment of a namespace; when it ends,
-//! all that hangs on it ends with it, in the same entry.
+//! Key-value leases. A lease covers one partition key (the first segment of a key) in one
+//! namespace. The entry that ends a lease also deletes its keys and releases its locks.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Kv {
         namespace: &str,
         id: LeaseId,
     ) -> Result<Done, Refusal> {
-        // Whoever revokes wants it gone; that it is gone already is no news.
+        // Revoking is idempotent: a lease that is already gone is not an error.
         if self.leases.get(&id).is_some_and(|lease| &*lease.namespace != namespace) {
             return Err(missing(id));
         }
@@ -46,7 +46,7 @@ impl Kv {
         Ok(Done::Revoked)
     }
 
-    /// Ends a lease, if there is one.
+    /// Ends a lease, if it exists.
     pub(super) fn end_lease(&mut self, turn: &mut Turn, id: LeaseId) {
         let Some(lease) = self.drop_lease(id) else { return };
         let attached = self.attached.get(&id).cloned().unwrap_or_default();
@@ -60,10 +60,10 @@ impl Kv {
                 }
             }
         }
-        assert!(!self.attached.contains_key(&id), "lease {id} ends with all that hangs on it");
+        assert!(!self.attached.contains_key(&id), "lease {id} ended with attachments left");
     }
 
-    /// A lease that may hold things here.
+    /// Checks that the lease exists and covers this namespace and partition key.
     pub(super) fn lease_for(
         &self,
         namespace: &str,
@@ -81,7 +81,7 @@ impl Kv {
         )))
     }
 
-    /// Whether one more thing may hang on it.
+    /// Checks that another key or lock can be attached to the lease.
     pub(super) fn room_on(&self, id: LeaseId) -> Result<(), Refusal> {
         if self.attached.get(&id).map_or(0, OrdSet::len) >= self.bounds.attached_max {
             let next = "grant another lease for what else shall end with it";
@@ -90,7 +90,7 @@ impl Kv {
         Ok(())
     }
 
-    /// Another era of the cluster: nobody holds a lease, and no number that was given comes again.
+    /// Starts a new generation: ends all leases and advances the counters past any used number.
     pub(crate) fn reborn(&mut self, at: Moment) {
         let mut turn = Turn::at(at.index);
         self.counters.leases += LEAP;
@@ -99,7 +99,7 @@ impl Kv {
         for lease in held {
             self.end_lease(&mut turn, lease);
         }
-        assert!(self.attached.is_empty(), "nothing hangs on a lease where there is none");
+        assert!(self.attached.is_empty(), "attachments remain after all leases ended");
         self.forget_changes(Revision::end_of(at.index));
     }
 

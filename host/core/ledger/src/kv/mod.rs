@@ -1,24 +1,14 @@
-//! Keys, leases, and seats (locks and named elections): the part of a shard that
-//! serves coordination.
+//! The key-value store of a shard: keys, leases, locks and elections. An election is a lock whose
+//! holder publishes a value, so "lock" covers both in this module.
 //!
-//! A request brings acts, each done whole or not at all, with an outcome of its own.
-//! Every change gets a revision, the entry's index and its place within the entry,
-//! and is kept for watchers in a bounded window that is state like all the rest: a
-//! watcher goes on at any node, and after any snapshot, at the revision it saw last.
+//! A request is a list of operations, each atomic and with its own result. Every change gets a
+//! revision: the entry's index and an ordinal within the entry. Recent changes are kept in a
+//! bounded, replicated change log, so a watcher can resume on any node and after any snapshot.
 //!
-//! * `ops`: acts on keys, and transactions.
-//! * `lease`: leases, and what ends with them.
-//! * `seat`: one holder, others in order of asking; a holder's end is the next one's
-//!   beginning, in the same entry.
-//! * `client`: answers kept so that a repeat is answered and not done again.
-//! * `window`: the last changes.
-//! * `named`: the blobs that keys name.
-//! * `shares`: what the keys of each agent take.
-//! * `read`: what doors ask.
-//! * `keep`: into a snapshot and back.
+//! Leases have no timer here: the leader proposes an entry to expire them.
 //!
-//! A lease has no clock here: its end is an entry that the leader proposes. Whatever
-//! is larger than its bound is refused by name.
+//! The errors of operations are cached in [`dedup`] and hashed into the digest, so their text must
+//! be the same in every release.
 
 mod client;
 pub(crate) mod keep;
@@ -56,31 +46,29 @@ use seat::Seat;
 use shares::Shares;
 use window::Window;
 
-/// How much is held. The same everywhere outside tests.
+/// Capacity limits. Only tests use values other than the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KvBounds {
-    /// Keys.
     pub(crate) keys_max: usize,
-    /// Keys and seats with what they hold and show, bytes: a snapshot is below 1 GiB with all the rest.
+    /// Bytes of keys and locks, including values. This keeps a whole snapshot below 1 GiB.
     pub(crate) bytes_max: u64,
-    /// Leases. Each has a clock at the leader.
+    /// Each lease costs a timer on the leader.
     pub(crate) leases_max: usize,
-    /// Keys and seats that hang on one lease: they end in one entry.
+    /// Keys and locks per lease, all of which end in one entry.
     pub(crate) attached_max: usize,
-    /// Seats that are held or waited for.
     pub(crate) seats_max: usize,
-    /// Leases that wait for one seat.
+    /// Waiters per lock.
     pub(crate) waiting_max: usize,
-    /// Clients whose requests are not done again, of 112 bytes each beside their answers. At 1,500
-    /// new ones a second it is full; then more are refused.
+    /// Sessions, at 112 bytes each plus their responses. The table fills at 1,500 new sessions a
+    /// second, and then rejects new ones.
     pub(crate) clients_max: usize,
-    /// Requests of one client without its word that their answers arrived.
+    /// Unacknowledged responses per session.
     pub(crate) answers_max: usize,
-    /// All answers kept, bytes: 320,000 of one put each. Beyond it repeats are refused, not answered.
+    /// Bytes of all cached responses, enough for 320,000 single puts. Above this, old responses are
+    /// evicted and their retries are rejected.
     pub(crate) answer_bytes_max: u64,
-    /// Changes kept for watchers: two seconds of the busiest log, and minutes of a usual one.
+    /// Changes kept for watchers: two seconds at peak load, and minutes at a typical load.
     pub(crate) window_max: usize,
-    /// The same, bytes.
     pub(crate) window_bytes_max: u64,
 }
 
@@ -102,28 +90,26 @@ impl Default for KvBounds {
     }
 }
 
-/// The counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Counters {
-    /// Leases numbered so far; the next has this number.
+    /// The next lease sequence number.
     pub(crate) leases: u64,
-    /// The newest fencing token; 0 before the first.
+    /// The last fencing token granted, or 0 before the first.
     pub(crate) token: Token,
-    /// The newest change that is no longer kept.
+    /// The newest revision that was dropped from the change log.
     pub(crate) forgotten: Revision,
-    /// The clock by which clients are silent: ledger time without its jumps.
+    /// The session clock: ledger time without its jumps.
     pub(crate) clock: Time,
 }
 
-/// A key's record with its hash.
+/// A key's record with its cached hash.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Kept {
     pub(crate) record: KvRecord,
     mark: Mark,
 }
 
-/// A lease's record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Lease {
@@ -134,14 +120,14 @@ pub(crate) struct Lease {
     pub(crate) granted: Revision,
 }
 
-/// What hangs on a lease.
+/// A key or lock that ends with a lease.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Attached {
     Key(Arc<str>),
     Seat(SeatKind, Arc<str>),
 }
 
-/// One namespace.
+/// The keys and locks of one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Space {
     pub(crate) keys: OrdMap<Arc<str>, Arc<Kept>>,
@@ -182,7 +168,6 @@ canonical!(KvRecord { key, value, created, modified, version, lease });
 canonical!(Lease { id, namespace, segment, ttl_ms, granted });
 canonical!(Holder { lease, token, revision, value });
 
-/// The state.
 #[derive(Clone, Debug)]
 pub(crate) struct Kv {
     pub(crate) counters: Counters,
@@ -191,23 +176,23 @@ pub(crate) struct Kv {
     pub(crate) clients: OrdMap<ClientId, Client>,
     answers: OrdMap<client::At, Arc<(Answered, Mark)>>,
     pub(crate) window: Window,
-    /// Leases by namespace; derived.
+    /// Derived: leases by namespace.
     leases_of: OrdSet<(Arc<str>, LeaseId)>,
-    /// What hangs on each lease; derived.
+    /// Derived: the keys and locks of each lease.
     attached: OrdMap<LeaseId, OrdSet<Attached>>,
-    /// Clients by the second of their last request, those with answers and those without; derived.
+    /// Derived: sessions with and without cached responses, by the second of their last request.
     idle: OrdSet<(u64, ClientId)>,
     spent: OrdSet<(u64, ClientId)>,
     /// Derived.
     pub(crate) named: Named,
     /// Derived.
     pub(crate) shares: Shares,
-    /// Derived counts.
+    /// Derived.
     totals: Totals,
     /// Derived from all records.
     sum: SetHash,
     bounds: KvBounds,
-    /// The number of its shard, in its leases' ids.
+    /// The shard number in this store's lease ids.
     shard: u16,
     pub(crate) faults: Faults,
 }
@@ -220,12 +205,12 @@ struct Totals {
     answer_bytes: u64,
 }
 
-/// An entry under way: it numbers its changes.
+/// The state of the entry being applied, which allocates revisions for its changes.
 struct Turn {
     index: Index,
     next: u32,
-    /// Keys that ranges took away, by the request under way and by the whole entry. What is taken back
-    /// counts too: it was work.
+    /// Keys removed by range deletes, in (the current request, the whole entry). Deletes that were
+    /// rolled back count too, because they took time.
     deleted: (usize, usize),
 }
 
@@ -248,7 +233,6 @@ impl Default for Kv {
 }
 
 impl Kv {
-    /// The keys of the shard with this number.
     pub(crate) fn of(shard: u16, faults: &Faults) -> Self {
         Self { shard, faults: faults.clone(), ..Self::default() }
     }
@@ -275,12 +259,11 @@ impl Kv {
         }
     }
 
-    /// Of the changes only so many are kept.
     pub(crate) fn keep_changes(&mut self, changes_max: usize) {
         self.bounds.window_max = changes_max;
     }
 
-    /// Carries out requests, each unless it was before.
+    /// Executes requests, skipping duplicates.
     pub(crate) fn apply(&mut self, at: Moment, requests: Vec<KvRequest>) -> Outcome {
         let mut turn = Turn::at(at.index);
         self.forget_silent(requests.len());
@@ -288,7 +271,7 @@ impl Kv {
         Outcome::Kv(answers.collect())
     }
 
-    /// Ends leases that showed no sign of life.
+    /// Ends leases whose keepalives have stopped.
     pub(crate) fn expire(&mut self, at: Moment, leases: &[LeaseId]) -> Outcome {
         let mut turn = Turn::at(at.index);
         for lease in leases {
@@ -338,7 +321,7 @@ impl Kv {
         }
     }
 
-    /// A namespace's name, shared with what is there under it.
+    /// Returns the store's shared copy of a namespace's name, or a new `Arc`.
     fn named(&self, namespace: &str) -> Arc<str> {
         let known = self.spaces.get_key_value(namespace);
         known.map_or_else(|| namespace.into(), |(name, _space)| Arc::clone(name))
@@ -359,7 +342,7 @@ impl Kv {
         self.spaces.get(namespace)?.keys.get(key)
     }
 
-    /// Adds or replaces a key.
+    /// Inserts or replaces a key.
     fn store_key(&mut self, namespace: &Arc<str>, record: KvRecord) -> Arc<Kept> {
         let kept = Arc::new(Kept { mark: key_mark(namespace, &record), record });
         self.sum.add(kept.mark);
@@ -425,14 +408,14 @@ impl Kv {
         }
     }
 
-    /// The set hash of all that is here.
+    /// The set hash of the store.
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
         sum.add(Mark::of("kv", &self.counters));
         sum
     }
 
-    /// The same, from scratch.
+    /// Computes the set hash from scratch.
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
         sum.add(Mark::of("kv", &self.counters));
@@ -459,19 +442,19 @@ fn key_mark(namespace: &Arc<str>, record: &KvRecord) -> Mark {
     Mark::of("kv-key", &Of(namespace, record))
 }
 
-/// What a key counts, bytes.
+/// The bytes that a key and its value count against the limits.
 fn weight(record: &KvRecord) -> u64 {
     u64::try_from(record.key.len() + record.value.0.len()).unwrap_or(u64::MAX)
 }
 
 const MAKE_ROOM: &str = "delete keys that nobody needs, or let them end with a lease";
 
-/// A bound that time does not help against, and what does.
+/// The error for a limit that waiting does not resolve, with the remedy.
 fn no_room(what: &str, limit: impl std::fmt::Display, next: &str) -> Refusal {
     Refusal::Full { what: format!("{what} ({limit} at most)"), next: next.to_owned() }
 }
 
-/// A bound that others make room under, sooner or later.
+/// The error for a limit that other clients will free eventually.
 fn full(what: &str, limit: usize) -> Refusal {
     Refusal::Busy {
         what: format!("{what} ({limit} at most)"),

@@ -1,33 +1,31 @@
-//! The blobs that keys name. A value is at most 64 KiB, so what is larger is a blob
-//! whose digest a key holds, and that blob must last as long as the key does.
+//! Reference counts of the blobs that values mention. A value is at most 64 KiB, so larger data is
+//! stored as a blob with its digest in a value. The blob must last as long as the key.
 //!
-//! A digest is named where its 64 hexadecimal digits stand between other bytes, or
-//! alone: so whoever keeps a length or a list beside it keeps the blob too. Whether there
-//! is such a blob nobody asks; a number that only looks like one keeps nothing.
+//! Any run of exactly 64 hexadecimal digits counts as a reference, so a value can hold a digest
+//! within other text. The blob's existence is not checked: a number that only looks like a digest
+//! retains nothing.
 
 use imbl::OrdMap;
 
 use quorate_types::Digest;
 use quorate_types::kv::Value;
 
-/// A digest in hexadecimal, bytes.
+/// The length of a digest in hexadecimal.
 const DIGITS: usize = 64;
 const STEP: usize = 8;
 
-/// Digests by how often they are named. Derived from the keys, and bounded with them: each takes 64
-/// bytes of a value, and about as many here.
+/// Reference counts by digest. The keys bound the size: each digest takes 64 bytes in a value, and
+/// about as many here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Named(OrdMap<Digest, u64>);
 
 impl Named {
-    /// A key holds this from now on.
     pub(super) fn refer(&mut self, value: &Value) {
         for digest in digests(value) {
             *self.0.entry(digest).or_default() += 1;
         }
     }
 
-    /// A key does not hold this any more.
     pub(super) fn unrefer(&mut self, value: &Value) {
         for digest in digests(value) {
             let last = self.0.get_mut(&digest).is_some_and(|count| {
@@ -40,19 +38,17 @@ impl Named {
         }
     }
 
-    /// Whether some key names it.
     pub(crate) fn has(&self, digest: &Digest) -> bool {
         self.0.contains_key(digest)
     }
 
-    /// All, by digest.
     pub(crate) fn all(&self) -> impl Iterator<Item = Digest> {
         self.0.keys().copied()
     }
 }
 
-/// Whether there may be a digest. Most values have none, and of those few bytes are looked at: so many
-/// digits in a row have each `STEP`th byte among them.
+/// A fast filter for values without digests, which are the majority. It samples every `STEP`th
+/// byte, because any run of `DIGITS` digits covers `DIGITS / STEP` consecutive samples.
 fn may_name(bytes: &[u8]) -> bool {
     let mut row = 0;
     bytes.iter().skip(STEP - 1).step_by(STEP).any(|byte| {

@@ -1,5 +1,5 @@
-//! Acts on keys. Each looks first and changes then, so that a refusal has changed
-//! nothing; a transaction that is refused half-way is taken back whole.
+//! Operations on keys, and transactions. Each operation validates before it writes, so an error
+//! changes nothing. A transaction that fails partway is rolled back.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use quorate_types::kv::{
 use super::{Kept, Kv, MAKE_ROOM, Turn, full, no_room, weight};
 use crate::kv::window::Told;
 
-/// Keys that the ranges of one request take away; more are refused, and go by narrower prefixes.
+/// Keys that one request may remove by range deletes. Larger deletes need narrower prefixes.
 const DELETED_MAX: usize = 10_000;
-/// After so many in one entry, some tenths of a second of work, other requests in it are refused as
-/// busy.
+/// Range-deleted keys per entry, a few hundred milliseconds of work. After that, the entry's
+/// remaining range deletes get `Busy`.
 const ENTRY_DELETED_MAX: usize = 4 * DELETED_MAX;
 
 const STORE: &str = "the key-value store";
@@ -84,7 +84,7 @@ impl Kv {
         self.has_bytes(given, before.map_or(0, |kept| weight(&kept.record)))
     }
 
-    /// Whether so many bytes may come in the place of others.
+    /// Checks that the store has capacity for `added` bytes once `removed` bytes are freed.
     pub(super) fn has_bytes(&self, given: u64, taken: u64) -> Result<(), Refusal> {
         if given > taken && self.totals.bytes - taken + given > self.bounds.bytes_max {
             let limit = format!("{} bytes", self.bounds.bytes_max);
@@ -93,7 +93,7 @@ impl Kv {
         Ok(())
     }
 
-    /// Takes a key away; where it was there, the revision of that.
+    /// Deletes a key. Returns the revision of the deletion, if the key existed.
     pub(super) fn delete(
         &mut self,
         turn: &mut Turn,
@@ -169,7 +169,7 @@ impl Kv {
             Expect::Version(_) if self.faults.version_ignored => true,
             Expect::Absent => record.is_none(),
             Expect::Present => record.is_some(),
-            // As many do, a key that is not there has been put no times.
+            // By convention, a missing key has version 0.
             Expect::Version(version) => record.map_or(0, |record| record.version) == *version,
             Expect::Modified(at) => record.is_some_and(|record| record.modified == *at),
             Expect::Value(value) => record.is_some_and(|record| record.value == *value),
@@ -190,7 +190,7 @@ impl Kv {
         Err(Refusal::Conflict(format!("key `{key}` is not as expected: {now}")))
     }
 
-    /// Whether this lease may hold this key, where there is one.
+    /// Checks that the key may be attached to the lease, if one is given.
     fn may_hang(&self, namespace: &str, key: &str, lease: Option<LeaseId>) -> Result<(), Refusal> {
         let Some(id) = lease else { return Ok(()) };
         self.lease_for(namespace, segment(key), id)?;

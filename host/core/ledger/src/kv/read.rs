@@ -1,4 +1,4 @@
-//! What doors read: keys, leases, seats, and changes after a revision.
+//! Paginated reads of keys, leases, locks and the change log.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use quorate_types::kv::{
 use super::{Kept, Kv, Lease, Seat, lease, weight};
 use crate::Ledger;
 
-/// Things on a page, at most.
+/// The maximum number of items on a page.
 const PAGE_MAX: usize = 1000;
-/// A page, bytes: a frame between nodes is four times as large.
+/// The maximum size of a page: a quarter of a frame.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
-/// What a record on a page counts beside its value, bytes.
+/// The overhead of an item on a page, excluding its value.
 const RECORD_BYTES: u64 = 128;
 
-/// What a page still takes. It takes one thing however large that is.
+/// The remaining capacity of a page. The first item always fits, whatever its size.
 struct Room {
     things: usize,
     bytes: u64,
@@ -31,7 +31,7 @@ impl Room {
         Self { things, bytes: PAGE_BYTES_MAX, empty: true }
     }
 
-    /// Whether one more thing of so many bytes goes on the page; then it is there.
+    /// Reserves capacity for one item. Returns false if the item does not fit.
     fn takes(&mut self, bytes: u64) -> bool {
         let fits = self.empty || (self.things > 0 && self.bytes >= bytes);
         if fits {
@@ -44,7 +44,7 @@ impl Room {
 }
 
 impl Kv {
-    /// Keys under a prefix, in order, after one of them.
+    /// The keys with a prefix, in order, optionally starting after a key.
     pub(super) fn under<'a>(
         &'a self,
         namespace: &str,
@@ -84,7 +84,7 @@ impl Kv {
         page
     }
 
-    /// Leases of a namespace behind this one, or all.
+    /// A namespace's leases, in order, optionally starting after a lease.
     fn leases_after(
         &self,
         namespace: &str,
@@ -115,14 +115,14 @@ impl Kv {
                 page.cursor = page.seats.last().map(|seat| seat.name.to_string());
                 break;
             }
-            assert_eq!(*name, seat.name, "a seat stands under its name");
+            assert_eq!(*name, seat.name, "a lock is stored under the wrong name");
             page.seats.push(seat);
         }
         page
     }
 }
 
-/// Two shards' answers to one question about all of a namespace, as one.
+/// Merges two shards' results for a read that spans a namespace.
 pub(crate) fn joined(read: &KvRead, one: KvFound, other: KvFound) -> KvFound {
     match (read, one, other) {
         (KvRead::Leases { limit, .. }, KvFound::Leases(mut one), KvFound::Leases(other)) => {
@@ -139,7 +139,7 @@ pub(crate) fn joined(read: &KvRead, one: KvFound, other: KvFound) -> KvFound {
 }
 
 fn joined_seats(limit: usize, one: SeatPage, other: SeatPage) -> SeatPage {
-    // Behind the end of a page that has more, seats of its shard are missing.
+    // Stop at the lowest cursor, because that shard's later locks are missing from its page.
     let end = [one.cursor, other.cursor].into_iter().flatten().min();
     let mut seats = one.seats;
     seats.extend(other.seats);
@@ -159,9 +159,8 @@ fn page_of(limit: u32) -> usize {
     usize::try_from(limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX)
 }
 
-/// What a seat counts on a page, bytes.
+/// The bytes that a lock counts against a page.
 fn seat_bytes(seat: &SeatInfo) -> u64 {
-    /// One that waits.
     const WAITER_BYTES: usize = 9;
     let value = seat.holder.as_ref().map_or(0, |holder| holder.value.0.len());
     let bytes = seat.name.len() + value + WAITER_BYTES * seat.waiting.len();
@@ -177,12 +176,12 @@ fn info(seat: &Seat) -> SeatInfo {
     }
 }
 
-/// Keys, leases and seats.
+/// Keys, leases and locks.
 impl Ledger {
-    /// What is there, as of this state.
+    /// Reads keys, leases or locks as of this state.
     ///
     /// # Errors
-    /// `NotFound` for a lease that is not there; `Invalid` and `Across` for what cannot be asked.
+    /// `NotFound` for a missing lease. `Invalid` or `Across` for an invalid key or prefix.
     pub fn kv_read(&self, read: &KvRead) -> Result<KvFound, Refusal> {
         let kv = &self.shard.kv;
         let as_of = Revision::end_of(self.index);
@@ -219,11 +218,11 @@ impl Ledger {
         }
     }
 
-    /// Changes to a subject after the revision that the watch names; none where it names none.
+    /// Returns the changes after the watch's revision, or none if the watch has no revision.
     ///
     /// # Errors
-    /// `Compacted` where changes right after it are no longer kept; `Invalid` and `Across` for a
-    /// subject that cannot be watched.
+    /// `Compacted` if the change log no longer reaches back to the revision. `Invalid` or `Across`
+    /// for an invalid key or prefix.
     pub fn kv_changes(&self, watch: &KvWatch, limit: usize) -> Result<Changes, Refusal> {
         match &watch.subject {
             Subject::Key(key) | Subject::Seat(_, key) => check_key(key)?,
@@ -234,7 +233,7 @@ impl Ledger {
             return Ok(Changes { changes: Vec::new(), seen: as_of });
         };
         if after < kv.counters.forgotten && !kv.faults.compaction_untold {
-            return Err(Refusal::Compacted(format!("what changed right after revision {after}")));
+            return Err(Refusal::Compacted(format!("the change history after revision {after}")));
         }
         let mut room = Room::of(limit);
         let mut changes = Vec::new();
@@ -252,36 +251,36 @@ impl Ledger {
         Ok(Changes { changes, seen: after.max(as_of) })
     }
 
-    /// The newest change; two views with the same one have nothing new for a watcher.
+    /// The revision of the latest change. If it is unchanged, watchers have nothing new to read.
     pub fn kv_newest(&self) -> Option<Revision> {
         self.shard.kv.window.newest()
     }
 
-    /// The newest change that is no longer kept: who watches from before it lists again.
+    /// The newest compacted revision. A watcher at an older revision must list again.
     pub fn kv_forgotten(&self) -> Revision {
         self.shard.kv.counters.forgotten
     }
 
-    /// The same state, which from now on keeps only so many changes for who watches. That is part of
-    /// the state: every replica keeps as many.
+    /// Sets the length limit of the change log. The log is replicated state, so every replica must
+    /// use the same limit.
     pub fn keeping_changes(mut self, changes_max: usize) -> Self {
         self.shard.kv.keep_changes(changes_max);
         self
     }
 
-    /// Leases from this one on, with their times to live, milliseconds.
+    /// The leases from `first` on, with their TTLs in milliseconds.
     pub fn kv_leases_from(&self, first: LeaseId) -> impl Iterator<Item = (LeaseId, u64)> {
         let kv = &self.shard.kv;
         let part = 1 + u64::from(kv.faults.lease_halved);
         kv.leases.range(first..).map(move |(id, lease)| (*id, lease.ttl_ms / part))
     }
 
-    /// How many leases there are.
+    /// The number of key-value leases.
     pub fn kv_lease_count(&self) -> usize {
         self.shard.kv.leases.len()
     }
 
-    /// A lease's time to live, milliseconds.
+    /// A lease's TTL in milliseconds.
     pub fn kv_lease_ttl(&self, lease: LeaseId) -> Option<u64> {
         self.shard.kv.leases.get(&lease).map(|lease| lease.ttl_ms)
     }

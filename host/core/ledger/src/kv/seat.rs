@@ -1,7 +1,6 @@
-//! Locks and named elections. A seat has one holder and a queue in order of asking;
-//! whoever comes to hold it gets a fencing token that is greater than every token
-//! before. When the holder's lease ends or gives up, the next one holds the seat by
-//! the same entry.
+//! Locks and elections. A lock has one holder and a FIFO queue of waiters. Each new holder gets a
+//! fencing token greater than all earlier ones. When the holder releases the lock or its lease
+//! ends, the next waiter acquires the lock in the same entry.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -15,17 +14,16 @@ use super::window::Told;
 use super::{Attached, Kv, Turn, full};
 use crate::set_hash::{Canon, Canonical, Mark, SetHash, canonical};
 
-/// What one that holds or waits counts beside what it shows, bytes.
+/// The overhead of a holder or waiter, excluding its value.
 const PLACE_BYTES: u64 = 64;
 
-/// Which seat of a namespace.
+/// Identifies a lock within a namespace.
 pub(super) type At = (SeatKind, Arc<str>);
 
-/// One that waits for a seat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Waiter {
-    /// Greater than that of whoever asked before it and waits.
+    /// The queue order: greater than the number of every earlier waiter.
     pub(crate) number: u64,
     pub(crate) lease: LeaseId,
     pub(crate) value: Value,
@@ -33,14 +31,14 @@ pub(crate) struct Waiter {
 
 canonical!(Waiter { number, lease, value });
 
-/// One that holds or waits, with its hash: when others come and go it is not hashed again.
+/// A holder or waiter with its cached hash, so that queue changes do not rehash it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place<T> {
     pub(crate) of: T,
     mark: Mark,
 }
 
-/// A lock or an election that somebody has. Its record goes with its last lease.
+/// A held lock or election. The record is removed when no lease holds it or waits for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Seat {
@@ -48,7 +46,7 @@ pub(crate) struct Seat {
     pub(crate) kind: SeatKind,
     pub(crate) name: Arc<str>,
     pub(crate) holder: Place<Holder>,
-    /// In order of asking.
+    /// In arrival order.
     pub(crate) waiting: Vec<Place<Waiter>>,
 }
 
@@ -84,7 +82,7 @@ impl Canonical for Seat {
         kind.write(canon);
         name.write(canon);
         holder.mark.write(canon);
-        // Their numbers tell their order.
+        // An unordered sum is enough, because the waiters' numbers encode their order.
         let mut sum = SetHash::default();
         waiting.iter().for_each(|waiter| sum.add(waiter.mark));
         sum.digest().write(canon);
@@ -92,13 +90,13 @@ impl Canonical for Seat {
 }
 
 impl Seat {
-    /// What it counts, bytes.
+    /// The bytes that the lock counts against the store's limit.
     fn bytes(&self) -> u64 {
         let waiting: u64 = self.waiting.iter().map(|waiter| shown_bytes(&waiter.value)).sum();
         long(&self.name) + shown_bytes(&self.holder.value) + waiting
     }
 
-    /// The same with its hashes from scratch.
+    /// Returns a copy with recomputed hashes.
     pub(super) fn anew(&self) -> Self {
         let waiting = self.waiting.iter().map(|waiter| waiter.of.clone().into());
         Self { holder: self.holder.of.clone().into(), waiting: waiting.collect(), ..self.clone() }
@@ -215,7 +213,7 @@ impl Kv {
         Ok(stand)
     }
 
-    /// A planted fault: a seat is whose asks last, and its holder is not told.
+    /// Injected bug: the latest requester takes the lock from its holder.
     fn usurp(&mut self, turn: &mut Turn, at: At, seat: &Seat, by: (LeaseId, Value)) -> SeatStand {
         let (holder, lease) = (seat.holder.lease, by.0);
         let mut seat = Seat::clone(seat);
@@ -233,7 +231,7 @@ impl Kv {
         Holder { lease, token, revision: turn.revision(), value }.into()
     }
 
-    /// Stores a seat whose holder, or what it shows, is new.
+    /// Stores a lock with a new holder, and logs the change.
     fn install(&mut self, seat: Seat) {
         let (namespace, holder) = (Arc::clone(&seat.namespace), seat.holder.of.clone());
         let told = Told::Seat {
@@ -262,7 +260,7 @@ impl Kv {
         };
         self.has_bytes(shown_bytes(&value), shown_bytes(&seat.holder.value))?;
         let mut seat = Seat::clone(seat);
-        // What it shows is new; since when it holds the seat is not.
+        // Only the value changes. The holder keeps its token and acquisition revision.
         let holder = Holder { value, ..seat.holder.of.clone() };
         seat.holder = holder.clone().into();
         let stand = stand(&seat, lease);
@@ -272,7 +270,8 @@ impl Kv {
         Ok(stand)
     }
 
-    /// The lease neither holds nor waits any more; whoever is next holds the seat.
+    /// Removes the lease as holder or waiter. If it was the holder, the next waiter acquires the
+    /// lock.
     pub(super) fn leave(&mut self, turn: &mut Turn, namespace: &Arc<str>, at: &At, lease: LeaseId) {
         let Some(seat) = self.seat_at(namespace, at).cloned() else { return };
         match stand(&seat, lease) {

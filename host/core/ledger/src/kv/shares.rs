@@ -1,6 +1,5 @@
-//! What the keys of each agent take. An agent is a guest: it may fill its share of the
-//! store, not everybody's. This is derived and no rule of the log: its node looks here
-//! before it asks for a change.
+//! Per-agent storage quotas, which stop one agent from filling the store. Usage is derived state,
+//! and the quota is not a replicated rule: the agent's node checks it before proposing a write.
 
 use std::sync::Arc;
 
@@ -13,12 +12,11 @@ use quorate_types::limits::{AGENT_KEYS_BYTES_MAX, AGENT_KEYS_MAX};
 use super::{MAKE_ROOM, weight};
 use crate::Ledger;
 
-/// Keys and their bytes, by namespace and first segment; of agents alone.
+/// Key counts and bytes of agents' keys, by namespace and partition key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shares(OrdMap<(Arc<str>, Box<str>), (usize, u64)>);
 
 impl Shares {
-    /// This key is here from now on.
     pub(super) fn add(&mut self, namespace: &Arc<str>, record: &KvRecord) {
         if let Some(place) = place_of(namespace, &record.key) {
             let (keys, bytes) = self.0.entry(place).or_default();
@@ -26,7 +24,6 @@ impl Shares {
         }
     }
 
-    /// This key is gone.
     pub(super) fn remove(&mut self, namespace: &Arc<str>, record: &KvRecord) {
         let Some(place) = place_of(namespace, &record.key) else { return };
         let last = self.0.get_mut(&place).is_some_and(|(keys, bytes)| {
@@ -38,7 +35,7 @@ impl Shares {
         }
     }
 
-    /// Keys of the agent that this one belongs to, and their bytes; nothing where it is no agent's.
+    /// The key count and bytes of the agent that owns `key`, or zero if no agent does.
     fn of(&self, namespace: &str, key: &str) -> (usize, u64) {
         let place = place_of(&namespace.into(), key);
         place.and_then(|place| self.0.get(&place).copied()).unwrap_or_default()
@@ -46,10 +43,10 @@ impl Shares {
 }
 
 impl Ledger {
-    /// Whether an agent may give this key of its own a value of so many bytes.
+    /// Checks that an agent may write a value of `bytes` bytes to one of its keys.
     ///
     /// # Errors
-    /// `Full` where its share of the store would grow beyond `AGENT_KEYS_MAX` or `AGENT_KEYS_BYTES_MAX`.
+    /// `Full` if the write would exceed `AGENT_KEYS_MAX` or `AGENT_KEYS_BYTES_MAX`.
     pub fn kv_check_share(&self, namespace: &str, key: &str, bytes: usize) -> Result<(), Refusal> {
         let kv = &self.shard.kv;
         let (keys, all) = kv.shares.of(namespace, key);
@@ -61,12 +58,12 @@ impl Ledger {
             return Ok(());
         }
         let (agent, mib) = (segment(key), AGENT_KEYS_BYTES_MAX >> 20);
-        let what = format!("the share of `{agent}/` ({AGENT_KEYS_MAX} keys, {mib} MiB)");
+        let what = format!("the quota of `{agent}/` ({AGENT_KEYS_MAX} keys, {mib} MiB)");
         Err(Refusal::Full { what, next: MAKE_ROOM.to_owned() })
     }
 }
 
-/// None where it is no agent's.
+/// The agent that owns `key`, if any.
 fn place_of(namespace: &Arc<str>, key: &str) -> Option<(Arc<str>, Box<str>)> {
     key.starts_with(AGENTS).then(|| (Arc::clone(namespace), segment(key).into()))
 }

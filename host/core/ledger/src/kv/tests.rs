@@ -1,5 +1,5 @@
-//! The store by itself: what each act promises, and random histories held against a
-//! model that knows nothing of marks, indices or sharing.
+//! Tests of the key-value store: scenarios for each guarantee, and random histories checked against
+//! a model without hashes, indexes or sharing.
 
 mod bounds;
 mod digests;
@@ -24,7 +24,7 @@ use crate::{Command, Ledger, Outcome, ShardCommand};
 
 const SPACE: &str = "default";
 
-/// One ledger, and the next entry's index.
+/// A ledger with its clock and last log index.
 pub(super) struct Store {
     pub(super) ledger: Ledger,
     pub(super) now: Time,
@@ -38,16 +38,16 @@ impl Store {
         Self { ledger, now: Time(1_000_000), index: Index(0) }
     }
 
-    /// Applies a command, and sees that the digest kept is the digest computed.
+    /// Applies a command, and checks the incremental digest against a recomputed one.
     pub(super) fn apply(&mut self, command: ShardCommand) -> Outcome {
         self.index = Index(self.index.0 + 2);
         let entry = Command::from(command).encode(self.now);
-        let applied = self.ledger.apply(self.index, &entry).expect("an entry of our own");
+        let applied = self.ledger.apply(self.index, &entry).expect("a valid entry");
         assert_eq!(self.ledger.digest(), self.ledger.recompute_digest());
         applied.outcome
     }
 
-    /// Time goes by, and entries come as they do where somebody is at work.
+    /// Advances time in steps, with regular entries as in an active cluster.
     pub(super) fn pass(&mut self, span: Duration) {
         let until = self.now + span;
         while self.now < until {
@@ -77,12 +77,12 @@ impl Store {
         info.lease
     }
 
-    /// The ledger as a snapshot would give it to another node.
+    /// Returns the ledger as another node would restore it from a snapshot.
     pub(super) fn restored(&self) -> Ledger {
         let mut empty = Ledger::new(&Faults::none());
         empty.shard.kv = Kv::new(self.ledger.shard.kv.bounds);
         let snapshot = self.ledger.snapshot();
-        let restored = Ledger::restore(empty, &snapshot).expect("a snapshot of our own");
+        let restored = Ledger::restore(empty, &snapshot).expect("a valid snapshot");
         assert_eq!(restored.digest(), self.ledger.digest());
         assert_eq!(restored.snapshot(), snapshot);
         assert_eq!(restored.shard.kv.totals, self.ledger.shard.kv.totals);

@@ -1,5 +1,5 @@
-//! The last changes, for watchers: state like the keys themselves, so that every
-//! node has the same ones.
+//! The change log: the most recent changes, for watchers. The log is replicated state, so every
+//! node has the same changes.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use quorate_types::kv::{Change, Holder, Revision, SeatKind, Subject, What};
 use super::{Kept, Kv, weight};
 use crate::set_hash::{Canon, Canonical, Mark};
 
-/// What a change counts beside its value, bytes.
+/// The overhead of a change, excluding its key and value.
 const CHANGE_BYTES: u64 = 64;
 
-/// What changed, as it is kept: a value that is still there is not kept twice.
+/// A logged change. A put shares its record with the key table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Told {
     Put(Arc<Kept>),
@@ -21,7 +21,6 @@ pub(crate) enum Told {
     Seat { kind: SeatKind, name: Arc<str>, holder: Option<Holder> },
 }
 
-/// A change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Noted {
     pub(crate) namespace: Arc<str>,
@@ -29,7 +28,6 @@ pub(crate) struct Noted {
     mark: Mark,
 }
 
-/// The changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Window {
     /// Oldest first.
@@ -65,7 +63,7 @@ impl Told {
         }
     }
 
-    /// As watchers are told.
+    /// Converts the change to the form that watchers receive.
     pub(crate) fn shown(&self) -> What {
         match self {
             Self::Put(kept) => What::Put(kept.record.clone()),
@@ -99,7 +97,7 @@ impl Canonical for Told {
     }
 }
 
-/// A change with all that its hash covers.
+/// The fields that a change's hash covers.
 struct Of<'a>(Revision, &'a Arc<str>, &'a Told);
 
 impl Canonical for Of<'_> {
@@ -111,12 +109,11 @@ impl Canonical for Of<'_> {
 }
 
 impl Window {
-    /// The newest change.
     pub(crate) fn newest(&self) -> Option<Revision> {
         self.changes.last().map(|(revision, _noted)| *revision)
     }
 
-    /// The marks of the changes, from scratch.
+    /// Recomputes the hashes of all changes.
     pub(super) fn marks(&self) -> impl Iterator<Item = Mark> {
         let of = |(revision, noted): &(Revision, Arc<Noted>)| {
             Mark::of("kv-change", &Of(*revision, &noted.namespace, &noted.told))
@@ -124,7 +121,7 @@ impl Window {
         self.changes.iter().map(of)
     }
 
-    /// Some changes to a subject after a revision, oldest first.
+    /// The changes to a subject after a revision, oldest first.
     pub(crate) fn after<'a>(
         &'a self,
         namespace: &'a str,
@@ -144,7 +141,7 @@ impl Window {
 }
 
 impl Kv {
-    /// Keeps no change any more: whoever watches from before this revision lists again.
+    /// Empties the log. Watchers at a revision before `upto` must list again.
     pub(super) fn forget_changes(&mut self, upto: Revision) {
         for (_revision, noted) in &std::mem::take(&mut self.window).changes {
             self.sum.remove(noted.mark);
@@ -152,9 +149,9 @@ impl Kv {
         self.counters.forgotten = upto;
     }
 
-    /// Notes a change, and forgets the oldest beyond the bounds.
+    /// Appends a change, and compacts the oldest ones above the limits.
     pub(super) fn tell(&mut self, namespace: &Arc<str>, revision: Revision, told: Told) {
-        assert!(self.window.newest() < Some(revision), "revision {revision} is the next");
+        assert!(self.window.newest() < Some(revision), "revision {revision} is out of order");
         let mark = Mark::of("kv-change", &Of(revision, namespace, &told));
         self.sum.add(mark);
         self.window.bytes += told.bytes();

@@ -1,5 +1,5 @@
-//! Adoption: what the system machine decided about agents and slots, recorded here.
-//! From such an entry on, nothing is assigned under an older epoch.
+//! Adoption: copies agent incarnations and policy epochs from the system state machine into a
+//! shard. After an adoption entry, nothing is assigned under an older epoch.
 
 use quorate_types::{AgentId, EventKind, Incarnation, Index, PolicyEpoch, TaskId, Token};
 
@@ -12,34 +12,33 @@ use crate::rebirth::LEAP;
 use crate::set_hash::Mark;
 
 impl Shard {
-    /// The life of an agent that may hold leases here.
+    /// The agent's incarnation that may hold leases in this shard.
     pub(crate) fn assignable(&self, agent: AgentId) -> Option<Incarnation> {
         self.agents.get(&agent).filter(|adopted| adopted.live).map(|adopted| adopted.incarnation)
     }
 
-    /// Leases that were ever given to an agent here.
+    /// The number of leases that this shard ever granted to the agent.
     pub(crate) fn given(&self, agent: AgentId) -> u64 {
         self.agents.get(&agent).map_or(0, |adopted| adopted.given)
     }
 
-    /// One more was.
     pub(super) fn count_given(&mut self, agent: AgentId) {
         if let Some(adopted) = self.agents.get(&agent).copied() {
             self.store_agent(Adopted { given: adopted.given + 1, ..adopted });
         }
     }
 
-    /// The activation recorded for a slot; 0 before the first.
+    /// The adopted epoch of a slot, or 0 before the first adoption.
     pub(crate) fn adopted_epoch(&self, slot: &str) -> PolicyEpoch {
         self.policies.get(slot).map_or(PolicyEpoch(0), |adopted| adopted.epoch)
     }
 
-    /// Whether tasks are assigned under this epoch of the balancer: the adopted one alone.
+    /// Returns whether `epoch` is the adopted balancer epoch, the only one that may assign tasks.
     pub(crate) fn assigns_under(&self, epoch: PolicyEpoch) -> bool {
         epoch == self.adopted_epoch(SLOT_BALANCER) || self.faults.epoch_ignored
     }
 
-    /// Where an activation was recorded.
+    /// The index at which `epoch` was adopted, if it is the current one.
     pub(crate) fn adopted_index(&self, slot: &str, epoch: PolicyEpoch) -> Option<Index> {
         let adopted = self.policies.get(slot)?;
         (adopted.epoch == epoch).then_some(adopted.index)
@@ -67,15 +66,15 @@ impl Shard {
                 match self.lose(at, id, token, &reason, events) {
                     Some(true) => requeued += 1,
                     Some(false) => dead += 1,
-                    None => unreachable!("the lease of {id} was just read"),
+                    None => unreachable!("the indexed lease of {id} is missing"),
                 }
             }
         }
         Outcome::Requeued { requeued, dead }
     }
 
-    /// Whether the shard has recorded as much or more: an adoption may be proposed twice, and by a
-    /// leader that has since been overtaken. An ended life does not begin again.
+    /// Returns whether the shard has already moved past this adoption, which can be a duplicate or
+    /// come from a deposed leader. A retired incarnation never becomes live again.
     fn is_past(&self, adoption: &AgentAdoption) -> bool {
         self.agents.get(&adoption.agent).is_some_and(|recorded| {
             recorded.incarnation > adoption.incarnation
@@ -101,7 +100,7 @@ impl Shard {
         }
     }
 
-    /// The leases of an agent that its recorded life does not cover.
+    /// The agent's leases that do not belong to its live incarnation.
     fn fenced_leases(&self, agent: AgentId) -> Vec<(TaskId, Token)> {
         let covered = self.assignable(agent);
         let held = self.places.leases.get(&agent).into_iter().flatten();
@@ -112,13 +111,12 @@ impl Shard {
             .collect()
     }
 
-    /// The leases that are held here.
     pub(crate) fn held_leases(&self) -> Vec<(TaskId, Token)> {
         let held = self.places.leases.values().flatten();
         held.filter_map(|id| Some((*id, self.task(*id)?.lease()?.token))).collect()
     }
 
-    /// Every recorded life has ended, and later ones are numbered behind a leap.
+    /// Retires every adopted agent and advances its incarnation, for a generation reset.
     pub(crate) fn retire_recorded(&mut self) {
         for adopted in self.agents.clone().values() {
             let incarnation = Incarnation(adopted.incarnation.0 + LEAP);

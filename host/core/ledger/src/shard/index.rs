@@ -1,6 +1,6 @@
-//! Where to find a task by what it waits for. Each place is a function of the
-//! task's record (and, for ready against waiting, of how far time was followed), so
-//! that every change is one `relocate` and a restored ledger has the same places.
+//! Secondary indexes over a shard's tasks. Every index key is a function of the task's record and,
+//! for ready versus delayed, of ledger time. Each change is therefore one `update`, and a restored
+//! ledger rebuilds the same indexes.
 
 use std::cmp::Reverse;
 use std::ops::Bound;
@@ -12,12 +12,12 @@ use quorate_types::{AgentId, Digest, Payload, TaskId, TaskState, Time, Wanted};
 
 use crate::record::{Nonce, Task};
 
-/// The tasks that want the same of their agent.
+/// The waiting tasks that have the same requirements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Queue {
-    /// May be leased now, in this order.
+    /// Tasks that may be leased now, in dispatch order.
     pub(crate) ready: OrdSet<(Reverse<u8>, TaskId)>,
-    /// May be leased from some time on.
+    /// Delayed tasks, by the time that they become ready.
     pub(crate) waiting: OrdSet<(Time, Reverse<u8>, TaskId)>,
 }
 
@@ -26,13 +26,12 @@ impl Queue {
         self.ready.is_empty() && self.waiting.is_empty()
     }
 
-    /// Whether some task may be leased at `now`.
     pub(crate) fn is_ready(&self, now: Time) -> bool {
         !self.ready.is_empty() || self.waiting.get_min().is_some_and(|(from, ..)| *from <= now)
     }
 
-    /// The first `limit` tasks that may be leased at `now`. Those that wait and are due by then are
-    /// only what woke since the last entry.
+    /// The first `limit` tasks that may be leased at `now`. The scan of delayed tasks is short,
+    /// because it covers only those that became ready since the last entry.
     pub(crate) fn ready(&self, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
         let until = (now, Reverse(0), TaskId(u64::MAX));
         let due = self.waiting.range(..=until).map(|(_from, priority, id)| (*priority, *id));
@@ -43,12 +42,11 @@ impl Queue {
     }
 }
 
-/// The tasks of one namespace, by state.
+/// The tasks of one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Census([OrdSet<TaskId>; TaskState::ALL.len()]);
 
 impl Census {
-    /// The tasks in a state.
     pub(crate) fn of(&self, state: TaskState) -> &OrdSet<TaskId> {
         let [queued, leased, retrying, completed, dead, cancelled] = &self.0;
         match state {
@@ -74,37 +72,35 @@ impl Census {
     }
 }
 
-/// The places of every task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Places {
-    /// Tasks ready from this time or earlier stand in `ready`, others in `waiting`.
+    /// Tasks that are ready at this time or earlier are in `ready`, and others in `waiting`.
     followed: Time,
-    /// By what their tasks want, namespace first: tasks that different agents must do never share a
-    /// queue. What no task wants has none.
+    /// One queue per set of requirements, ordered by namespace first. Tasks that need different
+    /// agents never share a queue. Empty queues are removed.
     pub(crate) queues: OrdMap<Arc<Wanted>, Queue>,
-    /// Every waiting task, by when it will be ready.
+    /// All delayed tasks, by the time that they become ready.
     pub(crate) wakes: OrdSet<(Time, TaskId)>,
-    /// Tasks that time alone will end.
+    /// Tasks with a deadline or a queue timeout, by the time that it passes.
     pub(super) due: OrdSet<(Time, TaskId)>,
-    /// Finished tasks, by when they may be forgotten.
+    /// Finished tasks, by the end of their retention.
     pub(crate) expires: OrdSet<(Time, TaskId)>,
     /// Leased tasks, by agent.
     pub(crate) leases: OrdMap<AgentId, OrdSet<TaskId>>,
-    /// By namespace and state.
+    /// Tasks by namespace and state.
     pub(crate) census: OrdMap<Arc<str>, Census>,
-    /// By namespace and idempotency key.
+    /// Tasks by namespace and idempotency key.
     pub(super) keys: OrdMap<Arc<(String, String)>, TaskId>,
-    /// By nonce.
     pub(super) nonces: OrdMap<Nonce, TaskId>,
-    /// Records that refer to a blob.
+    /// Reference counts of blobs.
     pub(crate) blobs: OrdMap<Digest, u64>,
-    /// Inline content of unfinished tasks, bytes.
+    /// Inline bytes of unfinished tasks.
     pub(super) open_bytes: u64,
-    /// Inline content of finished tasks, bytes.
+    /// Inline bytes of finished tasks.
     pub(super) finished_bytes: u64,
 }
 
-/// The places of one task that change during its life.
+/// The index keys of a task that change with its state.
 struct Place {
     ready_from: Option<Time>,
     due: Option<Time>,
@@ -126,7 +122,6 @@ impl Place {
 }
 
 impl Places {
-    /// A task is new.
     pub(super) fn enter(&mut self, task: &Task) {
         if let Some(key) = key(task) {
             self.keys.insert(Arc::new(key), task.id);
@@ -138,12 +133,11 @@ impl Places {
         self.put(task, &Place::of(task));
     }
 
-    /// A planted fault: whose key was whose is forgotten.
+    /// Injected bug: drops the index of idempotency keys.
     pub(super) fn forget_keys(&mut self) {
         self.keys.clear();
     }
 
-    /// A task is forgotten.
     pub(super) fn leave(&mut self, task: &Task) {
         if let Some(key) = key(task) {
             self.keys.remove(&key);
@@ -155,19 +149,19 @@ impl Places {
         self.take(task, &Place::of(task));
     }
 
-    /// A task changed. What its owner asked for never does.
+    /// Reindexes a task after a state change. A task's specification never changes.
     pub(super) fn relocate(&mut self, before: &Task, after: &Task) {
         let (mut old, mut new) = (Place::of(before), Place::of(after));
-        assert!(old.state != new.state, "a change of {} is a change of its state", after.id);
+        assert!(old.state != new.state, "{} was stored without a state change", after.id);
         if old.due == new.due {
             (old.due, new.due) = (None, None);
         }
-        // No place is in both, so what one would empty and the other fill stays.
+        // The old and new keys are disjoint. Inserting first avoids dropping and recreating a set.
         self.put(after, &new);
         self.take(before, &old);
     }
 
-    /// Follows time: what waits until `now` is ready.
+    /// Moves delayed tasks that are due by `now` to their ready queues.
     pub(super) fn follow(&mut self, now: Time, find: impl Fn(TaskId) -> Option<Arc<Task>>) {
         let until = (now, TaskId(u64::MAX));
         let woken: Vec<_> = self.wakes.range(..=until).copied().collect();
@@ -183,13 +177,13 @@ impl Places {
         }
     }
 
-    /// The value equal to `wanted` that queues share, or `wanted` itself.
+    /// Returns the queue's shared copy of the requirements, or a new `Arc` if there is no queue.
     pub(super) fn shared(&self, wanted: Wanted) -> Arc<Wanted> {
         let known = self.queues.get_key_value(&wanted).map(|(known, _queue)| Arc::clone(known));
         known.unwrap_or_else(|| Arc::new(wanted))
     }
 
-    /// Ids of a namespace's tasks after `after`, ascending: those in `state`, or all.
+    /// A namespace's task ids after `after`, ascending, optionally only those in `state`.
     pub(crate) fn ids(
         &self,
         namespace: &str,
@@ -208,7 +202,6 @@ impl Places {
         })
     }
 
-    /// How many tasks are in a set.
     pub(crate) fn count(set: &OrdSet<TaskId>) -> u64 {
         u64::try_from(set.len()).unwrap_or(u64::MAX)
     }
@@ -321,12 +314,12 @@ impl Places {
     }
 }
 
-/// Blobs that may become its result.
+/// The attested blobs that may still become the task's result.
 fn found<'a>(task: &'a Task, place: &Place) -> &'a [Digest] {
     if place.state.is_final() { &[] } else { &task.blobs }
 }
 
-/// A task's idempotency key in the scope of its namespace.
+/// A task's idempotency key, scoped to its namespace.
 pub(super) fn key(task: &Task) -> Option<(String, String)> {
     task.spec.idempotency_key.clone().map(|key| (task.spec.namespace.clone(), key))
 }

@@ -1,5 +1,5 @@
-//! Leases: given under recorded epochs, ended once, by completion, failure, loss or
-//! cancellation.
+//! Task leases. A lease is granted under the adopted epochs and ends exactly once: by completion,
+//! failure, loss or cancellation.
 
 use std::time::Duration;
 
@@ -112,7 +112,7 @@ impl Shard {
         Ok(Outcome::Done)
     }
 
-    /// The task has its result.
+    /// Stores the task as completed and emits its event.
     pub(super) fn completed(
         &mut self,
         at: Moment,
@@ -154,7 +154,7 @@ impl Shard {
         Ok(Outcome::Done)
     }
 
-    /// An attempt has failed: another one comes after a while, or none.
+    /// Records a failed attempt, then schedules a retry or dead-letters the task.
     pub(super) fn failed(
         &mut self,
         at: Moment,
@@ -181,7 +181,7 @@ impl Shard {
         self.left(task, lease, (stage, error), events);
     }
 
-    /// The task leaves its lease without a result. Where results are compared it asks for another node.
+    /// Ends a lease without a result. If results are compared, updates the excluded nodes.
     pub(super) fn left(
         &mut self,
         mut task: Task,
@@ -216,8 +216,8 @@ impl Shard {
         Outcome::Requeued { requeued, dead }
     }
 
-    /// Takes back a lease whose attempt is lost. Whether the task waits again, or none where the
-    /// lease had ended already.
+    /// Revokes a lease whose attempt is lost. Returns whether the task was requeued, or `None` if
+    /// the lease had already ended.
     pub(crate) fn lose(
         &mut self,
         at: Moment,
@@ -247,7 +247,7 @@ impl Shard {
         Some(again)
     }
 
-    /// The lease that `token` may end.
+    /// Returns the task's lease if `token` is its fencing token.
     pub(super) fn held<'a>(&self, task: &'a Task, token: Token) -> Result<&'a Lease, Refusal> {
         match &task.stage {
             Stage::Leased(lease) if self.faults.fence_ignored => Ok(lease),
@@ -271,14 +271,17 @@ impl Shard {
             TaskState::Queued | TaskState::Leased | TaskState::Retrying => {}
             TaskState::Cancelled => return Ok(Outcome::Done),
             TaskState::Completed | TaskState::DeadLetter => {
-                return Err(Refusal::Conflict(format!("task {id} has ended: {}", task.state())));
+                return Err(Refusal::Conflict(format!(
+                    "task {id} has already ended: {}",
+                    task.state()
+                )));
             }
         }
         self.end(at, &task, Stage::Cancelled { at: at.now }, "cancelled by its owner", events);
         Ok(Outcome::Done)
     }
 
-    /// Ends an unfinished task from outside of its lease, if it has one.
+    /// Finishes a task without its agent, ending its lease if it has one.
     pub(super) fn end(
         &mut self,
         at: Moment,
@@ -287,7 +290,7 @@ impl Shard {
         reason: &str,
         events: &mut Vec<EventKind>,
     ) {
-        assert!(task.finished().is_none(), "{} ends once, at {}", task.id, at.index);
+        assert!(task.finished().is_none(), "{} ended again at index {}", task.id, at.index);
         let lease = task.lease().cloned();
         let mut task = task.clone();
         task.stage = stage;
@@ -302,16 +305,16 @@ impl Shard {
     }
 }
 
-/// An end that nobody has signed is none where results are compared.
+/// Rejects an unsigned completion or failure of a task whose results are compared.
 fn unsigned(lease: &Lease, id: TaskId) -> Result<(), Refusal> {
     let Some(witness) = lease.witness else { return Ok(()) };
     Err(Refusal::Conflict(format!(
-        "the results of task {id} are compared, and this end of it is not signed by {}, whose agent has it",
+        "task {id} compares results, so this report must be signed by {}, the agent's node",
         witness.node
     )))
 }
 
-/// The lease of `task` if `token` is its token; else why it is not.
+/// Returns the task's lease if `token` matches, or an error that explains the mismatch.
 fn held(task: &Task, token: Token, newest: Token) -> Result<&Lease, Refusal> {
     let now = match &task.stage {
         Stage::Leased(lease) if lease.token == token => return Ok(lease),
@@ -325,13 +328,13 @@ fn held(task: &Task, token: Token, newest: Token) -> Result<&Lease, Refusal> {
         }
     };
     if token > newest {
-        return Err(Refusal::Conflict(format!("token {token} was never given; {now}")));
+        return Err(Refusal::Conflict(format!("token {token} was never issued; {now}")));
     }
     Err(Refusal::Conflict(format!("token {token} is stale for task {}: {now}", task.id)))
 }
 
-/// The wait after this many failures: doubled with each, bounded, less a random share that is
-/// drawn from the task's id, alike on every replica.
+/// Exponential backoff with a cap, minus jitter. The jitter is seeded by the task id, so every
+/// replica computes the same delay.
 fn backoff(retry: &Retry, id: TaskId, failures: u32) -> Duration {
     let doublings = failures.saturating_sub(1).min(63);
     let wait_ms = retry.backoff_ms.saturating_mul(1 << doublings).min(retry.backoff_max_ms);
@@ -361,6 +364,6 @@ mod tests {
         assert!(least.is_some_and(|least| (50_000..55_000).contains(&least)), "{least:?}");
         assert!(most.is_some_and(|most| (95_000..=100_000).contains(&most)), "{most:?}");
         let again = (0..100).filter(|id| wait(&half, *id, 8) == wait(&half, *id, 9)).count();
-        assert_eq!(again, 0, "another failure is another draw");
+        assert_eq!(again, 0, "each failure gets new jitter");
     }
 }

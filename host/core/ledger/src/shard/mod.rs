@@ -1,14 +1,13 @@
-//! The shard machine: tasks from submission to oblivion.
+//! The shard state machine: tasks, from submission until they are purged.
 //!
-//! A task is in one stage at a time, and each step between stages is one method of
-//! this folder, called for one arm of [`Shard::apply`]. Every step goes through
-//! [`Shard::store`], the one place where a record, its digest and its places change.
+//! A task is in one stage at a time. Each transition is a method in this folder, called from one
+//! arm of [`Shard::apply`]. Every transition goes through [`Shard::store`], which keeps the record,
+//! the digest and the indexes consistent.
 //!
-//! Leases are fenced. A token is given once and grows with each lease; whatever
-//! comes under a token that is not the task's own now is refused, and says so. An
-//! assignment must carry the agent's life and the balancer's epoch that this shard
-//! has recorded: an older one was decided in ignorance, a newer one would run ahead
-//! of the adoption entry, which is the border that the log shows to readers.
+//! Leases are fenced. Each lease gets a new, larger token, and a command with any other token is
+//! rejected. An assignment must carry the agent incarnation and balancer epoch that this shard has
+//! adopted. An older epoch means a stale decision. A newer one would precede the adoption entry,
+//! which readers of the log rely on as the boundary between epochs.
 
 mod adopt;
 mod index;
@@ -36,62 +35,52 @@ use crate::set_hash::{Mark, SetHash, canonical};
 
 pub(crate) use index::Places;
 
-/// What apply knows beside the state.
+/// The ledger time and log index of the entry being applied.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
-    /// Ledger time.
     pub(crate) now: Time,
-    /// The entry's index.
     pub(crate) index: Index,
 }
 
-/// What the shard has recorded of an agent.
+/// An agent's latest incarnation, as adopted by the shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Adopted {
-    /// The agent.
     pub(crate) agent: AgentId,
-    /// Its newest life.
     pub(crate) incarnation: Incarnation,
-    /// Whether that life may hold leases.
+    /// Whether the incarnation may hold leases.
     pub(crate) live: bool,
-    /// Leases that this shard has given the agent, over all its lives.
+    /// Leases that this shard has granted to the agent, over all its incarnations.
     pub(crate) given: u64,
 }
 
-/// What the shard has recorded of a slot.
+/// A slot's latest epoch, as adopted by the shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AdoptedPolicy {
-    /// The slot.
     pub(crate) slot: String,
-    /// Its newest activation.
     pub(crate) epoch: PolicyEpoch,
-    /// Where in the log that was recorded.
+    /// The index of the adoption entry.
     pub(crate) index: Index,
 }
 
-/// Assignments made under an epoch of the balancer.
+/// The number of assignments made under one balancer epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Decided {
-    /// The epoch.
     pub(crate) epoch: PolicyEpoch,
-    /// How many.
     pub(crate) count: u64,
 }
 
-/// The counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Counters {
-    /// Tasks numbered so far; the next has this number.
+    /// The next task sequence number.
     pub(crate) tasks: u64,
-    /// The newest token; 0 before the first.
+    /// The last fencing token granted, or 0 before the first.
     pub(crate) token: Token,
-    /// Completions accepted so far.
     pub(crate) completions: u64,
-    /// The system group's index that agents' lives were last adopted from.
+    /// The system group's index at which agents were last adopted.
     pub(crate) adopted_from: Index,
 }
 
@@ -100,20 +89,17 @@ canonical!(AdoptedPolicy { slot, epoch, index });
 canonical!(Decided { epoch, count });
 canonical!(Counters { tasks, token, completions, adopted_from });
 
-/// A task's record with its hash.
+/// A task's record with its cached hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Kept {
-    /// The record.
     pub(crate) task: Arc<Task>,
-    /// Its hash, as it stands in the sum.
     mark: Mark,
 }
 
-/// The state of one shard.
 #[derive(Clone, Debug)]
 pub(crate) struct Shard {
     pub(crate) group: GroupId,
-    /// Its number in its tasks' ids.
+    /// The shard number in this shard's task ids.
     pub(crate) number: u16,
     pub(crate) counters: Counters,
     pub(crate) tasks: OrdMap<TaskId, Kept>,
@@ -129,7 +115,6 @@ pub(crate) struct Shard {
     faults: Faults,
 }
 
-/// The answer of a step: a refusal changes nothing.
 type Step = Result<Outcome, Refusal>;
 
 impl Shard {
@@ -151,13 +136,12 @@ impl Shard {
         }
     }
 
-    /// Ledger time has come to `now`.
+    /// Advances the indexes to ledger time `now`.
     pub(crate) fn follow(&mut self, now: Time) {
         let tasks = &self.tasks;
         self.places.follow(now, |id| tasks.get(&id).map(|kept| Arc::clone(&kept.task)));
     }
 
-    /// The transition table.
     pub(crate) fn apply(
         &mut self,
         at: Moment,
@@ -189,17 +173,16 @@ impl Shard {
         step.unwrap_or_else(Outcome::Refused)
     }
 
-    /// A task's record.
     pub(crate) fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
         self.tasks.get(&id).map(|kept| &kept.task)
     }
 
-    /// Whether a task of this id was once numbered here.
+    /// Returns whether this shard has allocated the id.
     pub(crate) fn numbered(&self, id: TaskId) -> bool {
         id.shard() == self.number && id.sequence() < self.counters.tasks
     }
 
-    /// The finished records are more than are kept.
+    /// Returns whether the finished tasks exceed their count or size limit.
     pub(crate) fn is_crowded(&self) -> bool {
         self.places.expires.len() > self.bounds.finished_max
             || self.places.finished_bytes > self.bounds.finished_bytes_max
@@ -211,13 +194,12 @@ impl Shard {
 
     fn find(&self, id: TaskId) -> Result<Arc<Task>, Refusal> {
         self.task(id).cloned().ok_or_else(|| {
-            let kept =
-                if self.numbered(id) { " (ended, and its record no longer kept)" } else { "" };
+            let kept = if self.numbered(id) { " (finished and purged)" } else { "" };
             Refusal::NotFound(format!("task {id}{kept}"))
         })
     }
 
-    /// Replaces or adds a record.
+    /// Inserts or replaces a task.
     fn store(&mut self, task: Task) {
         let kept = Kept { mark: task.mark(), task: Arc::new(task) };
         self.sum.add(kept.mark);
@@ -260,7 +242,7 @@ impl Shard {
         }
     }
 
-    /// The set hash of all that this machine holds.
+    /// The set hash of this state machine.
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
         sum.add(Mark::of("shard", &self.counters));
@@ -268,7 +250,7 @@ impl Shard {
         sum
     }
 
-    /// The same, from scratch.
+    /// Computes the set hash from scratch.
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
         sum.add(Mark::of("shard", &self.counters));
@@ -281,14 +263,13 @@ impl Shard {
     }
 }
 
-/// A shard as a snapshot holds it, one record after the other.
+/// Restoring a shard from a snapshot, one record at a time.
 impl Shard {
-    /// Puts back the counters.
     pub(crate) fn restore_counters(&mut self, counters: Counters) {
         self.counters = counters;
     }
 
-    /// Puts back a task; false where there is one of its id.
+    /// Restores a task. Returns false if its id is already present.
     pub(crate) fn restore_task(&mut self, mut task: Task) -> bool {
         if self.tasks.contains_key(&task.id) {
             return false;
@@ -302,17 +283,14 @@ impl Shard {
         true
     }
 
-    /// Puts back what was recorded of an agent.
     pub(crate) fn restore_agent(&mut self, adopted: Adopted) {
         self.store_agent(adopted);
     }
 
-    /// Puts back what was recorded of a slot.
     pub(crate) fn restore_policy(&mut self, adopted: AdoptedPolicy) {
         self.store_policy(adopted);
     }
 
-    /// Puts back a count of assignments.
     pub(crate) fn restore_decided(&mut self, decided: Decided) {
         self.store_decided(decided);
     }

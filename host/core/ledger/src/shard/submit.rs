@@ -1,4 +1,4 @@
-//! Submission: checked, recognised when it comes again, bounded, then queued.
+//! Task submission: validates, deduplicates, checks capacity, then enqueues.
 
 use std::sync::Arc;
 
@@ -11,20 +11,20 @@ use crate::outcome::Outcome;
 use crate::record::{Nonce, Stage, Task};
 use crate::set_hash::digest_of;
 
-/// The digest of a whole spec, kept in the record in its place.
+/// The digest of a specification, which stands for it in the task's hash.
 pub(super) fn body_digest(spec: &TaskSpec) -> Digest {
     digest_of("task-spec", spec)
 }
 
-/// Whether two specs ask for the same. The trace is not asked for: every request has its own.
+/// Compares two specifications, ignoring the trace id, which differs for every request.
 fn same_but_trace(one: &TaskSpec, other: &TaskSpec) -> bool {
     *one == TaskSpec { trace: one.trace, ..other.clone() }
 }
 
-/// The task is one that was asked for before.
+/// An earlier submission of the same task.
 struct Known {
     id: TaskId,
-    /// Whether the owner said so by a key, or the node by proposing again.
+    /// True if the idempotency key matched, and false if a node proposed the same nonce again.
     by_key: bool,
 }
 
@@ -87,18 +87,20 @@ impl Shard {
         };
         if task.body != body && !same_but_trace(&task.spec, spec) {
             return Err(Refusal::Conflict(format!(
-                "idempotency key `{key}` already belongs to task {} with another body; \
-                 use another key, or send what was sent before",
+                "idempotency key `{key}` already belongs to task {} with another body; use \
+                 another key, or resend the original request",
                 task.id
             )));
         }
         Ok(Some(Known { id: task.id, by_key: true }))
     }
 
-    /// Whether there is room for one more, and time.
+    /// Checks that the deadline has not passed and that the queue has capacity.
     fn admit(&self, spec: &TaskSpec, now: Time) -> Result<(), Refusal> {
         if spec.deadline.is_some_and(|deadline| deadline <= now) {
-            return Err(Refusal::Invalid(format!("the deadline has passed; it is {now} now")));
+            return Err(Refusal::Invalid(format!(
+                "the deadline has passed; the time is now {now}"
+            )));
         }
         let full =
             |what: &str| Refusal::Busy { what: what.to_owned(), retry_after_ms: BUSY_RETRY_MS };

@@ -1,6 +1,6 @@
-//! What time does to tasks: those past their deadline or queue timeout end, and
-//! finished records are forgotten after their retention, or sooner when there are
-//! too many. The leader proposes, ledger time decides.
+//! Task expiry. A sweep dead-letters tasks past their deadline or queue timeout, and purges
+//! finished tasks after their retention, or sooner if there are too many. The leader proposes the
+//! sweep, and ledger time decides what is due.
 
 use quorate_types::{EventKind, TaskId, Time};
 
@@ -27,7 +27,7 @@ impl Shard {
         Outcome::Swept { dead, forgotten, more }
     }
 
-    /// The earliest time at which a sweep has something to do.
+    /// The earliest time at which a sweep has work to do.
     pub(crate) fn next_due(&self, now: Time) -> Option<Time> {
         let due = self.places.due.get_min().map(|(due, _id)| *due);
         let expires = self.places.expires.get_min().map(|(expires, _id)| *expires);
@@ -39,7 +39,7 @@ impl Shard {
         self.places.due.get_min().filter(|(due, _id)| *due <= now).map(|(_due, id)| *id)
     }
 
-    /// Of too many, those go first whose retention ends first.
+    /// The next task to purge. Over the limit, the task whose retention ends first goes early.
     fn forgettable(&self, now: Time) -> Option<TaskId> {
         let (expires, id) = self.places.expires.get_min()?;
         (*expires <= now || self.is_crowded()).then_some(*id)
@@ -47,7 +47,7 @@ impl Shard {
 
     fn give_up(&mut self, at: Moment, id: TaskId, events: &mut Vec<EventKind>) {
         let task = self.task(id).cloned();
-        let Some(task) = task else { unreachable!("{id} has a place and no record") };
+        let Some(task) = task else { unreachable!("{id} is indexed but has no record") };
         let passed = task.spec.deadline.is_some_and(|deadline| deadline <= at.now);
         let reason = if passed {
             "its deadline passed"

@@ -1,13 +1,12 @@
-//! Results that are compared: of a task whose nodes may lie, the result is what one more of them have found
-//! than may lie.
+//! Result comparison: a task that tolerates N Byzantine nodes needs N+1 matching results.
 //!
-//! Nodes work on it one after the other, each at most once, and no more of them than it takes: where the
-//! first ones agree, as the honest do, nobody else is asked. The leader, who is trusted, names the node that
-//! has to sign, and an end counts only with that node's signature, so nobody speaks for another. Whoever has
-//! found something else than the result has lied, or the task is not what its owner declared it to be.
+//! Nodes run the task one after another, and each contributes at most one result. Execution stops
+//! as soon as enough results match. The leader, which is trusted, names the node that must sign
+//! each attempt, so no node can attest for another. A node with a different result is Byzantine,
+//! unless the task is not deterministic as declared.
 //!
-//! A node that fails, or falls silent, has a few attempts and then no more, so that a liar cannot use up
-//! those of the others. The task is given up when more nodes have failed it than may lie.
+//! A node that fails or goes silent gets only a few attempts, so a Byzantine node cannot use up the
+//! attempts of the others. The task is dead-lettered once more than N nodes have failed it.
 
 use quorate_proof::finding::is_signed;
 use quorate_types::finding::{Failure, Finding, Found};
@@ -18,11 +17,11 @@ use crate::bounds::check_payload;
 use crate::outcome::Outcome;
 use crate::record::{Lease, Setback, Stage, Task};
 
-/// Attempts of one node that may come to nothing.
+/// Failed or lost attempts allowed per node.
 const TRIES: u32 = 3;
 
 impl Task {
-    /// What a node says at the end of a lease, but for its signature; none where results are not compared.
+    /// The unsigned attestation for an attempt's result. `None` if results are not compared.
     pub(crate) fn finding(&self, lease: &Lease, found: &Found) -> Option<Finding> {
         Some(Finding {
             witness: lease.witness?,
@@ -39,12 +38,12 @@ impl Task {
         })
     }
 
-    /// Nodes that get no further attempt, since theirs have come to nothing.
+    /// The nodes that have used up their attempts.
     pub(crate) fn failed_at(&self) -> impl Iterator<Item = NodeId> {
         self.setbacks.iter().filter(|setback| setback.times >= TRIES).map(|setback| setback.node)
     }
 
-    /// An attempt has come to nothing. Whether there is to be another one, at whatever node.
+    /// Counts a failed or lost attempt. Returns whether the task may run again on some node.
     pub(super) fn set_back(&mut self, lease: &Lease, for_good: bool) -> bool {
         let Some(witness) = lease.witness else { return true };
         let times = if for_good { TRIES } else { 1 };
@@ -55,7 +54,7 @@ impl Task {
         self.failed_at().count() <= usize::from(self.spec.liars_max)
     }
 
-    /// Who has found something else than this: for people.
+    /// Describes the results that differ from `expected`. The text is stored in the task's error.
     fn others(&self, than: Digest) -> Option<String> {
         let others = self.found.iter().filter(|finding| finding.result != than);
         let told = |finding: &Finding| {
@@ -67,7 +66,7 @@ impl Task {
 }
 
 impl Shard {
-    /// The node of a lease says how it ended.
+    /// Records a node's signed result or failure.
     pub(super) fn vouch(
         &mut self,
         at: Moment,
@@ -92,8 +91,8 @@ impl Shard {
         if !is_signed(id, &finding, found.is_err()) {
             let node = finding.witness.node;
             return Err(Refusal::Conflict(format!(
-                "the results of task {id} are compared, and this end of it is not signed by {node}, where its \
-                 agent is registered; end the task there"
+                "task {id} compares results, so this report must be signed by {node}, the agent's \
+                 node; send it to that node"
             )));
         }
         let task = Task::clone(&task);
@@ -119,7 +118,7 @@ impl Shard {
             let others = task.others(finding.result);
             return self.completed(at, task, lease, (lease.token, result, others), events);
         }
-        // Whoever finds the same may refer to a blob that only this node has stored.
+        // A later matching result may refer to a blob that only this node has stored.
         if let Payload::Blob { digest, .. } = result {
             task.blobs.push(digest);
         }

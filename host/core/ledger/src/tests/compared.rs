@@ -1,4 +1,4 @@
-//! Results that are compared: liars are outvoted, and nobody speaks for another.
+//! Result comparison: Byzantine nodes are outvoted, and no node can attest for another.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::{
     SystemCommand, Unassigned,
 };
 
-/// Nodes with an agent each, and one task of which some may lie.
+/// Nodes with one agent each, and one task whose results are compared.
 struct Panel {
     world: World,
     lives: Vec<(AgentId, Incarnation)>,
@@ -59,7 +59,7 @@ impl Panel {
         self.world.try_assign(Assignment { witness, ..assignment(self.task, life, epoch) })
     }
 
-    /// What `by` signs for a result under this lease.
+    /// The command that attests `result` under this lease, signed by node `by`.
     fn vouch(&self, token: Token, result: &str, by: u64) -> ShardCommand {
         self.end(token, Ok(text(result)), by)
     }
@@ -71,22 +71,22 @@ impl Panel {
         ShardCommand::Vouch { task, token, found, signature }
     }
 
-    /// A node's agent takes the task, and says that it cannot do it.
+    /// Leases the task to a node's agent, which reports a failure.
     fn fails(&mut self, node: u64, retry: bool) {
         let token = self.lease(node, Some(witness(node))).expect("a lease");
-        let failure = Failure { error: "it says so".to_owned(), retry };
+        let failure = Failure { error: "reported failure".to_owned(), retry };
         let failed = self.end(token, Err(failure), node);
         assert_eq!(self.world.outcome(failed), Outcome::Done);
         self.world.wait(Duration::from_secs(60));
     }
 
-    /// A node's agent takes the task and finds this.
+    /// Leases the task to a node's agent, which reports `result`.
     fn finds(&mut self, node: u64, result: &str) {
         let token = self.lease(node, Some(witness(node))).expect("a lease");
         let vouch = self.vouch(token, result, node);
         assert_eq!(self.world.outcome(vouch.clone()), Outcome::Done);
         let before = self.world.task(self.task);
-        assert_eq!(self.world.outcome(vouch), Outcome::Done, "said again");
+        assert_eq!(self.world.outcome(vouch), Outcome::Done, "a duplicate");
         assert_eq!(self.world.task(self.task), before);
     }
 
@@ -118,7 +118,7 @@ fn a_liar_is_outvoted_and_named_whenever_it_comes() {
         let found = trio.world.task(trio.task).found;
         let lied = found.iter().filter(|finding| finding.result != Digest::of(b"true"));
         let lied: Vec<u64> = lied.map(|finding| finding.witness.node.0).collect();
-        assert_eq!(lied, if liar == 3 { vec![] } else { vec![liar] }, "the third was not asked");
+        assert_eq!(lied, if liar == 3 { vec![] } else { vec![liar] }, "node 3 never ran");
     }
 }
 
@@ -146,21 +146,21 @@ fn where_no_two_agree_there_is_no_result() {
 #[test]
 fn nobody_speaks_for_another_or_twice() {
     let mut trio = Panel::new();
-    assert_eq!(trio.lease(1, None), Err(Unassigned::Witness), "nobody could sign");
+    assert_eq!(trio.lease(1, None), Err(Unassigned::Witness), "no attester");
     let token = trio.lease(1, Some(witness(1))).expect("a lease");
     for refused in [trio.vouch(token, "true", 2), complete(trio.task, token, "true")] {
         let refusal = trio.world.refusal(refused);
         assert!(matches!(refusal, Refusal::Conflict(_)), "{refusal}");
     }
     let ShardCommand::Vouch { task, token, signature, .. } = trio.vouch(token, "true", 1) else {
-        panic!("it vouches")
+        panic!("not an attestation")
     };
     let other = ShardCommand::Vouch { task, token, found: Ok(text("other")), signature };
     trio.world.refusal(other);
     trio.world.refusal(super::fixture::fail(task, token, false));
     let vouch = trio.vouch(token, "true", 1);
     trio.world.apply(vouch);
-    assert_eq!(trio.lease(1, Some(witness(1))), Err(Unassigned::Witness), "it has found its own");
+    assert_eq!(trio.lease(1, Some(witness(1))), Err(Unassigned::Witness), "already attested");
     let wanted: Vec<_> = trio.world.ledger.wanted(trio.world.now).cloned().collect();
     assert_eq!(wanted[0].elsewhere, [NodeId(1)]);
 }
@@ -176,9 +176,9 @@ fn a_liar_uses_up_no_attempts_but_its_own() {
 
     let mut trio = Panel::new();
     (0..3).for_each(|_attempt| trio.fails(1, true));
-    assert_eq!(trio.lease(1, Some(witness(1))), Err(Unassigned::Witness), "it has had its turns");
+    assert_eq!(trio.lease(1, Some(witness(1))), Err(Unassigned::Witness), "no attempts left");
     trio.fails(2, false);
-    assert_eq!(trio.result(), (TaskState::DeadLetter, None), "one of two that fail is honest");
+    assert_eq!(trio.result(), (TaskState::DeadLetter, None), "one failing node is honest");
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn what_was_found_is_in_a_snapshot() {
     trio.lease(1, Some(witness(1))).expect("a lease");
     let ledger = &trio.world.ledger;
     let restored = Ledger::restore(Ledger::new(&Faults::none()), &ledger.snapshot());
-    let restored = restored.expect("its own");
+    let restored = restored.expect("a valid snapshot");
     assert_eq!(restored.digest(), ledger.digest());
     assert_eq!(restored.task(trio.task), ledger.task(trio.task));
     assert_eq!(restored.shard.places, ledger.shard.places);

@@ -1,4 +1,4 @@
-//! What the council has decided, and what only says so.
+//! Genuine and forged council decisions.
 
 use quorate_proof::council::{Certificate, Signed, Signer, Statement, Step};
 use quorate_proof::decision::{Batch, Decision};
@@ -31,10 +31,10 @@ fn genesis(cluster: &str) -> Genesis {
     }
 }
 
-/// That there is to be this change, decided by those of these seeds.
+/// A decision for `change`, signed by the members with these key seeds.
 fn decided(members: &Members, change: &Change, seeds: &[u8]) -> Decision {
     let word = members.sign(change, &signer(OPERATOR)).expect("an operator");
-    let warrant = members.warrant(change, &[word]).expect("he signed");
+    let warrant = members.warrant(change, &[word]).expect("a valid signature");
     let amendment = Some(Amendment { change: change.clone(), warrant });
     let body = cbor::encode(&Batch { amendment, ..Batch::default() });
     let (epoch, value) = (members.council().epoch, Digest::of(&body));
@@ -46,16 +46,18 @@ fn decided(members: &Members, change: &Change, seeds: &[u8]) -> Decision {
         members.council().sign(&signer, said)
     };
     let signed: Vec<Signed> = seeds.iter().map(sign).collect();
-    let certificate = Certificate::of(epoch, value, &signed).expect("somebody signed");
+    let certificate = Certificate::of(epoch, value, &signed).expect("at least one signature");
     Decision { certificate, body: body.into() }
 }
 
 fn component(name: &str) -> Activate {
-    let SystemCommand::ActivatePolicy(activate) = activation(name) else { unreachable!("it is") };
+    let SystemCommand::ActivatePolicy(activate) = activation(name) else {
+        unreachable!("an activation")
+    };
     activate
 }
 
-/// That the slot of balancers takes this; or that it is free.
+/// The change that pins the balancer slot to a policy, or unpins it.
 fn takes(name: Option<&str>) -> Change {
     let component = name.map(|name| component(name).digest);
     Change::Mandate(Mandate { slot: SLOT_BALANCER.to_owned(), component, config: String::new() })
@@ -67,7 +69,7 @@ fn heed(decision: &Decision) -> SystemCommand {
     SystemCommand::ChangeLibrary(LibraryChange::Heed(Heed { genesis, decision }))
 }
 
-/// A cluster and its council, as that is now.
+/// A ledger and its council's current members.
 struct Scene {
     world: World,
     members: Members,
@@ -81,7 +83,7 @@ impl Scene {
 
     fn decide(&mut self, change: &Change) -> Decision {
         let decision = decided(&self.members, change, &[1, 2, 3]);
-        self.members = self.members.after(&decision).expect("they decided it");
+        self.members = self.members.after(&decision).expect("a valid decision");
         assert_eq!(self.world.outcome(heed(&decision)), Outcome::Done);
         decision
     }
@@ -102,11 +104,11 @@ impl Scene {
     }
 
     fn is_on_trial(&self) -> bool {
-        let course = self.world.ledger.course(SLOT_BALANCER).expect("it has one");
+        let course = self.world.ledger.course(SLOT_BALANCER).expect("a rollout history");
         course.rollout.as_ref().is_some_and(|rollout| rollout.trial().is_some())
     }
 
-    /// What is in the slot is not watched any more.
+    /// Ends the active policy's soak period.
     fn keep(&mut self) {
         let kept = Advance { slot: SLOT_BALANCER.to_owned(), epoch: self.epoch(), stage: 1 };
         assert_eq!(self.world.outcome(SystemCommand::AdvancePolicy(kept)), Outcome::Done);
@@ -126,20 +128,20 @@ fn is_denied(outcome: &Outcome) -> bool {
 #[test]
 fn a_slot_takes_what_the_council_has_decided() {
     let mut scene = Scene::open();
-    assert!(!is_denied(&scene.offer("before", 0)), "it is free");
+    assert!(!is_denied(&scene.offer("before", 0)), "the slot is not pinned");
     scene.keep();
     scene.decide(&takes(Some("one")));
     assert!(is_denied(&scene.offer("two", 0)));
-    assert!(is_denied(&scene.world.outcome(activation("two"))), "nor by the old way");
+    assert!(is_denied(&scene.world.outcome(activation("two"))), "direct activation too");
     assert_eq!(scene.world.ledger.audit(1)[0].act, "activate policy");
     assert!(!is_denied(&scene.offer("one", 0)));
     assert_eq!(scene.revert(true), Outcome::Done);
-    assert_eq!(scene.in_slot(), "default", "what was there before was not decided");
+    assert_eq!(scene.in_slot(), "default", "the previous policy is not pinned");
 
     let restored = Ledger::restore(Ledger::new(&Faults::none()), &scene.world.ledger.snapshot());
-    assert_eq!(restored.expect("its own").library(), scene.world.ledger.library());
+    assert_eq!(restored.expect("a valid snapshot").library(), scene.world.ledger.library());
     scene.decide(&takes(None));
-    assert!(!is_denied(&scene.offer("two", 0)), "it is free again");
+    assert!(!is_denied(&scene.offer("two", 0)), "the slot is unpinned");
 }
 
 #[test]
@@ -149,10 +151,10 @@ fn what_is_on_trial_goes_where_the_council_wants_another() {
     scene.keep();
     assert!(matches!(scene.offer("one", 2), Outcome::Offered(_)));
     scene.decide(&takes(Some("one")));
-    assert!(scene.is_on_trial(), "it is what they want");
+    assert!(scene.is_on_trial(), "the canary is the pinned policy");
     scene.decide(&takes(Some("two")));
     assert!(!scene.is_on_trial());
-    assert_eq!(scene.in_slot(), "before", "which stays until another is applied");
+    assert_eq!(scene.in_slot(), "before", "the active policy stays");
 }
 
 #[test]
@@ -164,7 +166,7 @@ fn what_the_council_did_not_decide_does_not_return() {
     }
     scene.decide(&takes(Some("two")));
     assert!(is_denied(&scene.revert(false)), "by command");
-    assert_eq!(scene.revert(true), Outcome::Done, "what fails goes all the same");
+    assert_eq!(scene.revert(true), Outcome::Done, "automatic rollback is allowed");
     assert_eq!(scene.in_slot(), "default");
 }
 
@@ -202,7 +204,7 @@ fn nobody_is_believed_that_the_council_has_decided() {
     let nothing = Heed { genesis: Value::default(), decision: Value::from("a decision") };
     let nothing = SystemCommand::ChangeLibrary(LibraryChange::Heed(nothing));
     assert!(scene.world.denied(nothing).contains("it is no decision"));
-    assert_eq!(scene.world.ledger.library().council, None, "nothing of it is followed");
+    assert_eq!(scene.world.ledger.library().council, None, "no forgery took effect");
     assert_eq!(scene.world.outcome(heed(&sound)), Outcome::Done);
 }
 
@@ -218,6 +220,6 @@ fn who_votes_is_followed_from_one_decision_to_the_next() {
     }
     let by_next = decided(&scene.members, &takes(Some("one")), &[2, 3, 5]);
     assert_eq!(scene.world.outcome(heed(&by_next)), Outcome::Done);
-    let followed = scene.world.ledger.library().council.expect("one is followed");
+    let followed = scene.world.ledger.library().council.expect("a council");
     assert_eq!((followed.epoch, followed.mandates.len()), (2, 1));
 }

@@ -1,4 +1,4 @@
-//! A task's life: submitted once, leased under fences, ended once.
+//! The task lifecycle: deduplicated submission, fenced leases and a single completion.
 
 use std::time::Duration;
 
@@ -125,10 +125,10 @@ fn tasks_of_one_namespace_never_wait_for_agents_of_another() {
         world.ledger.agents_for(&of(namespace).wanted()).map(|agent| agent.id).collect()
     };
     assert_eq!((able("ours"), able("theirs")), (vec![ours], vec![]));
-    let waits = |id| world.views().why(id).and_then(|why| why.waits).expect("it waits");
-    assert!(waits(mine).contains("could take it: 1"), "{}", waits(mine));
+    let waits = |id| world.views().why(id).and_then(|why| why.waits).expect("a waiting task");
+    assert!(waits(mine).contains("eligible agents: 1"), "{}", waits(mine));
     let why = waits(foreign);
-    assert!(why.contains("[index] in namespace `theirs`") && why.contains("their own: 1"), "{why}");
+    assert!(why.contains("[index] in namespace `theirs`") && why.contains("take it: 1"), "{why}");
 }
 
 #[test]
@@ -140,9 +140,9 @@ fn a_task_says_whether_it_waits_for_a_slot_or_for_somebody_to_ask() {
     world.adopt();
     let (first, second) = (world.submit(task(&[])), world.submit(task(&[])));
     let waits = |world: &World| world.views().why(second).and_then(|why| why.waits);
-    assert!(waits(&world).is_some_and(|why| why.ends_with("for one to ask for work")));
+    assert!(waits(&world).is_some_and(|why| why.ends_with("for one to poll for work")));
     world.assign(first, life);
-    assert!(waits(&world).is_some_and(|why| why.ends_with("for one with a free slot")));
+    assert!(waits(&world).is_some_and(|why| why.ends_with("for one with free capacity")));
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn failures_back_off_and_end_as_a_dead_letter() {
         let early = world.try_assign(assignment(id, life, PolicyEpoch(0)));
         assert_eq!(early, Err(Unassigned::TooEarly(next)));
         assert_eq!(world.ledger.ready_tasks(&none, world.now, 1), []);
-        assert_eq!(world.ledger.ready_tasks(&none, next, 1), [(id, 5)], "to a clock ahead of it");
+        assert_eq!(world.ledger.ready_tasks(&none, next, 1), [(id, 5)], "ready for a later clock");
         world.wait(wait);
     }
     let token = world.assign(id, life);
@@ -219,15 +219,15 @@ fn the_same_key_is_the_same_task_and_another_body_a_conflict() {
         input: text(input),
         ..task(&[])
     };
-    let first = world.submit_with_nonce(keyed("a"), 1).expect("taken");
+    let first = world.submit_with_nonce(keyed("a"), 1).expect("accepted");
     let again = world.submit_with_nonce(keyed("a"), 2).expect("known");
     assert_eq!((first.existed, again.existed, again.id), (false, true, first.id));
     let traced = TaskSpec { trace: quorate_types::TraceId(7), ..keyed("a") };
-    assert_eq!(world.submit_with_nonce(traced, 6), Ok(again.clone()), "a trace is no body");
+    assert_eq!(world.submit_with_nonce(traced, 6), Ok(again.clone()), "traces are ignored");
     let other = world.submit_with_nonce(keyed("b"), 3);
     assert!(matches!(other, Err(Refusal::Conflict(_))), "{other:?}");
     let elsewhere = TaskSpec { namespace: "other".to_owned(), ..keyed("b") };
-    let elsewhere = world.submit_with_nonce(elsewhere, 4).expect("a key is a namespace's own");
+    let elsewhere = world.submit_with_nonce(elsewhere, 4).expect("keys are per namespace");
     assert_ne!(elsewhere.id, first.id);
     let restored =
         crate::Ledger::restore(crate::Ledger::new(&Faults::none()), &world.ledger.snapshot());
@@ -262,7 +262,11 @@ fn a_batch_refuses_each_by_itself() {
         panic!("{answers:?}");
     };
     assert!(matches!(busy, Err(Refusal::Busy { .. })), "{busy:?}");
-    assert_eq!(world.submit_with_nonce(task(&[]), 1).as_ref(), answers[0].as_ref(), "full or not");
+    assert_eq!(
+        world.submit_with_nonce(task(&[]), 1).as_ref(),
+        answers[0].as_ref(),
+        "deduplicated when full"
+    );
 }
 
 #[test]
@@ -310,11 +314,11 @@ fn the_first_come_and_the_more_urgent_go_first() {
     assert_eq!(order(&world, world.now), [high, first, second, low]);
     let then = world.now + Duration::from_secs(1);
     let all = [high, later, first, second, low];
-    assert_eq!(order(&world, then), all, "to a reader whose clock is ahead of the log");
+    assert_eq!(order(&world, then), all, "for a reader whose clock is ahead of the log");
     world.wait(Duration::from_secs(1)).apply(ShardCommand::Sweep);
-    assert_eq!(order(&world, world.now), all, "and once the log has followed");
+    assert_eq!(order(&world, world.now), all, "after ledger time catches up");
     let mut queues = world.ledger.shard.places.queues.values();
-    assert!(queues.all(|queue| queue.waiting.is_empty()), "who is due is sorted in once");
+    assert!(queues.all(|queue| queue.waiting.is_empty()), "due tasks moved to the ready set");
     assert_eq!(world.ledger.next_ready(world.now), None);
 }
 
@@ -329,7 +333,7 @@ fn after_the_recorded_index_no_assignment_carries_another_epoch() {
     assert_eq!(
         world.try_assign(assignment(b, life, epoch)),
         Err(Unassigned::Policy { recorded: PolicyEpoch(0) }),
-        "the shard's border is its own entry"
+        "the epoch takes effect at the adoption entry"
     );
     world.assign(b, life);
     let adopted = world.adopt();
@@ -348,7 +352,7 @@ fn after_the_recorded_index_no_assignment_carries_another_epoch() {
     assert_eq!(
         world.outcome(activation("round-robin")),
         Outcome::Activated(policy.epoch, policy.index),
-        "what is there already is not activated again"
+        "activating the active policy has no effect"
     );
     let stale = crate::PolicyAdoption {
         slot: "balancer".to_owned(),
@@ -370,7 +374,7 @@ fn a_new_life_fences_the_old_ones_leases() {
     let (kept, lost) = (world.submit(task(&[])), world.submit(task(&[])));
     let old_token = world.assign(lost, old);
     let new = world.register(agent("worker", N1, node, &[]));
-    assert_eq!((new.0, new.1.0), (old.0, old.1.0 + 1), "the same agent in a new life");
+    assert_eq!((new.0, new.1.0), (old.0, old.1.0 + 1), "same agent, next incarnation");
     assert_eq!(
         world.try_assign(assignment(kept, new, PolicyEpoch(0))),
         Err(Unassigned::Agent { recorded: Some(old.1) }),
@@ -397,7 +401,7 @@ fn a_planted_fault_drops_or_doubles_the_nth_completion() {
             let id = world.submit(task(&[]));
             let token = world.assign(id, life);
             let applied = world.apply(complete(id, token, "x"));
-            assert_eq!(applied.outcome, Outcome::Done, "acknowledged all the same");
+            assert_eq!(applied.outcome, Outcome::Done, "still acknowledged");
             assert_eq!(world.state(id), TaskState::Completed);
             events.push((applied.events.len(), world.task(id).result));
         }

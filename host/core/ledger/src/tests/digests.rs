@@ -1,5 +1,4 @@
-//! Replicas that differ in anything differ in their digests: whatever a record says is
-//! in its hash.
+//! Every field of every record affects the digest.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use crate::record::{Lease, Setback, Stage, Task};
 use crate::set_hash::{Canonical, digest_of};
 use crate::{Course, Policy, Rebirth, Reservation, Rollout, SystemCommand};
 
-/// Sees that a record has another hash after each of these changes, and after no two the same.
+/// Asserts that the record and each changed copy of it all have different hashes.
 pub(crate) fn assert_apart<T: Canonical + Clone>(record: &T, changes: &[&dyn Fn(&mut T)]) {
     let changed = changes.iter().map(|change| {
         let mut record = record.clone();
@@ -169,7 +168,7 @@ fn what_is_recorded_of_an_agent_is_in_its_digest() {
     );
 }
 
-/// The list of members has no entry of its own in the sum that each change adjusts.
+/// The member list is replaced as a whole, so this test compares the system's set hashes.
 #[test]
 fn who_belongs_to_the_cluster_and_who_is_to_vote_is_in_the_digest() {
     let seeded = |ids: &[u64]| {

@@ -1,4 +1,4 @@
-//! Where one thing ends and the next begins.
+//! Boundary cases of limits, timeouts, incarnations and encodings.
 
 use std::time::Duration;
 
@@ -42,10 +42,11 @@ fn a_task_that_may_not_start_yet_says_for_how_long() {
     world.apply(ShardCommand::Sweep);
     let not_before = Some(world.now + Duration::from_millis(700));
     let id = world.submit(TaskSpec { not_before, ..task(&[]) });
-    let waits = |world: &World| world.views().why(id).and_then(|why| why.waits).expect("it waits");
+    let waits =
+        |world: &World| world.views().why(id).and_then(|why| why.waits).expect("a waiting task");
     assert!(waits(&world).contains("for another 700 ms"), "{}", waits(&world));
     world.wait(Duration::from_millis(700)).apply(ShardCommand::Sweep);
-    assert!(waits(&world).contains("no agent that lives"), "{}", waits(&world));
+    assert!(waits(&world).contains("no live agent"), "{}", waits(&world));
 }
 
 #[test]
@@ -87,7 +88,7 @@ fn a_life_that_has_ended_does_not_begin_again() {
     assert_eq!(refused, Err(Unassigned::Agent { recorded: None }));
     adopt(&mut world, 3, Standing::Live);
     adopt(&mut world, 2, Standing::Retired);
-    assert_eq!(world.ledger.assignable(life.0), Some(Incarnation(3)), "an older one has no say");
+    assert_eq!(world.ledger.assignable(life.0), Some(Incarnation(3)), "older ones are ignored");
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! Entries and snapshots as bytes: every kind survives, and what is not known or
-//! not whole is refused by name.
+//! Encoding of entries and snapshots: round trips, and errors for unknown or corrupt data.
 
 use quorate_types::door::AgentFilter;
 use quorate_types::kv::{Act, ClientId, Compare, Expect, KvRequest, LeaseId, Nonce, Op, Txn};
@@ -121,7 +120,7 @@ fn an_unknown_kind_or_version_stops_the_node_and_changes_nothing() {
     assert_eq!(
         ledger.apply(at, &entry),
         Err(ApplyError::Order { last: at, got: at }),
-        "an entry is applied once"
+        "an entry cannot be applied twice"
     );
 }
 
@@ -201,7 +200,7 @@ fn a_snapshot_with_any_byte_changed_is_refused_or_says_the_same() {
 fn a_group_takes_commands_of_its_own_machine_and_snapshots_of_its_own() {
     let layout = Layout::new(2).expect("a number of shards");
     let of = |group| Ledger::of(layout, GroupId(group), &Faults::none());
-    // A new cluster refuses the others before it looks whose they are.
+    // A new cluster rejects higher-level commands before it checks the group's role.
     let known = one_of_each().into_iter().filter(|command| command.level() == FEATURE_LEVEL_FIRST);
     for command in known {
         let entry = command.encode(Time(9));

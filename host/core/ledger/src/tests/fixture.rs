@@ -1,4 +1,4 @@
-//! One ledger with its clock and log position; every test speaks through it.
+//! The shared test fixture: a ledger with its clock and log index, and command builders.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ impl World {
         }
     }
 
-    /// The log goes on behind this place.
+    /// Continues the log after `index`.
     pub(super) fn leap(&mut self, index: Index) {
         self.index = index;
     }
@@ -48,11 +48,11 @@ impl World {
         self
     }
 
-    /// Applies a command now, and sees that the digest kept is the digest computed.
+    /// Applies a command, and checks the incremental digest against a recomputed one.
     pub(super) fn apply(&mut self, command: impl Into<Command>) -> Applied {
         self.index = Index(self.index.0 + 1);
         let entry = command.into().encode(self.now);
-        let applied = self.ledger.apply(self.index, &entry).expect("an entry of our own");
+        let applied = self.ledger.apply(self.index, &entry).expect("a valid entry");
         assert_eq!(self.ledger.digest(), self.ledger.recompute_digest());
         applied
     }
@@ -63,21 +63,21 @@ impl World {
 
     pub(super) fn refusal(&mut self, command: impl Into<Command>) -> Refusal {
         let mut before = self.ledger.clone();
-        // Time goes on with every entry, also for a refused one.
+        // A rejected entry advances time too.
         before.advance(self.now);
         let Applied { outcome: Outcome::Refused(refusal), events } = self.apply(command) else {
-            panic!("it was not refused");
+            panic!("the command was not rejected");
         };
-        assert!(events.is_empty(), "a refusal tells watchers nothing");
+        assert!(events.is_empty(), "a rejection emits no events");
         assert_eq!(
             (self.ledger.system.sum(), self.ledger.shard.sum()),
             (before.system.sum(), before.shard.sum()),
-            "a refusal changes nothing"
+            "a rejection changes nothing"
         );
         refusal
     }
 
-    /// A node starts.
+    /// Registers a node's start.
     pub(super) fn start(&mut self, node: NodeId, boot: u64) -> Incarnation {
         let up = NodeUp { node, name: format!("node-{}", node.0), api: None, shards: 1, boot };
         let outcome = self.outcome(SystemCommand::NodeUp(up));
@@ -85,26 +85,25 @@ impl World {
         incarnation
     }
 
-    /// An agent of this node's life registers; nothing is adopted yet.
+    /// Registers an agent without adopting it.
     pub(super) fn register(&mut self, spec: AgentSpec) -> (AgentId, Incarnation) {
         let outcome = self.outcome(SystemCommand::RegisterAgent(spec));
         let Outcome::Registered(agent, incarnation) = outcome else { panic!("{outcome:?}") };
         (agent, incarnation)
     }
 
-    /// The ledger as a cluster of one group has it.
+    /// The views of a single-group cluster with this ledger.
     pub(super) fn views(&self) -> Views {
         let mut views = Views::new(Layout::ONE);
         views.set(GroupId::SYSTEM, Arc::new(self.ledger.clone()));
         views
     }
 
-    /// What is to be adopted.
     pub(super) fn pending_adoptions(&self) -> Vec<ShardCommand> {
         Ledger::adoptions(&self.ledger, &self.ledger)
     }
 
-    /// The shard adopts what there is to adopt; the events of that.
+    /// Applies all pending adoptions and returns their events.
     pub(super) fn adopt(&mut self) -> Vec<EventKind> {
         let commands = self.pending_adoptions();
         let events = commands.into_iter().flat_map(|command| self.apply(command).events).collect();
@@ -112,7 +111,7 @@ impl World {
         events
     }
 
-    /// Node 1 with an agent that can do everything asked for, adopted.
+    /// Starts node 1, then registers and adopts an agent with these capabilities.
     pub(super) fn with_agent(&mut self, capabilities: &[&str]) -> (AgentId, Incarnation) {
         let node_incarnation = self.start(N1, 1);
         let life = self.register(agent("worker", N1, node_incarnation, capabilities));
@@ -133,7 +132,7 @@ impl World {
 
     pub(super) fn submit(&mut self, spec: TaskSpec) -> TaskId {
         self.nonce += 1;
-        self.submit_with_nonce(spec, self.nonce).expect("a task that is taken").id
+        self.submit_with_nonce(spec, self.nonce).expect("a valid task").id
     }
 
     pub(super) fn try_assign(&mut self, assignment: Assignment) -> Result<Token, Unassigned> {
@@ -142,7 +141,7 @@ impl World {
         answers.remove(0)
     }
 
-    /// Leases a task to an agent's life under the epoch that the shard has recorded.
+    /// Leases a task to an agent incarnation under the adopted balancer epoch.
     pub(super) fn assign(&mut self, task: TaskId, life: (AgentId, Incarnation)) -> Token {
         let epoch = self.ledger.adopted_epoch(SLOT_BALANCER);
         self.try_assign(assignment(task, life, epoch)).expect("a lease")
@@ -237,7 +236,7 @@ pub(super) fn text(content: &str) -> Payload {
     Payload::Inline(content.to_owned().into())
 }
 
-/// The states that tasks entered, as watchers are told.
+/// The task states that the events report.
 pub(super) fn states(events: &[EventKind]) -> Vec<(TaskId, TaskState)> {
     let states = events.iter().filter_map(|event| match event {
         EventKind::Task { task, state, .. } => Some((*task, *state)),

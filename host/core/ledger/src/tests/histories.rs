@@ -1,6 +1,5 @@
-//! Random histories: commands that are in time, late, repeated and out of their
-//! minds, on clocks that jump. Two ledgers fed alike agree; one that was restored
-//! from a snapshot on the way agrees with both; and the oracle finds no fault.
+//! Random histories of valid, late, duplicate and invalid commands, with clock jumps. Two replicas
+//! must agree, including after one is restored from a snapshot, and must satisfy the oracle.
 
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use crate::{
     Command, Ledger, NodeDown, NodeUp, RetireAgent, SLOT_BALANCER, ShardCommand, SystemCommand,
 };
 
-/// Small, so that short histories meet them.
+/// Small limits, so that short histories reach them.
 const BOUNDS: Bounds = Bounds {
     agents_max: 3,
     open_max: 10,
@@ -28,7 +27,7 @@ const BOUNDS: Bounds = Bounds {
 };
 const CAPABILITIES: [&[&str]; 3] = [&[], &["index"], &["index", "rust"]];
 
-/// One move. Numbers choose among what there is; `lag` takes something older than the newest.
+/// One step of a history. Numbers select among existing items, and `lag` selects a stale version.
 #[derive(Clone, Debug)]
 enum Move {
     Submit { kind: usize, key: Option<u8>, body: u8, hasty: bool },
@@ -49,7 +48,7 @@ enum Move {
     Restore,
 }
 
-/// Mostly nothing, sometimes one or two.
+/// Usually 0, sometimes 1 or 2.
 fn lag() -> impl Strategy<Value = u64> {
     prop_oneof![6 => Just(0_u64), 1 => Just(1_u64), 1 => Just(2_u64)]
 }
@@ -111,7 +110,7 @@ impl History {
             nonce: 0,
             adoptions: Vec::new(),
         };
-        // Without a node and an agent most moves would do nothing.
+        // Without a node and an agent, most actions would have no effect.
         for setup in [
             Move::NodeUp { node: 1, boot: 0 },
             Move::Register { node: 1, name: 0, lag: 0 },
@@ -124,13 +123,13 @@ impl History {
 
     fn apply(&mut self, command: impl Into<Command>) {
         let command = command.into();
-        // A log has entries of its own between ours.
+        // Leave gaps for Raft's own entries.
         self.index = Index(self.index.0 + 1 + self.now.0 % 2);
         let entry = command.encode(self.now);
-        let applied = self.one.apply(self.index, &entry).expect("an entry of our own");
+        let applied = self.one.apply(self.index, &entry).expect("a valid entry");
         assert_eq!(self.other.apply(self.index, &entry).as_ref(), Ok(&applied));
         assert_eq!(self.one.digest(), self.other.digest(), "two replicas");
-        assert_eq!(self.one.digest(), self.one.recompute_digest(), "kept and computed");
+        assert_eq!(self.one.digest(), self.one.recompute_digest(), "incremental digest");
         let shard = match &command {
             Command::Shard(command) => Some(command),
             Command::System(_) => None,
@@ -139,7 +138,7 @@ impl History {
         self.oracle.check(&self.one);
     }
 
-    /// Mostly a task in one of these states, else whichever is that far back from the newest.
+    /// Usually picks a task in one of `states`, and otherwise counts back from the newest task.
     fn task(&self, drawn: u64, states: &[TaskState]) -> TaskId {
         let newest = self.one.shard.counters.tasks;
         let any = TaskId::new(0, newest.saturating_sub(drawn + 1));
@@ -148,7 +147,7 @@ impl History {
         one_of(&fit.collect::<Vec<_>>(), drawn).filter(|_id| drawn < 10).unwrap_or(any)
     }
 
-    /// A task and the token of its lease or, where it has none, of its last one; or an older one.
+    /// Picks a task and its latest lease token, minus `lag`.
     fn lease(&self, drawn: u64, lag: u64) -> (TaskId, Token) {
         let id = self.task(drawn, &[TaskState::Leased]);
         let kept = self.one.shard.tasks.get(&id);
@@ -161,7 +160,7 @@ impl History {
         (NodeId(node), Incarnation(recorded.saturating_sub(lag)))
     }
 
-    /// Mostly of an agent that lives, else of any.
+    /// Usually picks a live agent, and otherwise any agent.
     fn life_of_agent(&self, drawn: u64, lag: u64) -> (AgentId, Incarnation) {
         let any = AgentId(1 + drawn % self.one.system.counters.agents.max(1));
         let live: Vec<_> = self.one.agents().map(|agent| agent.id).collect();
@@ -254,15 +253,15 @@ impl History {
         self.apply(ShardCommand::Submit(vec![submission]));
     }
 
-    /// One replica is replaced by what its snapshot says.
+    /// Replaces one replica with its restored snapshot.
     fn restore(&mut self) {
         let snapshot = self.other.snapshot();
         let empty = Ledger::with_bounds(GroupId::SYSTEM, &Faults::none(), BOUNDS);
-        let restored = Ledger::restore(empty, &snapshot).expect("a snapshot of our own");
+        let restored = Ledger::restore(empty, &snapshot).expect("a valid snapshot");
         assert_eq!(restored.digest(), self.one.digest());
         assert_eq!(
             restored.shard.places, self.one.shard.places,
-            "places are a function of records"
+            "indexes are rebuilt from the records"
         );
         assert_eq!(
             Ledger::adoptions(&restored, &restored),

@@ -1,5 +1,5 @@
-//! Feature levels: programs of two levels have one state for as long as the cluster has
-//! agreed on the lower one, and afterwards the older one stops and never differs.
+//! Feature levels: binaries of two levels compute the same state while the cluster is at the lower
+//! one. After a raise, the older binary stops rather than diverge.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ fn reserve(group: u32, voters: &[u64]) -> SystemCommand {
     SystemCommand::ReserveVoters(Reservation { group: GroupId(group), voters })
 }
 
-/// What a leader of either program may have logged at level 1.
+/// Commands that a leader of either binary could log at level 1.
 fn history() -> Vec<Command> {
     let submit = |number| {
         let nonce = (1, 1, number);
@@ -39,11 +39,11 @@ fn history() -> Vec<Command> {
     ]
 }
 
-/// Applies entries behind what was applied; the digest after each.
+/// Applies the commands, and returns the digest after each.
 fn apply(ledger: &mut Ledger, commands: &[Command]) -> Vec<quorate_types::Digest> {
     let each = commands.iter().map(|command| {
         let index = Index(ledger.index().0 + 1);
-        ledger.apply(index, &command.encode(Time(7_000_000))).expect("both know it");
+        ledger.apply(index, &command.encode(Time(7_000_000))).expect("a supported command");
         assert_eq!(ledger.digest(), ledger.recompute_digest());
         ledger.digest()
     });
@@ -63,19 +63,19 @@ fn two_programs_have_one_state_before_the_raise_and_one_of_them_after_it() {
     let (mut older, mut newer) = (at(1), at(2));
     let before = apply(&mut older, &history());
     assert_eq!(before, apply(&mut newer, &history()));
-    assert_eq!(older.snapshot(), newer.snapshot(), "nor do snapshots tell them apart");
-    // The older one reads what the newer one wrote, at the level that they agreed on.
-    let taken_over = Ledger::restore(at(1), &newer.snapshot()).expect("it is of level 1");
+    assert_eq!(older.snapshot(), newer.snapshot(), "the snapshots are identical");
+    // The older binary reads the newer one's snapshot at the agreed level.
+    let taken_over = Ledger::restore(at(1), &newer.snapshot()).expect("a level 1 snapshot");
     assert_eq!(taken_over.digest(), newer.digest());
 
     let stopped = older.digest();
     let index = Index(older.index().0 + 1);
     let refused = older.apply(index, &raise(2).encode(Time(8_000_000)));
     assert_eq!(refused, Err(ApplyError::Level { raised: 2, known: 1 }));
-    assert_eq!(older.digest(), stopped, "what it does not know changes nothing");
+    assert_eq!(older.digest(), stopped, "an unsupported entry changes nothing");
 
-    // A program that was updated in between goes on as one that was new from the begin.
-    let mut updated = Ledger::restore(at(2), &older.snapshot()).expect("its own state");
+    // An upgraded node continues exactly like one that always ran the newer binary.
+    let mut updated = Ledger::restore(at(2), &older.snapshot()).expect("a valid snapshot");
     let after = [raise(2), reserve(1, &[1, 2]).into(), history()[1].clone()];
     assert_eq!(apply(&mut updated, &after), apply(&mut newer, &after));
     assert_eq!(updated.snapshot(), newer.snapshot());
@@ -104,7 +104,7 @@ fn whoever_is_reserved_is_not_removed_and_whoever_is_removed_is_not_reserved() {
     let votes = world.refusal(SystemCommand::RemoveMember(NodeId(4)));
     let Refusal::Conflict(why) = &votes else { panic!("{votes:?}") };
     assert!(why.contains("votes in group g1") && why.contains("set the voters"), "{why}");
-    assert_eq!(world.outcome(reserve(1, &[1, 2, 3])), Outcome::Done, "others are named");
+    assert_eq!(world.outcome(reserve(1, &[1, 2, 3])), Outcome::Done, "a new reservation");
     assert_eq!(world.outcome(SystemCommand::RemoveMember(NodeId(4))), Outcome::Done);
     let late = world.refusal(reserve(2, &[1, 2, 4]));
     assert!(matches!(&late, Refusal::Conflict(why) if why.contains("not a member")), "{late}");
@@ -115,5 +115,5 @@ fn whoever_is_reserved_is_not_removed_and_whoever_is_removed_is_not_reserved() {
         (Some(GroupId(1)), None)
     );
     let again = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
-    assert_eq!(again.expect("sound").digest(), world.ledger.digest());
+    assert_eq!(again.expect("a valid snapshot").digest(), world.ledger.digest());
 }

@@ -1,4 +1,4 @@
-//! Publishers, plugins and the audit.
+//! Trusted publishers, the plugin registry and the audit log.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ pub(super) fn world_at(feature_level: u32) -> World {
 }
 
 impl World {
-    /// Why a command is denied, which is on record at once.
+    /// Applies a command that must be denied and audited, and returns the reason.
     pub(super) fn denied(&mut self, command: SystemCommand) -> String {
         let outcome = self.outcome(command);
         let Outcome::Refused(Refusal::Denied(why)) = outcome else { panic!("{outcome:?}") };
@@ -56,7 +56,7 @@ fn release(version: &str, content: &[u8]) -> Release {
 
 fn offer(version: &str) -> SystemCommand {
     let SystemCommand::ActivatePolicy(activate) = activation(version) else {
-        unreachable!("it is")
+        unreachable!("an activation")
     };
     let Release { name, version, publisher, .. } = release(version, b"");
     let origin = Some(Box::new(PluginOrigin { publisher, name, version }));
@@ -75,7 +75,7 @@ fn a_version_is_held_once_and_its_blob_for_as_long() {
     }
     assert!(world.ledger.refers_to(&Digest::of(b"one")));
     let other = world.refusal(change(LibraryChange::Add(release("1.0.0", b"other"))));
-    assert!(matches!(&other, Refusal::Conflict(why) if why.contains("never changed")), "{other}");
+    assert!(matches!(&other, Refusal::Conflict(why) if why.contains("immutable")), "{other}");
     world.outcome(change(LibraryChange::Add(release("1.1.0", b"two"))));
     let library = world.ledger.library();
     assert_eq!((library.publishers.len(), library.releases.len()), (1, 2));
@@ -88,7 +88,7 @@ fn a_version_is_held_once_and_its_blob_for_as_long() {
     assert!(!world.ledger.refers_to(&Digest::of(b"one")));
     assert!(matches!(world.refusal(remove()), Refusal::NotFound(_)));
     let restored = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
-    let restored = restored.expect("its own");
+    let restored = restored.expect("a valid snapshot");
     assert_eq!(restored.library(), world.ledger.library());
     assert_eq!(restored.audit(9), world.ledger.audit(9));
 }
@@ -105,10 +105,10 @@ fn an_older_version_does_not_come_back_but_by_rollback() {
     let (slot, reason) = (SLOT_BALANCER.to_owned(), "worse".to_owned());
     let revert = crate::Revert { slot, epoch, reason, measured: true };
     assert_eq!(world.outcome(SystemCommand::RevertPolicy(revert)), Outcome::Done);
-    // What soaks has not shown yet that it is sound: the native answer is what was there before.
+    // A soaking version is unproven, so the rollback restores the native default.
     assert_ne!(world.ledger.policy(SLOT_BALANCER).expect("another").epoch, epoch);
-    assert_eq!(world.ledger.trust().newest.len(), 1, "one line a plugin");
-    // While members compile its plugin a publisher may fall from trust.
+    assert_eq!(world.ledger.trust().newest.len(), 1, "one record per plugin");
+    // A publisher may lose trust while the members compile its plugin.
     world.outcome(change(LibraryChange::Distrust(KEY)));
     let late = world.denied(offer("1.3.0"));
     assert!(late.contains("does not trust"), "{late}");
@@ -137,7 +137,7 @@ fn only_what_was_in_a_slot_makes_older_versions_old() {
         world.outcome(offer("1.0.0"));
         world.outcome(advance(1, 1));
         let SystemCommand::OfferPolicy(mut on_trial) = offer("2.0.0") else {
-            unreachable!("it is")
+            unreachable!("an activation")
         };
         on_trial.plan.stages.push(Stage { share_ppm: 0, span_ms: 1000 });
         let on_trial = SystemCommand::OfferPolicy(on_trial);
@@ -186,7 +186,7 @@ fn the_audit_has_what_was_done_and_denied_and_its_newest_thousand() {
     }
     let audit = world.ledger.audit(usize::MAX);
     let done = audit.iter().filter(|entry| entry.denied.is_none()).count();
-    assert_eq!((audit.len(), done), (1000, 500), "denials do not wash out what was done");
+    assert_eq!((audit.len(), done), (1000, 500), "denials do not evict completed operations");
     assert_eq!(audit[0].subject, "\u{fffd}[2J");
 }
 
@@ -201,7 +201,9 @@ fn each_stage_that_a_policy_comes_to_is_in_the_audit_once() {
     ] {
         let mut world = world_at(level);
         world.outcome(trust("acme"));
-        let SystemCommand::OfferPolicy(mut offer) = offer("1.0.0") else { unreachable!("it is") };
+        let SystemCommand::OfferPolicy(mut offer) = offer("1.0.0") else {
+            unreachable!("an activation")
+        };
         offer.plan.stages.push(Stage { share_ppm: 0, span_ms: 1000 });
         world.outcome(SystemCommand::OfferPolicy(offer));
         for stage in [1, 1, 2] {

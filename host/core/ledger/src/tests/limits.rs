@@ -1,5 +1,4 @@
-//! Whatever is described to the ledger has bounds: a description right at one is taken,
-//! one step beyond it is refused by the name of the field.
+//! Validation: a field at its limit is accepted, and one step beyond is rejected by name.
 
 use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::{AgentSpec, Digest, Incarnation, Payload, Refusal, TaskSpec};
@@ -7,10 +6,10 @@ use quorate_types::{AgentSpec, Digest, Incarnation, Payload, Refusal, TaskSpec};
 use super::fixture::{N1, World, activation, agent, fail, task};
 use crate::{Activate, Outcome, ShardCommand, SystemCommand, check_agent, check_task};
 
-/// Sets a field to its bound, or `beyond` it.
+/// Sets a field to its limit plus `beyond`.
 type Fill<T> = (&'static str, fn(&mut T, usize));
 
-/// Gives a field what is never taken.
+/// Sets a field to an invalid value.
 type Spoil<T> = (&'static str, fn(&mut T));
 
 fn letters(count: usize) -> String {
@@ -25,7 +24,7 @@ fn long(count: usize) -> u64 {
     u64::try_from(count).expect("small")
 }
 
-/// Sees that each field is taken at its bound and refused one step beyond.
+/// Asserts that each field is accepted at its limit and rejected one step beyond.
 fn assert_bounded<T: Clone>(
     usual: &T,
     fills: &[Fill<T>],
@@ -43,7 +42,7 @@ fn assert_bounded<T: Clone>(
     }
 }
 
-/// Sees that each of these is refused by name.
+/// Asserts that each invalid value is rejected with the field's name.
 fn assert_refused<T: Clone>(
     usual: &T,
     wrong: &[Spoil<T>],

@@ -1,5 +1,5 @@
-//! What must hold of every history, known from the commands proposed and the events
-//! told alone: the oracle keeps no ledger of its own and shares no code with it.
+//! Invariants of every history, checked from the commands and events alone. The oracle shares no
+//! code with the ledger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +11,23 @@ use crate::{Assignment, Ledger, Outcome, SLOT_BALANCER, ShardCommand, Standing, 
 
 #[derive(Default)]
 pub(super) struct Oracle {
-    /// As the events tell.
+    /// Task states, according to the events.
     states: BTreeMap<TaskId, TaskState>,
-    /// Who holds a task, as the events tell.
+    /// Lease holders, according to the events.
     holders: BTreeMap<TaskId, (AgentId, Token)>,
     completed: BTreeSet<TaskId>,
     newest_token: Token,
     newest_time: Time,
-    /// The newest life adopted, and whether it had ended, as the commands tell.
+    /// Each agent's newest adopted incarnation and whether it ended, according to the commands.
     lives: BTreeMap<AgentId, (Incarnation, bool)>,
-    /// The newest state of the system machine that lives were adopted from.
+    /// The highest system index from which agents were adopted.
     adopted_from: Index,
-    /// The newest epoch adopted, as the commands tell.
+    /// The newest adopted epoch, according to the commands.
     epoch: PolicyEpoch,
 }
 
 impl Oracle {
-    /// The legal steps. Anything else is a lost task, a second completion or a step out of an end.
+    /// Checks a state transition. An illegal one means a lost, repeated or revived task.
     fn step(&mut self, event: &EventKind) {
         let EventKind::Task { task, state, agent, token, .. } = event else { return };
         use TaskState::{Cancelled, Completed, DeadLetter, Leased, Queued, Retrying};
@@ -46,11 +46,11 @@ impl Oracle {
         if *state == Leased {
             self.holders.extend(told.map(|held| (*task, held)));
         } else {
-            assert_eq!(self.holders.remove(task), told, "who lost {task}");
+            assert_eq!(self.holders.remove(task), told, "the previous holder of {task}");
         }
     }
 
-    /// What was just applied, its outcome and its events.
+    /// Observes an applied command, its outcome and its events.
     pub(super) fn saw(
         &mut self,
         command: Option<&ShardCommand>,
@@ -91,25 +91,30 @@ impl Oracle {
         assert_eq!(
             self.lives.get(&chosen.agent),
             Some(&life),
-            "a life not on record was given work"
+            "assigned to an incarnation that was not adopted"
         );
-        assert_eq!(chosen.policy_epoch, self.epoch, "an epoch not on record gave work");
+        assert_eq!(chosen.policy_epoch, self.epoch, "assigned under an epoch that was not adopted");
     }
 
-    /// Holds the whole ledger against what was told.
+    /// Checks the whole ledger against the observed history.
     pub(super) fn check(&mut self, ledger: &Ledger) {
         assert!(ledger.time() >= self.newest_time, "ledger time ran back");
         self.newest_time = ledger.time();
         for (id, state) in &self.states {
             match ledger.task(*id) {
-                Some(task) => assert_eq!(task.state, *state, "watchers of {id} know"),
+                Some(task) => assert_eq!(task.state, *state, "the events of {id}"),
                 None => assert!(state.is_final() && ledger.was_forgotten(*id), "{id} was lost"),
             }
         }
         assert_eq!(ledger.adopted_epoch(SLOT_BALANCER), self.epoch);
         let leases = ledger.leases().map(|lease| {
             let recorded = ledger.assignable(lease.agent);
-            assert_eq!(recorded, Some(lease.incarnation), "a fenced life holds {}", lease.task);
+            assert_eq!(
+                recorded,
+                Some(lease.incarnation),
+                "a fenced incarnation holds {}",
+                lease.task
+            );
             (lease.task, (lease.agent, lease.token))
         });
         assert_eq!(leases.collect::<BTreeMap<_, _>>(), self.holders);
@@ -123,7 +128,8 @@ impl Oracle {
     }
 }
 
-/// Whoever ends an attempt holds its token (which `step` compares with the lease's).
+/// Checks that the command that ended an attempt carried the event's token, which `step` compares
+/// with the lease's.
 fn entitled(command: Option<&ShardCommand>, event: &EventKind) {
     let EventKind::Task { task: ended, token: Some(of), .. } = event else { return };
     match command {
@@ -137,9 +143,9 @@ fn entitled(command: Option<&ShardCommand>, event: &EventKind) {
     }
 }
 
-/// Every record stands in the places of its state and in no other.
+/// Checks that every task is in the index for its state and in no other.
 fn in_one_place_each(ledger: &Ledger) {
-    assert_eq!(ledger.system.names.len(), ledger.system.agents.len(), "a name an agent");
+    assert_eq!(ledger.system.names.len(), ledger.system.agents.len(), "one name per agent");
     let places = &ledger.shard.places;
     let ready = places.queues.values().flat_map(|queue| {
         let waiting = queue.waiting.iter().map(|(_from, _priority, id)| *id);
@@ -151,10 +157,10 @@ fn in_one_place_each(ledger: &Ledger) {
     let all = [&ready, &leased, &ended].map(|place| place.iter().copied());
     let all: Vec<_> = all.into_iter().flatten().collect();
     let once: BTreeSet<_> = all.iter().copied().collect();
-    assert_eq!(all.len(), once.len(), "a task in two places");
-    assert!(once.iter().eq(ledger.shard.tasks.keys()), "a task in no place");
+    assert_eq!(all.len(), once.len(), "a task is in two indexes");
+    assert!(once.iter().eq(ledger.shard.tasks.keys()), "a task is in no index");
     let counted: u64 = ledger.namespaces().flat_map(|name| ledger.counts(name).into_values()).sum();
-    assert_eq!(usize::try_from(counted), Ok(all.len()), "the census");
+    assert_eq!(usize::try_from(counted), Ok(all.len()), "the counts by state");
     for (place, wanted) in [
         (&ready, [TaskState::Queued, TaskState::Retrying].as_slice()),
         (&leased, &[TaskState::Leased]),

@@ -1,5 +1,4 @@
-//! Another era: nothing that was given is given again, nobody holds anything, and all
-//! that was recorded is there.
+//! Generation reset: no number is reused, all leases and locks end, and other records survive.
 
 use quorate_types::kv::{
     Act, KvRequest, KvWatch, LeaseId, Op, Revision, SeatAct, SeatKind, Subject,
@@ -19,7 +18,7 @@ fn keys(acts: Vec<Act>) -> ShardCommand {
     ShardCommand::Kv(vec![KvRequest { namespace: "default".to_owned(), nonce: None, acts }])
 }
 
-/// A cluster at work: a lease of a task, a completed one, keys, a lock.
+/// An active cluster with a leased task, a completed task, keys and a lock.
 struct Before {
     world: World,
     held: (quorate_types::TaskId, Token),
@@ -56,7 +55,7 @@ fn before() -> Before {
 fn nothing_is_held_and_no_number_comes_again() {
     let Before { mut world, held: (id, old), done, life, lock } = before();
     let last = Index(world.ledger.index().0 + 3);
-    let nodes_before = world.ledger.node(N1).expect("of record").incarnation;
+    let nodes_before = world.ledger.node(N1).expect("registered").incarnation;
     world.ledger = world.ledger.clone().reborn(last, &rebirth(&[1], 3));
     assert_eq!(world.ledger.digest(), world.ledger.recompute_digest());
     assert_eq!(world.ledger.index(), Index(last.0 + LEAP));
@@ -65,14 +64,14 @@ fn nothing_is_held_and_no_number_comes_again() {
     assert_eq!((world.state(id), world.state(done)), (TaskState::Queued, TaskState::Completed));
     let late = world.refusal(complete(id, old, "late"));
     assert!(matches!(late, Refusal::Conflict(_)), "{late}");
-    assert_eq!(world.pending_adoptions(), [], "what has ended was recorded everywhere");
+    assert_eq!(world.pending_adoptions(), [], "the shard has retired its agents too");
     let early = world.try_assign(super::fixture::assignment(id, life, Default::default()));
     assert!(early.is_err(), "its agent is retired: {early:?}");
 
     let incarnation = world.start(N1, 2);
     assert!(incarnation.0 > nodes_before.0 + LEAP);
     let (same, again) = world.register(agent("worker", N1, incarnation, &["echo"]));
-    assert!(same == life.0 && again.0 > life.1.0 + LEAP, "the same agent in a life of its own");
+    assert!(same == life.0 && again.0 > life.1.0 + LEAP, "same agent, new incarnation");
     let (other, _) = world.register(agent("other", N1, incarnation, &["echo"]));
     assert!(other.0 > LEAP);
     world.adopt();
@@ -92,7 +91,7 @@ fn nothing_is_held_and_no_number_comes_again() {
 fn a_watch_of_the_era_before_is_told_to_list_again() {
     let Before { mut world, .. } = before();
     let last = world.ledger.index();
-    // Behind the backup, where the old cluster has gone on.
+    // A revision that the old cluster reached after the backup.
     let future = Revision { index: Index(last.0 + 1_000), ordinal: 0 };
     world.ledger = world.ledger.clone().reborn(last, &rebirth(&[1], 0));
     world.leap(world.ledger.index());
@@ -101,13 +100,13 @@ fn a_watch_of_the_era_before_is_told_to_list_again() {
         subject: Subject::Prefix("app/".to_owned()),
         after: Some(after),
     };
-    let lost = world.ledger.kv_changes(&watch(future), 10).expect_err("it missed something");
+    let lost = world.ledger.kv_changes(&watch(future), 10).expect_err("a stale revision");
     assert!(matches!(lost, Refusal::Compacted(_)), "{lost}");
     let now = Revision::end_of(world.ledger.index());
     assert!(world.ledger.kv_changes(&watch(now), 10).is_ok_and(|found| found.changes.is_empty()));
     let put = Op::Put { key: "app/new".to_owned(), value: "y".into(), lease: None, expect: None };
     world.apply(keys(vec![Act::Op(put)]));
-    let found = world.ledger.kv_changes(&watch(now), 10).expect("kept");
+    let found = world.ledger.kv_changes(&watch(now), 10).expect("not compacted");
     assert_eq!(found.changes.len(), 1);
 }
 
@@ -128,17 +127,19 @@ fn all_who_begin_from_one_backup_have_one_state() {
     let last = world.ledger.index();
     let snapshot = world.ledger.snapshot();
     let begin = || {
-        let ledger = Ledger::restore(Ledger::new(&Faults::none()), &snapshot).expect("sound");
+        let ledger =
+            Ledger::restore(Ledger::new(&Faults::none()), &snapshot).expect("a valid snapshot");
         ledger.reborn(last, &rebirth(&[1, 2, 3], 0))
     };
     let (mut one, mut other) = (begin(), begin());
     assert_eq!(one.digest(), other.digest());
-    let again = Ledger::restore(Ledger::new(&Faults::none()), &one.snapshot()).expect("sound");
+    let again =
+        Ledger::restore(Ledger::new(&Faults::none()), &one.snapshot()).expect("a valid snapshot");
     assert_eq!(again.digest(), one.digest());
     let entry = Command::from(ShardCommand::Sweep).encode(one.time());
     let index = Index(one.index().0 + 1);
     for ledger in [&mut one, &mut other] {
-        ledger.apply(index, &entry).expect("our own");
+        ledger.apply(index, &entry).expect("a valid entry");
     }
     assert_eq!(one.digest(), other.digest());
 }

@@ -1,4 +1,4 @@
-//! Nodes and agents of record, and how their ends reach tasks.
+//! Registration of nodes and agents, and the effect of their retirement on tasks.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn each_start_of_a_node_is_a_new_life_and_a_repeat_is_not() {
     assert_eq!(world.start(N1, 70), Incarnation(1), "proposed again");
     assert_eq!(world.start(N1, 71), Incarnation(2), "started again");
     world.apply(down(N1, Incarnation(2)));
-    assert_eq!(world.start(N1, 71), Incarnation(3), "declared down, it must begin a new life");
+    assert_eq!(world.start(N1, 71), Incarnation(3), "declared down");
     assert_eq!(world.start(N2, 1), Incarnation(1));
 }
 
@@ -53,7 +53,7 @@ fn a_dead_node_takes_its_agents_with_it_and_their_tasks_wait_again() {
     });
     assert_eq!(down_ids.collect::<Vec<_>>(), [dead.0, also.0]);
     assert_eq!(world.ledger.agents().map(|agent| agent.id).collect::<Vec<_>>(), [lives.0]);
-    assert_eq!(world.pending_adoptions().len(), 1, "one entry a shard");
+    assert_eq!(world.pending_adoptions().len(), 1, "one entry per shard");
     let queued = TaskState::Queued;
     assert_eq!(states(&world.adopt()), [(tasks[0], queued), (tasks[1], queued)]);
     assert_eq!(world.ledger.leases_count(lives.0), 1);
@@ -75,7 +75,7 @@ fn a_restart_retires_the_agents_of_the_life_before() {
     let late = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, first, &[])));
     assert!(matches!(late, Refusal::Conflict(_)), "{late}");
     let late = world.refusal(down(N1, first));
-    assert!(matches!(late, Refusal::Conflict(_)), "a detector that saw the old life: {late}");
+    assert!(matches!(late, Refusal::Conflict(_)), "a report about the old incarnation: {late}");
     let new = world.register(agent("a", N1, second, &[]));
     assert_eq!(new, (old.0, Incarnation(2)));
     assert_eq!(states(&world.adopt()), [(id, TaskState::Queued)], "both steps in one adoption");
@@ -112,8 +112,8 @@ fn an_agent_learns_something_else_and_keeps_what_it_has_in_hand() {
         matches!(&events[..], [EventKind::AgentUp { agent, .. }] if *agent == id),
         "{events:?}"
     );
-    assert_eq!(world.adopt(), [], "its life goes on");
-    let agent = world.ledger.agent(id).expect("it lives");
+    assert_eq!(world.adopt(), [], "the incarnation is unchanged");
+    let agent = world.ledger.agent(id).expect("a live agent");
     assert_eq!((agent.incarnation, &agent.spec.capabilities), (incarnation, &can(&["fill"])));
     world.outcome(complete(task, token, "dug"));
     assert_eq!(world.state(task), TaskState::Completed);
@@ -145,7 +145,7 @@ fn of_too_many_agents_the_longest_retired_is_forgotten() {
     assert_eq!(states(&world.adopt()), [(id, TaskState::Queued)], "though never seen retired");
     assert!(!world.ledger.shard.agents.contains_key(&b.0));
     let again = world.register(named("b"));
-    assert!(again.0 > c.0 && again.1 == Incarnation(1), "a number is never given again");
+    assert!(again.0 > c.0 && again.1 == Incarnation(1), "ids are never reused");
     world.adopt();
     world.assign(id, again);
 }
@@ -193,7 +193,7 @@ fn agents_are_found_by_all_of_their_capabilities() {
     assert_eq!(world.views().agent_views(&elsewhere), []);
     assert_eq!(world.ledger.agent_named("default", "b").map(|agent| agent.id), Some(one.0));
     let id = world.submit(task(&["absent"]));
-    let waits = world.views().why(id).and_then(|why| why.waits).expect("it waits");
+    let waits = world.views().why(id).and_then(|why| why.waits).expect("a waiting task");
     assert!(waits.contains("absent"), "{waits}");
 }
 
@@ -222,8 +222,8 @@ fn what_was_read_before_a_record_is_passed_over() {
     world.adopt();
     let second = Incarnation(first.0 + 1);
     assert_eq!(world.ledger.assignable(agent), Some(second));
-    // A leader whose own state of the system group is older than what the shard has recorded.
-    assert_eq!(Ledger::adoptions(&stale, &world.ledger), [], "it sees that it is behind");
+    // The leader's view of the system group is older than the shard's last adoption.
+    assert_eq!(Ledger::adoptions(&stale, &world.ledger), [], "a stale view adopts nothing");
     let forget = AgentAdoption {
         agent,
         incarnation: second,
@@ -231,7 +231,7 @@ fn what_was_read_before_a_record_is_passed_over() {
         reason: "not in an older state".to_owned(),
     };
     world.apply(ShardCommand::AdoptAgents { from: stale.index(), agents: vec![forget] });
-    assert_eq!(world.ledger.assignable(agent), Some(second), "and if it does not, apply does");
+    assert_eq!(world.ledger.assignable(agent), Some(second), "a stale adoption is ignored");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! New versions on their way into a slot, and out of it.
+//! Policy rollouts and rollbacks.
 
 use std::time::Duration;
 
@@ -18,7 +18,9 @@ fn world() -> World {
 }
 
 fn offer(name: &str, shares_ppm: &[u32]) -> SystemCommand {
-    let SystemCommand::ActivatePolicy(activate) = activation(name) else { unreachable!("it is") };
+    let SystemCommand::ActivatePolicy(activate) = activation(name) else {
+        unreachable!("an activation")
+    };
     let stage = |share_ppm: &u32| Stage { share_ppm: *share_ppm, span_ms: 1000 };
     let stages = shares_ppm.iter().map(stage).collect();
     let plan = Plan { stages, soak_ms: 1000, limits: Limits::default() };
@@ -62,7 +64,7 @@ fn a_version_goes_by_stages_into_its_slot_and_stays() {
     let mut world = world();
     assert_eq!(world.activate("old"), PolicyEpoch(1));
     assert_eq!(world.outcome(offer("new", &[0, 50_000])), Outcome::Offered(PolicyEpoch(2)));
-    assert_eq!(world.in_slot(), ("old".to_owned(), 1), "it only says what it would choose");
+    assert_eq!(world.in_slot(), ("old".to_owned(), 1), "the new version only shadows");
     assert_eq!(world.pending_adoptions().len(), 1, "of the old one");
     world.adopt();
     world.wait(Duration::from_secs(1));
@@ -72,7 +74,7 @@ fn a_version_goes_by_stages_into_its_slot_and_stays() {
     assert!(events.iter().any(told), "{events:?}");
     assert_eq!(world.in_slot(), ("new".to_owned(), 2), "under the epoch of its trial");
     assert_eq!(world.adopt().len(), 1);
-    assert_eq!(world.outcome(advance(2, 1)), Outcome::Done, "said before");
+    assert_eq!(world.outcome(advance(2, 1)), Outcome::Done, "a duplicate");
     world.outcome(advance(2, 3));
     assert_eq!(world.course().rollout, None);
     let turns = world.turns();
@@ -88,7 +90,7 @@ fn a_version_goes_by_stages_into_its_slot_and_stays() {
         ]
     );
     let restored = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
-    assert_eq!(restored.expect("its own").course(SLOT_BALANCER), Some(world.course()));
+    assert_eq!(restored.expect("a valid snapshot").course(SLOT_BALANCER), Some(world.course()));
 }
 
 #[test]
@@ -98,18 +100,18 @@ fn what_is_taken_back_gives_its_epoch_to_nobody() {
     world.outcome(offer("bad", &[1_000_000]));
     let refusal = world.refusal(offer("other", &[]));
     assert!(matches!(&refusal, Refusal::Conflict(why) if why.contains("`bad` is on trial")));
-    assert!(matches!(world.refusal(revert(1, false)), Refusal::Conflict(_)), "it is not the one");
+    assert!(matches!(world.refusal(revert(1, false)), Refusal::Conflict(_)), "wrong epoch");
     world.outcome(revert(2, true));
     assert_eq!(world.in_slot(), ("old".to_owned(), 1));
-    assert!(matches!(world.refusal(advance(2, 1)), Refusal::Conflict(_)), "it is over");
+    assert!(matches!(world.refusal(advance(2, 1)), Refusal::Conflict(_)), "already rolled back");
 
-    // Into the slot at once, and out of it.
+    // Activate without stages, then roll back.
     assert_eq!(world.epoch_of(offer("worse", &[])), PolicyEpoch(3));
     assert_eq!(world.in_slot(), ("worse".to_owned(), 3));
     world.outcome(revert(3, true));
     assert_eq!(world.in_slot(), ("old".to_owned(), 4), "the same policy in another epoch");
     let refusal = world.refusal(revert(4, false));
-    assert!(refusal.to_string().contains("nothing that slot `balancer` could go back to"));
+    assert!(refusal.to_string().contains("slot `balancer` has no previous policy"));
     let turns = world.turns();
     assert_eq!(turns[1], (Turn::RolledBack, 2, "3 traps".to_owned()));
     assert_eq!(turns.last(), Some(&(Turn::Activated, 4, "in the place of `worse`".to_owned())));
@@ -123,8 +125,8 @@ fn the_first_policy_of_a_slot_goes_back_to_the_native_answer() {
     assert!(world.ledger.refers_to(&component));
     world.outcome(revert(1, false));
     assert_eq!(world.in_slot(), ("default".to_owned(), 2));
-    assert_eq!(world.ledger.blobs().collect::<Vec<_>>(), [], "the native answer is no component");
-    assert_eq!(world.adopt().len(), 1, "shards adopt it as any other");
+    assert_eq!(world.ledger.blobs().collect::<Vec<_>>(), [], "the default has no component");
+    assert_eq!(world.adopt().len(), 1, "shards adopt the default too");
 }
 
 #[test]
@@ -136,8 +138,8 @@ fn who_offers_again_is_told_the_same_and_what_is_new_is_not_gone_back_to() {
     }
     world.outcome(advance(2, 1));
     let refusal = world.refusal(offer("newer", &[0]));
-    assert!(matches!(&refusal, Refusal::Conflict(why) if why.contains("still watched")));
-    // At once it may come, and where it fails the last that was sound returns.
+    assert!(matches!(&refusal, Refusal::Conflict(why) if why.contains("still soaking")));
+    // An immediate activation is allowed, and its rollback restores the last proven version.
     world.outcome(offer("newer", &[]));
     world.outcome(revert(3, true));
     assert_eq!(world.in_slot(), ("good".to_owned(), 4));

@@ -1,4 +1,4 @@
-//! The list of members: begun once, ids never given twice, a removed node's end.
+//! The member list: seeding, id reuse and removal.
 
 use quorate_types::{EventKind, Faults, Incarnation, NodeId, Refusal};
 
@@ -26,18 +26,18 @@ fn conflict(refusal: &Refusal) -> &str {
 fn the_list_begins_once_and_then_grows_by_ids_that_were_never_given() {
     let mut world = World::new();
     let early = world.refusal(admit(member(4)));
-    assert!(conflict(&early).contains("not in the log yet"), "{early}");
+    assert!(conflict(&early).contains("not committed yet"), "{early}");
     assert_eq!(world.outcome(seed(&[1, 2, 3])), Outcome::Done);
-    assert_eq!(world.outcome(seed(&[7])), Outcome::Done, "begun already");
+    assert_eq!(world.outcome(seed(&[7])), Outcome::Done, "already seeded");
     assert_eq!(listed(&world.ledger), [1, 2, 3]);
     assert_eq!(world.outcome(admit(member(5))), Outcome::Done);
     let below = world.refusal(admit(member(4)));
-    assert!(conflict(&below).contains("the next free is n6"), "{below}");
+    assert!(conflict(&below).contains("the next free id is n6"), "{below}");
     assert_eq!(world.outcome(SystemCommand::RemoveMember(NodeId(5))), Outcome::Done);
     assert_eq!(world.outcome(SystemCommand::RemoveMember(NodeId(5))), Outcome::Done, "again");
     let again = world.refusal(admit(member(5)));
-    assert!(conflict(&again).contains("given before"), "{again}");
-    // A node that lost its disk may keep its key under another id.
+    assert!(conflict(&again).contains("already used"), "{again}");
+    // A node that lost its disk may rejoin with the same key under a new id.
     let back = RosterMember { id: NodeId(6), ..member(5) };
     assert_eq!(world.outcome(admit(back)), Outcome::Done);
     assert_eq!(listed(&world.ledger), [1, 2, 3, 6]);
@@ -54,11 +54,11 @@ fn a_member_may_move_and_its_key_may_not() {
     assert_eq!(world.outcome(admit(moved.clone())), Outcome::Done, "again");
     assert_eq!(world.ledger.roster().get(NodeId(2)), Some(&moved));
     let other = world.refusal(admit(RosterMember { peer: "else".to_owned(), ..member(2) }));
-    assert!(conflict(&other).contains("another key is another node"), "{other}");
+    assert!(conflict(&other).contains("a different key needs a new node id"), "{other}");
     let doubled = world.refusal(admit(RosterMember { peer: "peer-1".to_owned(), ..member(3) }));
-    assert!(conflict(&doubled).contains("n1 has the peer id"), "{doubled}");
+    assert!(conflict(&doubled).contains("n1 already has the peer id"), "{doubled}");
     let taken = RosterMember { address: "127.0.0.1:9000".to_owned(), ..member(3) };
-    assert!(conflict(&world.refusal(admit(taken))).contains("n2 has the address"));
+    assert!(conflict(&world.refusal(admit(taken))).contains("n2 already has the address"));
     let nowhere = world.refusal(admit(RosterMember { address: String::new(), ..member(3) }));
     assert!(matches!(nowhere, Refusal::Invalid(_)), "{nowhere:?}");
 }

@@ -1,5 +1,4 @@
-//! A cluster of several groups as one node sees it: whoever asks gets one answer,
-//! whichever group knows it.
+//! Queries that span the groups of a sharded cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +37,7 @@ impl Groups {
         let ledger = self.ledgers.get_mut(&group).expect("one of three");
         let entry = command.into().encode(Time(1_000_000));
         let next = Index(ledger.index().0 + 1);
-        ledger.apply(next, &entry).expect("an entry of its own machine").outcome
+        ledger.apply(next, &entry).expect("an entry for this role").outcome
     }
 
     fn adopt(&mut self, shard: GroupId) {
@@ -47,7 +46,7 @@ impl Groups {
         }
     }
 
-    /// An agent that lives, adopted by both shards.
+    /// Registers an agent and adopts it in both shards.
     fn with_agent(&mut self) -> (AgentId, Incarnation) {
         let up = NodeUp { node: N1, name: "one".to_owned(), api: None, shards: 2, boot: 1 };
         assert_eq!(self.apply(SYSTEM, SystemCommand::NodeUp(up)), Outcome::NodeUp(Incarnation(1)));
@@ -64,7 +63,7 @@ impl Groups {
         let submission = Submission { spec, nonce: (1, 1, self.nonce) };
         let outcome = self.apply(shard, ShardCommand::Submit(vec![submission]));
         let Outcome::Submitted(answers) = outcome else { panic!("{outcome:?}") };
-        answers[0].as_ref().expect("taken").id
+        answers[0].as_ref().expect("accepted").id
     }
 
     fn assign(&mut self, shard: GroupId, task: TaskId, life: (AgentId, Incarnation)) -> Token {
@@ -81,7 +80,7 @@ impl Groups {
         answers.remove(0).remove(0).expect("done")
     }
 
-    /// A lease, and a lock that it holds.
+    /// Grants a lease and acquires a lock with it.
     fn lock(&mut self, shard: GroupId, segment: &str) -> LeaseId {
         let done = self.act(shard, Act::Grant { segment: segment.to_owned(), ttl_ms: 1000 });
         let Done::Granted(info) = done else { panic!("{done:?}") };

@@ -1,4 +1,4 @@
-//! Ledger time: deadlines, queue timeouts, retention, and clocks that jump.
+//! Ledger time: deadlines, queue timeouts, retention and clock jumps.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn a_deadline_ends_a_task_wherever_it_stands() {
     assert!(matches!(world.outcome(complete(running, token, "late")), Outcome::Refused(_)));
     assert_eq!(world.state(done), TaskState::Completed);
     let late = world.submit_with_nonce(dated, 77);
-    assert!(late.is_err(), "nothing is taken that is late already: {late:?}");
+    assert!(late.is_err(), "an overdue task is rejected: {late:?}");
 }
 
 #[test]
@@ -84,9 +84,9 @@ fn a_finished_record_is_forgotten_after_its_retention_with_its_key_and_blobs() {
     assert!(!world.ledger.refers_to(&blob));
     assert_eq!(world.ledger.next_due(), None);
     let refused = world.refusal(ShardCommand::Cancel(id)).to_string();
-    assert!(refused.contains("no longer kept"), "{refused}");
+    assert!(refused.contains("purged"), "{refused}");
     let again = world.submit_with_nonce(spec, 1).expect("the key is free again");
-    assert!(!again.existed && again.id > id, "a number is never given again");
+    assert!(!again.existed && again.id > id, "ids are never reused");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_blob_is_referred_to_until_the_last_record_is_forgotten() {
     world.apply(ShardCommand::Complete { task: answers, token, result: blob });
     let refers = |world: &World| world.ledger.refers_to(&Digest::of(b"shared"));
     assert_eq!(world.wait(SECOND).outcome(ShardCommand::Sweep), swept(0, 1));
-    assert!(refers(&world), "a result still does");
+    assert!(refers(&world), "a result still refers to it");
     assert_eq!(world.wait(SECOND).outcome(ShardCommand::Sweep), swept(0, 1));
     assert!(!refers(&world));
 }
@@ -195,5 +195,5 @@ fn a_page_of_large_tasks_ends_before_it_outgrows_a_frame() {
             break;
         }
     }
-    assert_eq!(seen, wanted, "each of them once");
+    assert_eq!(seen, wanted, "each task appears once");
 }

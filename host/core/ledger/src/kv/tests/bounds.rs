@@ -1,4 +1,4 @@
-//! Every bound of the store is met to the last byte and not passed.
+//! Each limit of the store can be reached exactly, and cannot be exceeded.
 
 use quorate_types::kv::{
     Act, Done, Expect, KvRequest, KvWatch, LeaseId, Op, OpDone, Revision, SeatAct, SeatKind,
@@ -22,14 +22,14 @@ fn delete(key: &str) -> Act {
 #[test]
 fn keys_take_as_many_bytes_as_there_are() {
     let mut store = Store::new(KvBounds { bytes_max: 30, ..KvBounds::default() });
-    // Five bytes are the key's own.
+    // The key itself takes five bytes.
     store.put("app/a", &"x".repeat(10)).expect("15 of 30");
     store.put("app/b", &"x".repeat(10)).expect("30 of 30");
     let more = store.put("app/b", &"x".repeat(11));
     assert!(matches!(more, Err(Refusal::Full { .. })), "{more:?}");
-    store.put("app/b", &"y".repeat(10)).expect("as much in its place");
-    store.put("app/a", "x").expect("less is always taken");
-    store.put("app/b", &"x".repeat(19)).expect("what was given back is there for others");
+    store.put("app/b", &"y".repeat(10)).expect("a same-size overwrite fits");
+    store.put("app/a", "x").expect("a smaller value always fits");
+    store.put("app/b", &"x".repeat(19)).expect("freed bytes are reusable");
     let more = store.put("app/b", &"x".repeat(20));
     assert!(matches!(more, Err(Refusal::Full { .. })), "{more:?}");
     store.act(delete("app/b")).expect("deleted");
@@ -40,7 +40,7 @@ fn keys_take_as_many_bytes_as_there_are() {
 fn what_holders_and_waiters_show_takes_room_like_keys() {
     let mut store = Store::new(KvBounds { bytes_max: 300, ..KvBounds::default() });
     let [one, two, three] = ["app"; 3].map(|segment| store.grant(segment));
-    // Each place counts 64 beside what it shows, and the seat its name.
+    // Each holder or waiter counts 64 bytes plus its value, and the lock counts its name.
     let acquire = |lease: LeaseId, bytes| {
         let value = "x".repeat(bytes).as_str().into();
         seat(SeatKind::Election, "app/leader", lease, SeatAct::Acquire { value })
@@ -59,19 +59,19 @@ fn what_holders_and_waiters_show_takes_room_like_keys() {
     full(store.act(acquire(three, 0)));
     full(store.put("a", ""));
     full(store.act(proclaim(one, 77)));
-    store.act(proclaim(one, 75)).expect("less is always taken");
-    store.put("a", "").expect("what was given back is there for others");
+    store.act(proclaim(one, 75)).expect("a smaller value always fits");
+    store.put("a", "").expect("freed bytes are reusable");
     store.ledger = store.restored();
     full(store.put("b", ""));
     store.act(Act::Revoke(one)).expect("revoked");
-    store.act(acquire(three, 0)).expect("there is room again");
+    store.act(acquire(three, 0)).expect("capacity was freed");
     store.apply(ShardCommand::KvExpire(vec![two, three]));
-    assert_eq!(store.ledger.shard.kv.totals.bytes, 1, "that of the key");
+    assert_eq!(store.ledger.shard.kv.totals.bytes, 1, "only the key remains");
 }
 
 #[test]
 fn answers_are_kept_as_far_as_their_bytes_go_and_the_newest_always() {
-    // An answer with a key of 1,000 bytes counts somewhat more than that.
+    // A response with a 1,000-byte value counts slightly more than that.
     let mut store = Store::new(KvBounds { answer_bytes_max: 3_000, ..KvBounds::default() });
     store.put("app/a", &"x".repeat(1_000)).expect("put");
     let known = |store: &Store| store.ledger.shard.kv.answers.len();
@@ -83,13 +83,16 @@ fn answers_are_kept_as_far_as_their_bytes_go_and_the_newest_always() {
     }
     store.act(delete("app/a")).expect("deleted");
     let repeated = store.request(nonce(4, 1, 1), vec![get("app/a")]);
-    assert!(matches!(&repeated[0], Ok(Done::Op(OpDone::Got(Some(_))))), "as it was answered");
+    assert!(matches!(&repeated[0], Ok(Done::Op(OpDone::Got(Some(_))))), "the response is cached");
     let forgotten = store.request(nonce(1, 1, 1), vec![get("app/a")]);
-    assert!(matches!(&forgotten[0], Err(Refusal::Conflict(_))), "never done twice: {forgotten:?}");
+    assert!(
+        matches!(&forgotten[0], Err(Refusal::Conflict(_))),
+        "not executed again: {forgotten:?}"
+    );
 
     store.put("app/a", &"x".repeat(5_000)).expect("put");
     store.request(nonce(9, 1, 1), vec![get("app/a")]);
-    assert_eq!(known(&store), 1, "too much by itself, and there until its client says");
+    assert_eq!(known(&store), 1, "the newest stays until acknowledged");
     store.request(nonce(9, 2, 2), vec![get("app/b")]);
     let kept = store.ledger.shard.kv.totals.answer_bytes;
     assert!((1..1_000).contains(&kept), "{kept}");
@@ -111,18 +114,18 @@ fn changes_are_kept_as_far_as_their_bytes_go() {
     store.put("app/b", &"x".repeat(1_000)).expect("put");
     assert!(matches!(changes(&store, start), Err(Refusal::Compacted(_))));
     let window = &store.ledger.shard.kv.window;
-    assert_eq!(window.changes.len(), 3, "the oldest went, and no other");
+    assert_eq!(window.changes.len(), 3, "only the oldest was compacted");
     for _ in 0..10 {
         store.act(put("app/c", "", None, None)).expect("put");
         store.act(delete("app/c")).expect("deleted");
     }
     let kept = store.ledger.shard.kv.window.changes.len();
-    assert!(kept > 20, "small ones are many: {kept}");
+    assert!(kept > 20, "many small changes fit: {kept}");
 }
 
 const DELETED_MAX: usize = 10_000;
 
-/// A store with so many keys under `app/d/`.
+/// Creates a store with `count` keys under `app/d/`.
 fn filled(count: usize) -> Store {
     let mut store = Store::new(KvBounds::default());
     let keys: Vec<String> = (0..count).map(|nth| format!("app/d/{nth}")).collect();
@@ -165,17 +168,17 @@ fn what_is_deleted_and_taken_back_counts_as_the_work_it_was() {
         ),
         "{answer:?}"
     );
-    // Others in the entry are let in until it has done enough.
+    // Later requests in the entry run until the entry's limit is reached.
     let request = KvRequest { namespace: SPACE.to_owned(), nonce: None, acts: vec![txn] };
     let outcome = store.apply(ShardCommand::Kv(vec![request; 6]));
     let Outcome::Kv(answers) = outcome else { panic!("{outcome:?}") };
     let busy = answers.iter().map(|answer| matches!(answer[0], Err(Refusal::Busy { .. })));
     assert_eq!(busy.collect::<Vec<_>>(), [false, false, false, false, true, true]);
-    let deleted = store.act(Act::Op(delete_all())).expect("the next entry begins anew");
+    let deleted = store.act(Act::Op(delete_all())).expect("the limit is per entry");
     assert!(matches!(deleted, Done::Op(OpDone::Deleted { count: 10_000, .. })), "{deleted:?}");
 }
 
-/// Two stores with the same keys, of which watchers will be told another past.
+/// The two stores have the same keys but different change logs.
 #[test]
 fn what_changed_is_in_the_digest_though_nothing_is_left_of_it() {
     let after = |key: &str| -> Digest {

@@ -1,4 +1,4 @@
-//! Replicas whose stores differ in anything differ in their digests.
+//! Any difference between two stores changes the digest.
 
 use std::sync::Arc;
 

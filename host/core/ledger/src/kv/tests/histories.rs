@@ -1,6 +1,5 @@
-//! Random histories: the store answers as the model does, holds what the model
-//! holds and tells watchers what the model told; a snapshot at any point is the
-//! same store.
+//! Random histories: the store's responses, contents and change log must match the model's,
+//! including after a snapshot is restored at any point.
 
 use proptest::prelude::*;
 
@@ -161,12 +160,13 @@ impl History {
             for subject in subjects {
                 let after = Some(Revision::default());
                 let watch = KvWatch { namespace: SPACE.to_owned(), subject, after };
-                let changes = self.store.ledger.kv_changes(&watch, usize::MAX).expect("all kept");
+                let changes =
+                    self.store.ledger.kv_changes(&watch, usize::MAX).expect("nothing is compacted");
                 told.extend(changes.changes.into_iter().map(|one| (one.revision, one.what)));
             }
         }
         told.sort_by_key(|(revision, _)| *revision);
-        assert_eq!(told, self.model.changes, "what watchers were told");
+        assert_eq!(told, self.model.changes, "the change log");
         let leases = self.store.ledger.kv_leases_from(LeaseId(0)).map(|(lease, _)| lease);
         assert!(leases.eq(self.model.leases.keys().copied()));
         for ((kind, name), (holder, waiting)) in &self.model.seats {
@@ -202,7 +202,7 @@ proptest! {
     ) {
         let bounds = KvBounds {
             keys_max: 3,
-            // A holder and one that waits take 128 beside their names and values.
+            // A holder and a waiter take 128 bytes plus the name and their values.
             bytes_max: 140,
             leases_max: 2,
             attached_max: 2,

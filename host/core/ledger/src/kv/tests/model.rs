@@ -1,4 +1,4 @@
-//! The store as a child would write it: maps, and a list of all that ever changed.
+//! A naive reference model of the store: plain maps and a complete list of changes.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use quorate_types::{Index, Refusal, Token};
 
 use super::SPACE;
 
-/// Who has a seat, and who waits for it with what.
+/// A lock's holder, and its waiters with their values.
 pub(super) type Taken = (Holder, Vec<(LeaseId, Value)>);
 
 #[derive(Clone, Default)]
@@ -26,7 +26,7 @@ pub(super) struct Model {
     at: Revision,
 }
 
-/// That something is refused; why is the store's own business.
+/// Returns an error. The model predicts only that an operation fails, not how.
 fn no<T>() -> Result<T, Refusal> {
     Err(Refusal::Invalid(String::new()))
 }
@@ -155,7 +155,7 @@ impl Model {
         }
     }
 
-    /// A lease ends: first its keys go, in order, then its seats are handed over.
+    /// Ends a lease: deletes its keys in order, then releases its locks.
     pub(super) fn end(&mut self, lease: LeaseId) {
         if self.leases.remove(&lease).is_none() {
             return;

@@ -1,4 +1,4 @@
-//! Blobs are kept as long as a key names them, and each agent's keys are counted.
+//! Blob references in values, and per-agent quotas.
 
 use quorate_types::Digest;
 use quorate_types::kv::{Act, Op, Txn};
@@ -12,7 +12,7 @@ fn blob(name: &str) -> Digest {
 }
 
 impl Store {
-    /// Which of the blobs `one` and `two` are needed, here and at whoever starts from a snapshot.
+    /// Returns whether blobs `one` and `two` are referenced, checking a restored snapshot too.
     fn needs(&self) -> [bool; 2] {
         let needs =
             |ledger: &crate::Ledger| ["one", "two"].map(|name| ledger.refers_to(&blob(name)));
@@ -31,18 +31,18 @@ fn an_agent_fills_its_share_of_the_store_and_no_more() {
         assert_eq!(store.restored().kv_check_share(SPACE, key, bytes), said);
         said.is_ok()
     };
-    // Five hundred and eleven with their names, and what is left is less than one more.
+    // After 511 values with their keys, less than one more value fits.
     let keys: Vec<String> = (100..611).map(|nth| format!("agent.one/{nth}")).collect();
     for some in keys.chunks(20) {
         assert!(store.ledger.kv_check_share(SPACE, &some[0], value.len()).is_ok());
         store.request(None, some.iter().map(|key| put(key, &value, None, None)).collect());
     }
-    assert!(!may(&store, "agent.one/new", value.len()), "it would be too much");
-    assert!(may(&store, "agent.one/new", 100), "there is a little left");
-    assert!(may(&store, "agent.one/100", value.len()), "no more than it was");
-    assert!(may(&store, "agent.two/new", value.len()), "another has a share of its own");
+    assert!(!may(&store, "agent.one/new", value.len()), "over the quota");
+    assert!(may(&store, "agent.one/new", 100), "a small value fits");
+    assert!(may(&store, "agent.one/100", value.len()), "an overwrite fits");
+    assert!(may(&store, "agent.two/new", value.len()), "quotas are per agent");
     store.act(Act::Op(Op::DeleteRange { prefix: "agent.one/1".to_owned() })).expect("deleted");
-    assert!(may(&store, "agent.one/new", value.len()), "what is given back is there again");
+    assert!(may(&store, "agent.one/new", value.len()), "deletes free the quota");
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_blob_is_needed_until_the_last_key_that_names_it_is_gone() {
     store.put("agent.index/b", &blob("one").to_string()).expect("put");
     assert_eq!(store.needs(), [true, false]);
     store.put("agent.index/a", &blob("two").to_string()).expect("put");
-    assert_eq!(store.needs(), [true, true], "the other key has it still");
+    assert_eq!(store.needs(), [true, true], "the other key still refers to it");
     store.act(Act::Op(Op::DeleteRange { prefix: "agent.index/b".to_owned() })).expect("deleted");
     assert_eq!(store.needs(), [false, true]);
     store.put("agent.index/a", &blob("two").to_string()).expect("the same again");
@@ -70,7 +70,7 @@ fn a_value_names_blobs_among_other_words() {
     store.put("agent.index/a", &both).expect("put");
     assert_eq!(store.needs(), [true, true]);
     store.put("agent.index/a", &format!("{one}{two}")).expect("put");
-    assert_eq!(store.needs(), [false, false], "this is no digest but a longer number");
+    assert_eq!(store.needs(), [false, false], "a longer hex run is not a digest");
     store.put("agent.index/a", &one.to_string()[1..]).expect("put");
     assert_eq!(store.needs(), [false, false]);
 }
@@ -95,7 +95,7 @@ fn what_a_transaction_takes_back_names_nothing() {
         op
     });
     let txn = Txn { compare: Vec::new(), then: ops.to_vec(), otherwise: Vec::new() };
-    store.act(Act::Txn(txn)).expect_err("there is room for one key");
+    store.act(Act::Txn(txn)).expect_err("only one key fits");
     assert_eq!(store.needs(), [false, false]);
 }
 

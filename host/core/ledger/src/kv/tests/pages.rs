@@ -1,4 +1,4 @@
-//! Pages: each fits a frame, and all of them together are all there is.
+//! Pagination: each page fits in a frame, and no item is skipped.
 
 use quorate_types::cbor;
 use quorate_types::kv::{KvFound, KvRead, LeaseId, SeatAct, SeatKind, SeatPage};
@@ -19,13 +19,13 @@ fn elections(names: impl IntoIterator<Item = u32>) -> Store {
     store
 }
 
-/// Reads to the end; what each page is comes from `ask`.
+/// Reads all pages through `fetch`. Returns the page count and the names.
 fn all(ask: impl Fn(&KvRead) -> KvFound) -> (usize, Vec<String>) {
     let (mut pages, mut names, mut cursor) = (0, Vec::new(), None);
     loop {
         let (namespace, kind) = (SPACE.to_owned(), SeatKind::Election);
         let found = ask(&KvRead::Seats { namespace, kind, cursor, limit: 1000 });
-        assert!(cbor::encode(&found).len() < FRAME_BYTES_MAX / 2, "it is far from a frame");
+        assert!(cbor::encode(&found).len() < FRAME_BYTES_MAX / 2, "well below a frame");
         let KvFound::Seats(SeatPage { seats, cursor: more }) = found else { panic!("{found:?}") };
         pages += 1;
         names.extend(seats.iter().map(|seat| seat.name.to_string()));
@@ -49,7 +49,7 @@ fn a_list_of_elections_fits_its_frames() {
 
 #[test]
 fn lists_of_two_shards_miss_nothing_where_pages_end_at_different_names() {
-    // The one has all of the first names, the other few of the last.
+    // One shard has all of the early names, and the other has a few of the late ones.
     let shards = [elections((0..20).chain([30])), elections(20..30)];
     let ask = |read: &KvRead| {
         let [one, other] = [0, 1].map(|at: usize| shards[at].ledger.kv_read(read).expect("a list"));

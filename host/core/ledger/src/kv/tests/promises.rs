@@ -1,4 +1,4 @@
-//! What is promised, one scenario each.
+//! One scenario for each guarantee of the store.
 
 use quorate_types::kv::{
     Act, Changes, Compare, Done, Expect, KvWatch, LeaseId, Op, OpDone, Revision, SeatAct, SeatKind,
@@ -20,7 +20,7 @@ fn watch(subject: Subject, after: Revision) -> KvWatch {
 }
 
 fn token(done: Result<Done, Refusal>) -> Option<Token> {
-    let done = done.expect("taken");
+    let done = done.expect("accepted");
     let Done::Seat(stand) = done else { panic!("{done:?}") };
     match stand {
         SeatStand::Holds { token, .. } => Some(token),
@@ -40,7 +40,7 @@ fn a_put_counts_versions_and_a_condition_guards_it() {
     assert!(matches!(store.act(once.clone()), Err(Refusal::Conflict(_))));
     store.act(Act::Op(Op::DeleteRange { prefix: "app/".to_owned() })).expect("deleted");
     assert!(store.act(once).is_ok());
-    assert_eq!(store.found("app/a"), Some(("3".to_owned(), 1)), "it begins anew");
+    assert_eq!(store.found("app/a"), Some(("3".to_owned(), 1)), "the version restarts");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_transaction_is_done_whole_or_not_at_all() {
     assert!(matches!(done, Done::Txn { held: true, results } if results.len() == 2));
     let before = store.ledger.shard.kv.sum();
     assert!(matches!(store.act(Act::Txn(txn)), Err(Refusal::Conflict(_))));
-    assert_eq!(store.ledger.shard.kv.sum(), before, "the half that was done is taken back");
+    assert_eq!(store.ledger.shard.kv.sum(), before, "partial writes are rolled back");
     let across =
         Txn { then: vec![put_op("app/a", None), put_op("other/a", None)], ..Txn::default() };
     assert!(matches!(store.act(Act::Txn(across)), Err(Refusal::Across(_))));
@@ -94,7 +94,7 @@ fn what_hangs_on_a_lease_ends_with_it() {
     assert!(store.found("app/b").is_some());
     let gone = store.act(put("app/a", "x", Some(lease), None));
     assert!(matches!(gone, Err(Refusal::NotFound(_))), "{gone:?}");
-    assert_eq!(store.act(Act::Revoke(lease)), Ok(Done::Revoked), "as often as one likes");
+    assert_eq!(store.act(Act::Revoke(lease)), Ok(Done::Revoked), "revoke is idempotent");
 }
 
 #[test]
@@ -104,17 +104,17 @@ fn a_lock_goes_to_the_next_in_order_with_a_greater_token() {
     let first = token(store.act(acquire("app/lock", one))).expect("free");
     assert_eq!(token(store.act(acquire("app/lock", two))), None);
     assert_eq!(token(store.act(acquire("app/lock", three))), None);
-    assert_eq!(token(store.act(acquire("app/lock", one))), Some(first), "asked again");
+    assert_eq!(token(store.act(acquire("app/lock", one))), Some(first), "acquire is idempotent");
     let seen = Revision::end_of(store.ledger.index());
     store.apply(ShardCommand::KvExpire(vec![one]));
     let second = token(store.act(acquire("app/lock", two))).expect("handed over");
     assert!(second > first);
     let subject = Subject::Seat(SeatKind::Lock, "app/lock".to_owned());
-    let told = store.ledger.kv_changes(&watch(subject, seen), 10).expect("kept");
-    let [change] = told.changes.as_slice() else { panic!("one act, not {told:?}") };
+    let told = store.ledger.kv_changes(&watch(subject, seen), 10).expect("not compacted");
+    let [change] = told.changes.as_slice() else { panic!("expected one change: {told:?}") };
     let What::Seat { holder: Some(holder), .. } = &change.what else { panic!("{change:?}") };
     assert_eq!((holder.lease, holder.token), (two, second));
-    store.act(seat(SeatKind::Lock, "app/lock", three, SeatAct::Release)).expect("waits no more");
+    store.act(seat(SeatKind::Lock, "app/lock", three, SeatAct::Release)).expect("left the queue");
     store.act(Act::Revoke(two)).expect("revoked");
     let again = token(store.act(acquire("app/lock", three))).expect("free");
     assert!(again > second, "tokens grow though the record was gone");
@@ -132,7 +132,7 @@ fn who_withdraws_waits_no_more_and_a_holder_goes_on() {
     assert_eq!(store.act(withdraw(one)), held);
     assert_eq!(store.act(withdraw(two)), Ok(Done::Seat(SeatStand::Gone)));
     store.act(Act::Revoke(one)).expect("revoked");
-    assert!(token(store.act(acquire("app/lock", three))).is_some(), "the next that still waits");
+    assert!(token(store.act(acquire("app/lock", three))).is_some(), "the next waiter");
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_leader_proclaims_and_nobody_else_does() {
     let held = token(store.act(campaign(one, "one"))).expect("elected");
     store.act(campaign(two, "two")).expect("waits");
     assert!(matches!(store.act(proclaim(two)), Err(Refusal::Conflict(_))));
-    assert_eq!(token(store.act(proclaim(one))), Some(held), "the term goes on");
+    assert_eq!(token(store.act(proclaim(one))), Some(held), "the token is unchanged");
 }
 
 #[test]
@@ -163,19 +163,19 @@ fn a_watch_goes_on_where_it_was_and_says_when_it_cannot() {
     let all = |store: &Store, limit, after| {
         store.ledger.kv_changes(&watch(subject.clone(), after), limit)
     };
-    let first = all(&store, 1, start).expect("kept");
+    let first = all(&store, 1, start).expect("not compacted");
     assert!(matches!(first.changes[0].what, What::Put(_)));
     store.ledger = store.restored();
-    let second = all(&store, 10, first.seen).expect("kept");
+    let second = all(&store, 10, first.seen).expect("not compacted");
     assert!(matches!(second.changes[0].what, What::Deleted { expired: false, .. }));
     assert_eq!((second.changes.len(), second.seen), (1, Revision::end_of(store.ledger.index())));
-    let none = all(&store, 10, second.seen).expect("kept");
+    let none = all(&store, 10, second.seen).expect("not compacted");
     assert_eq!(none, Changes { changes: Vec::new(), seen: second.seen });
     for value in ["1", "2", "3"] {
         store.put("app/b", value).expect("put");
     }
     assert!(matches!(all(&store, 10, first.seen), Err(Refusal::Compacted(_))));
-    assert_eq!(all(&store, 10, second.seen).expect("all of it is there").changes.len(), 3);
+    assert_eq!(all(&store, 10, second.seen).expect("not compacted").changes.len(), 3);
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn whatever_is_too_large_is_refused_by_name() {
     let long = "x".repeat(KV_VALUE_BYTES_MAX + 1);
     assert!(matches!(store.put("app/a", &long), Err(Refusal::TooLarge { .. })));
     let full = |refused: Result<Done, Refusal>, next: &str| {
-        let why = refused.expect_err("there is no room");
+        let why = refused.expect_err("the store is full");
         assert!(matches!(&why, Refusal::Full { next: told, .. } if told.contains(next)), "{why}");
     };
     full(store.put("app/b", &long[..100]), "delete keys");

@@ -1,4 +1,4 @@
-//! What can be asked of the store, and how much comes at once.
+//! Reads: page sizes, lease details and namespace isolation.
 
 use quorate_types::Refusal;
 use quorate_types::kv::{
@@ -15,7 +15,7 @@ fn store() -> Store {
 }
 
 fn read(store: &Store, read: &KvRead) -> KvFound {
-    store.ledger.kv_read(read).expect("it can be asked")
+    store.ledger.kv_read(read).expect("a valid read")
 }
 
 #[test]
@@ -32,13 +32,13 @@ fn what_is_large_comes_in_pages_that_a_frame_carries() {
         let found = read(&store, &KvRead::Range { namespace, prefix, cursor, limit: 1000 });
         let KvFound::Range(page) = found else { panic!("{found:?}") };
         assert!(quorate_types::cbor::encode(&page).len() < FRAME_BYTES_MAX / 2);
-        assert!(page.cursor.is_none() || page.keys.len() > 10, "and no smaller than need be");
+        assert!(page.cursor.is_none() || page.keys.len() > 10, "pages are filled");
         seen.extend(page.keys.iter().map(|record| record.key.to_string()));
         cursor = page.cursor;
         if cursor.is_none() {
             break;
         }
-        assert!(seen.len() < wanted.len(), "the last page says so");
+        assert!(seen.len() < wanted.len(), "the last page has no cursor");
     }
     assert_eq!(seen, wanted);
 
@@ -47,7 +47,7 @@ fn what_is_large_comes_in_pages_that_a_frame_carries() {
     while after < newest {
         let (namespace, subject) = (SPACE.to_owned(), Subject::Prefix("app/".to_owned()));
         let watch = KvWatch { namespace, subject, after: Some(after) };
-        let changes = store.ledger.kv_changes(&watch, 1000).expect("kept");
+        let changes = store.ledger.kv_changes(&watch, 1000).expect("not compacted");
         assert!(quorate_types::cbor::encode(&changes).len() < FRAME_BYTES_MAX / 2);
         told += changes.changes.len();
         after = changes.seen;
@@ -85,7 +85,7 @@ fn a_namespace_sees_and_uses_only_what_is_its_own() {
         answers.remove(0).remove(0)
     };
     for act in [Act::Revoke(lease), put("app/b", "x", Some(lease), None), acquire("app/b", lease)] {
-        assert!(matches!(elsewhere(act), Err(Refusal::NotFound(_))), "it is not theirs");
+        assert!(matches!(elsewhere(act), Err(Refusal::NotFound(_))), "another namespace's lease");
     }
     let deleted = elsewhere(Act::Op(Op::DeleteRange { prefix: "app/".to_owned() }));
     assert!(matches!(deleted, Ok(Done::Op(_))), "{deleted:?}");

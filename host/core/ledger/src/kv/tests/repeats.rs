@@ -1,4 +1,4 @@
-//! Requests that come again: what is done once, whoever forgets what and whenever.
+//! Deduplication: a retried request executes at most once, despite eviction and clock jumps.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn conflict(answer: &KvAnswer) -> &str {
     why
 }
 
-/// How long a refused client is told to wait, milliseconds.
+/// The retry delay of a `Busy` response, in milliseconds.
 #[track_caller]
 fn wait(answer: &KvAnswer) -> u64 {
     let [Err(Refusal::Busy { retry_after_ms, .. })] = answer.as_slice() else {
@@ -47,8 +47,8 @@ fn what_a_client_says_of_its_answers_counts_at_once() {
         assert!(store.request(nonce(1, seq, 1), put_of("app/a", "x"))[0].is_ok());
     }
     let unread = store.request(nonce(1, 3, 1), put_of("app/a", "x"));
-    assert!(matches!(unread[0], Err(Refusal::Busy { .. })), "it never said what arrived");
-    assert!(store.request(nonce(1, 3, 2), put_of("app/a", "x"))[0].is_ok(), "one arrived");
+    assert!(matches!(unread[0], Err(Refusal::Busy { .. })), "nothing was acknowledged");
+    assert!(store.request(nonce(1, 3, 2), put_of("app/a", "x"))[0].is_ok(), "one acknowledged");
     assert!(store.request(nonce(1, 4, 4), put_of("app/a", "x"))[0].is_ok());
     assert_eq!(store.found("app/a"), Some(("x".to_owned(), 4)));
 }
@@ -61,7 +61,7 @@ fn whoever_numbers_as_clients_do_is_not_refused() {
         nonce: Some(nonce),
         acts: put_of("app/a", "x"),
     };
-    // All at once before any is answered; then each as soon as it is, beside one that waits.
+    // First with no acknowledgements, then with immediate ones for all but one slow request.
     for answered in [false, true] {
         let mut store = Store::new(KvBounds::default());
         let (mut others, mut numbers) = (2.., Numbers::new(ClientId(1)));
@@ -93,7 +93,7 @@ fn a_key_belongs_to_one_request() {
     }
     assert_eq!((store.found("app/b"), store.found("app/a")), (None, Some(("x".to_owned(), 1))));
     store.ledger = store.restored();
-    assert_eq!(store.request(key(7), put_of("app/a", "x")), first, "it came again");
+    assert_eq!(store.request(key(7), put_of("app/a", "x")), first, "a retry");
     conflict(&store.request(key(7), put_of("app/b", "x")));
 }
 
@@ -106,7 +106,7 @@ fn what_found_no_room_is_done_under_the_same_key_once_there_is_some() {
     let guarded = || vec![put("app/a", "y", None, Some(Expect::Absent))];
     let refused = store.request(key(2), guarded());
     store.act(Act::Op(Op::Delete { key: "app/a".to_owned(), expect: None })).expect("deleted");
-    assert_eq!(store.request(key(2), guarded()), refused, "a verdict stands");
+    assert_eq!(store.request(key(2), guarded()), refused, "a conflict is cached");
     assert!(store.request(key(1), put_of("app/b", "x"))[0].is_ok());
 }
 
@@ -120,14 +120,14 @@ fn nobody_is_forgotten_early_and_keys_do_not_shut_out_others() {
     }
     store.pass(Duration::from_secs(60));
     let left_ms = wait(&store.request(key(8), put_of("app/8", "x")));
-    assert_eq!(store.found("app/8"), None, "nothing was taken");
+    assert_eq!(store.found("app/8"), None, "nothing was written");
     let gone = begun + SILENT_MAX + Duration::from_secs(1);
-    assert!(store.now + Duration::from_millis(left_ms) >= gone, "sooner it would be in vain");
-    assert!(store.request(nonce(100, 1, 1), put_of("app/a", "x"))[0].is_ok(), "a place is left");
+    assert!(store.now + Duration::from_millis(left_ms) >= gone, "an earlier retry would fail");
+    assert!(store.request(nonce(100, 1, 1), put_of("app/a", "x"))[0].is_ok(), "one is reserved");
     wait(&store.request(nonce(101, 1, 1), put_of("app/a", "x")));
     for (one, first) in (1..).zip(&firsts) {
         let again = store.request(key(one), put_of(&format!("app/{one}"), "x"));
-        assert_eq!(again, *first, "it is remembered as long as was said");
+        assert_eq!(again, *first, "cached for the whole session TTL");
     }
     store.pass(Duration::from_millis(left_ms));
     assert!(store.request(key(8), put_of("app/8", "x"))[0].is_ok());
@@ -152,14 +152,14 @@ fn answers_without_room_go_and_what_was_done_is_not_done_again() {
         }
         let why = store.request(key(1), put_of("app/b", "x"));
         assert!(conflict(&why).contains("under this key"), "{why:?}");
-        assert!(store.request(key(9), put_of("app/b", "x"))[0].is_ok(), "the newest are there");
+        assert!(store.request(key(9), put_of("app/b", "x"))[0].is_ok(), "still cached");
         assert_eq!(store.found("app/a"), Some(("x".to_owned(), 2)));
         assert_eq!(store.found("app/b"), Some(("x".to_owned(), 9)));
     };
     keep(&mut store);
     store.ledger = store.restored();
     keep(&mut store);
-    // It goes on, though it still waits for the answer that went.
+    // The client continues without having acknowledged the evicted response.
     assert!(store.request(nonce(100, 3, 1), put_of("app/a", "z"))[0].is_ok());
     store.ledger = store.restored();
     conflict(&store.request(nonce(100, 2, 1), put_of("app/a", "y")));
@@ -179,10 +179,10 @@ fn clocks_that_jump_make_nobody_forget() {
     store.ledger = store.restored();
     assert_eq!(store.request(key(1), put_of("app/a", "x")), first);
     assert_eq!(store.request(nonce(2, 1, 1), put_of("app/a", "y")), numbered);
-    assert_eq!(store.found("app/a"), Some(("y".to_owned(), 2)), "nothing was done twice");
+    assert_eq!(store.found("app/a"), Some(("y".to_owned(), 2)), "no duplicate writes");
     store.pass(STEP_MAX);
     store.put("app/b", "x").expect("put");
-    assert_eq!(store.ledger.shard.kv.clients.len(), 0, "time does");
+    assert_eq!(store.ledger.shard.kv.clients.len(), 0, "sessions expire with real time");
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn more_are_forgotten_than_can_come() {
     store.apply(all_of(0..40));
     store.pass(SILENT_MAX + Duration::from_secs(1));
     store.apply(all_of(40..60));
-    assert_eq!(store.ledger.shard.kv.clients.len(), 20, "the first have gone at once");
+    assert_eq!(store.ledger.shard.kv.clients.len(), 20, "the old sessions expired in one entry");
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn a_long_answer_is_not_kept_and_what_it_told_of_is_not_done_again() {
     let again = store.request(nonce(1, 1, 1), both);
     assert!(again.len() == 2 && conflict(&again).contains("request 1"), "{again:?}");
     assert_eq!(store.found("app/a"), Some(("x".to_owned(), 1)));
-    // What only reads does so again.
+    // A read-only request is executed again.
     let read = || vec![get_of("app/long")];
     let first = store.request(nonce(1, 2, 2), read());
     assert_eq!(store.request(nonce(1, 2, 2), read()), first);
@@ -221,7 +221,7 @@ fn a_long_answer_is_not_kept_and_what_it_told_of_is_not_done_again() {
     assert!(kv.totals.answer_bytes < 1000, "{:?}", kv.totals);
     let most: Vec<Act> = (0..KV_ACTS_MAX).map(|_| put("app/a", "y", None, None)).collect();
     let first = store.request(nonce(1, 3, 3), most.clone());
-    assert_eq!(store.request(nonce(1, 3, 3), most), first, "as many puts as may be are kept");
+    assert_eq!(store.request(nonce(1, 3, 3), most), first, "the largest batch is cached");
 }
 
 #[test]
@@ -233,10 +233,10 @@ fn a_client_that_says_nonsense_of_itself_leaves_one_state() {
     for (client, seq) in [(1, 7), (1, 4), (2, 9), (2, u64::MAX)] {
         let [one, two] = [&mut store, &mut other]
             .map(|store| store.request(nonce(client, seq, seq), put_of("app/a", "y")));
-        assert_eq!(one, two, "whoever restored a snapshot answers as the others do");
+        assert_eq!(one, two, "a restored replica responds identically");
     }
     assert_eq!(store.ledger.digest(), other.ledger.digest());
     store.pass(SILENT_MAX + STEP_MAX);
     store.put("app/b", "x").expect("put");
-    assert_eq!(store.ledger.shard.kv.totals.answer_bytes, 0, "all of it goes in the end");
+    assert_eq!(store.ledger.shard.kv.totals.answer_bytes, 0, "all responses expire");
 }
