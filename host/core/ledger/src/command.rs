@@ -15,11 +15,13 @@ use quorate_types::{
     Payload, PolicyEpoch, Submission, TaskId, Token,
 };
 
-use crate::bounds::{
+use crate::feature_level::{
     FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COMPARED, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FIRST,
     FEATURE_LEVEL_LIBRARY, FEATURE_LEVEL_RESERVES, FEATURE_LEVEL_ROLLOUTS,
 };
-use crate::roster::RosterMember;
+
+/// The slot whose epoch every assignment carries.
+pub const SLOT_BALANCER: &str = "balancer";
 
 /// A command for one of the two state machines.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,6 +171,20 @@ pub enum ShardCommand {
     /// Expires key-value leases that had no keepalive for their TTL, skipping any that already
     /// ended.
     KvExpire(Vec<LeaseId>),
+}
+
+/// A member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RosterMember {
+    /// The node's id.
+    pub id: NodeId,
+    /// A display name.
+    pub name: String,
+    /// The libp2p peer id of the node's key. Proving possession of the key authenticates the node.
+    pub peer: String,
+    /// The listen address, in the transport's format.
+    pub address: String,
 }
 
 /// The current and future voters of a group.

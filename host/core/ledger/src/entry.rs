@@ -50,6 +50,13 @@ mod kind {
 /// The version of every command kind so far.
 const VERSION: u16 = 1;
 
+/// The ledger time and log index of the entry being applied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(crate) now: Time,
+    pub(crate) index: Index,
+}
+
 impl Command {
     /// Encodes the command as a log entry. `at` is the proposing leader's wall time, and ledger
     /// time advances to it if it is later. The caller must keep the entry within

@@ -10,16 +10,14 @@
 
 use quorate_types::{GroupId, Incarnation, Index, NodeId, Token};
 
-use crate::command::AuditNote;
+use crate::command::{AuditNote, RosterMember};
+use crate::entry::Moment;
 use crate::ledger::Ledger;
-use crate::library::Place;
-use crate::roster::{Roster, RosterMember};
-use crate::shard::{Moment, Shard};
+use crate::limits::LEAP;
+use crate::shard::Shard;
+use crate::system::members::Roster;
+use crate::system::plugin_registry::Place;
 use crate::system::{Agent, Node, Retired, System};
-
-/// The amount added to each counter by a generation reset. This covers eight days of lost history
-/// at 100,000 entries a second. A 48-bit id allows 4,096 resets.
-pub const LEAP: u64 = 1 << 36;
 
 /// The parameters of a new generation.
 #[derive(Clone, Debug)]

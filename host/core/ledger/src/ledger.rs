@@ -3,17 +3,16 @@
 
 use quorate_types::{AgentId, Digest, Faults, GroupId, Index, Layout, Role, Time};
 
-use crate::bounds::{ADOPTIONS_MAX, Bounds, FEATURE_LEVEL_KNOWN};
 use crate::command::{
     AgentAdoption, Command, PolicyAdoption, ShardCommand, Standing, SystemCommand,
 };
+use crate::entry::Moment;
+use crate::feature_level::FEATURE_LEVEL_KNOWN;
+use crate::limits::{ADOPTIONS_MAX, Bounds};
 use crate::outcome::{Applied, ApplyError};
 use crate::set_hash::{Mark, SetHash};
-use crate::shard::{Moment, Shard};
+use crate::shard::Shard;
 use crate::system::System;
-
-/// The slot whose epoch every assignment carries.
-pub const SLOT_BALANCER: &str = "balancer";
 
 /// The state after a prefix of the log. Clones are cheap and independent.
 #[derive(Clone, Debug)]

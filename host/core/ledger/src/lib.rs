@@ -16,19 +16,15 @@
 
 #![forbid(unsafe_code)]
 
-mod bounds;
 mod command;
-mod council;
 mod entry;
+mod feature_level;
+mod generation_reset;
 mod kv;
 mod ledger;
-mod library;
+mod limits;
 mod outcome;
 mod query;
-mod rebirth;
-mod record;
-mod rollout;
-mod roster;
 mod set_hash;
 mod shard;
 mod snapshot;
@@ -38,20 +34,20 @@ mod views;
 #[cfg(test)]
 mod tests;
 
-pub use bounds::{
-    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COMPARED, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_KNOWN,
-    FEATURE_LEVEL_LIBRARY, FEATURE_LEVEL_RESERVES, FEATURE_LEVEL_ROLLOUTS, check_agent,
-    check_payload, check_plan, check_task,
-};
 pub use command::{
     Activate, Advance, AgentAdoption, Assignment, AuditNote, Command, NodeDown, NodeUp, Offer,
-    PolicyAdoption, Reservation, RetireAgent, Revert, SetCapabilities, ShardCommand, Standing,
-    SystemCommand,
+    PolicyAdoption, Reservation, RetireAgent, Revert, RosterMember, SLOT_BALANCER, SetCapabilities,
+    ShardCommand, Standing, SystemCommand,
 };
-pub use ledger::{Ledger, SLOT_BALANCER};
+pub use feature_level::{
+    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COMPARED, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_KNOWN,
+    FEATURE_LEVEL_LIBRARY, FEATURE_LEVEL_RESERVES, FEATURE_LEVEL_ROLLOUTS,
+};
+pub use generation_reset::Rebirth;
+pub use ledger::Ledger;
+pub use limits::{LEAP, check_agent, check_payload, check_plan, check_task};
 pub use outcome::{Applied, ApplyError, Outcome, RestoreError, Unassigned};
-pub use rebirth::{LEAP, Rebirth};
-pub use rollout::{Course, Rollout};
-pub use roster::{Roster, RosterMember};
+pub use system::members::Roster;
+pub use system::rollout::{Course, Rollout};
 pub use system::{Agent, Node, Policy, Retired};
 pub use views::Views;

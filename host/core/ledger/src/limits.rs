@@ -8,47 +8,8 @@ use quorate_types::rollout::{Plan, WHOLE_PPM};
 use quorate_types::text::clipped;
 use quorate_types::{AgentSpec, Payload, Refusal, TaskSpec};
 
-/// The feature level of a new cluster.
-pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
-
-/// The highest feature level that this binary supports.
-///
-/// | level | adds |
-/// |---|---|
-/// | 1 | everything that predates feature levels |
-/// | 2 | voter reservations: a current or future voter cannot be removed |
-/// | 3 | staged policy rollouts, with monitoring and rollback |
-/// | 4 | trusted publishers, the plugin registry and the audit log |
-/// | 5 | 1,024 slots instead of 64 |
-/// | 6 | hosted agents change capabilities without a new incarnation; only an activated version blocks downgrades; rollbacks stay longer in the history; an offered version must match the registered component |
-/// | 7 | an audit entry for each rollout stage |
-/// | 8 | council decisions, which can pin a slot's policy |
-/// | 9 | comparison of the results of deterministic tasks |
-pub const FEATURE_LEVEL_KNOWN: u32 = 9;
-
-/// The level that adds voter reservations.
-pub const FEATURE_LEVEL_RESERVES: u32 = 2;
-
-/// The level that adds staged rollouts.
-pub const FEATURE_LEVEL_ROLLOUTS: u32 = 3;
-
-/// The level that adds the plugin registry and the audit log.
-pub const FEATURE_LEVEL_LIBRARY: u32 = 4;
-
-/// The level that raises the slot limit.
-pub(crate) const FEATURE_LEVEL_SLOTS: u32 = 5;
-
-/// The level that lets a running agent change its capabilities.
-pub const FEATURE_LEVEL_CAPABILITIES: u32 = 6;
-
-/// The level that audits rollout stages.
-pub(crate) const FEATURE_LEVEL_STAGES: u32 = 7;
-
-/// The level that adds council decisions.
-pub const FEATURE_LEVEL_COUNCIL: u32 = quorate_types::council::FEATURE_LEVEL;
-
-/// The level that adds comparison of attested results.
-pub const FEATURE_LEVEL_COMPARED: u32 = 9;
+use crate::command::Activate;
+use crate::feature_level::FEATURE_LEVEL_SLOTS;
 
 /// The maximum number of slots. Each agent plugin that was ever upgraded uses one. A slot with its
 /// history takes up to a few hundred KiB, so the total stays within a snapshot's size.
@@ -75,6 +36,10 @@ pub(crate) const SWEEP_MAX: usize = 1024;
 
 /// The retry delay for a `Busy` error, in milliseconds: enough for a few hundred completions.
 pub(crate) const BUSY_RETRY_MS: u64 = 500;
+
+/// The amount added to each counter by a generation reset. This covers eight days of lost history
+/// at 100,000 entries a second. A 48-bit id allows 4,096 resets.
+pub const LEAP: u64 = 1 << 36;
 
 const NAME_BYTES_MAX: usize = 128;
 const CAPABILITIES_MAX: usize = 64;
@@ -204,7 +169,7 @@ pub fn check_payload(what: &str, payload: &Payload) -> Result<(), Refusal> {
     }
 }
 
-pub(crate) fn check_policy(policy: &crate::command::Activate) -> Result<(), Refusal> {
+pub(crate) fn check_policy(policy: &Activate) -> Result<(), Refusal> {
     name("slot", &policy.slot)?;
     name("name", &policy.name)?;
     text("world", &policy.world)?;

@@ -49,6 +49,8 @@ pub enum Outcome {
     Refused(Refusal),
 }
 
+pub(crate) type CommandResult = Result<Outcome, Refusal>;
+
 /// The reason that an assignment was rejected. The leader then picks again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Unassigned {

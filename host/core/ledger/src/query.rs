@@ -7,18 +7,21 @@ use std::sync::Arc;
 
 use quorate_types::door::TaskFilter;
 use quorate_types::finding::{Finding, Found};
+use quorate_types::kv::{Changes, KvFound, KvRead, KvWatch, LeaseId, Revision};
 use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
+use quorate_types::plugin::{AuditEntry, Library, Trust};
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{LeaseGrant, LeaseView, TaskPage, TaskView};
 use quorate_types::{
-    AgentId, Digest, Incarnation, NodeId, PolicyEpoch, TaskId, TaskState, Time, Timeouts, Token,
-    TraceId, Wanted, cbor,
+    AgentId, Digest, Incarnation, NodeId, PolicyEpoch, Refusal, TaskId, TaskState, Time, Timeouts,
+    Token, TraceId, Wanted, cbor,
 };
 
-use crate::ledger::{Ledger, SLOT_BALANCER};
-use crate::rollout::Course;
-use crate::roster::Roster;
+use crate::command::SLOT_BALANCER;
+use crate::ledger::Ledger;
 use crate::shard::Places;
+use crate::system::members::Roster;
+use crate::system::rollout::Course;
 use crate::system::{Agent, Node, Policy};
 
 /// The maximum number of tasks on a page.
@@ -296,5 +299,87 @@ impl Ledger {
         let counted = (slot == SLOT_BALANCER).then(|| self.shard.decided.values());
         let counted = counted.into_iter().flatten();
         counted.map(|decided| (decided.epoch, decided.count)).collect()
+    }
+}
+
+/// The plugin registry and the audit log.
+impl Ledger {
+    /// The trusted publishers and newest versions, against which nodes verify plugins.
+    pub fn trust(&self) -> Trust {
+        self.system.trust()
+    }
+
+    /// The trusted publishers, the stored releases and the council that the cluster follows.
+    pub fn library(&self) -> Library {
+        let releases = self.system.releases().cloned().collect();
+        let council = self.system.followed();
+        Library { publishers: self.system.trust().publishers, releases, council }
+    }
+
+    /// Returns the latest audit entries, newest first.
+    pub fn audit(&self, most: usize) -> Vec<AuditEntry> {
+        self.system.audit_log(most)
+    }
+}
+
+/// Keys, leases and locks.
+impl Ledger {
+    /// Reads keys, leases or locks as of this state.
+    ///
+    /// # Errors
+    /// `NotFound` for a missing lease. `Invalid` or `Across` for an invalid key or prefix.
+    pub fn kv_read(&self, read: &KvRead) -> Result<KvFound, Refusal> {
+        self.shard.kv.read(read, Revision::end_of(self.index))
+    }
+
+    /// Returns the changes after the watch's revision, or none if the watch has no revision.
+    ///
+    /// # Errors
+    /// `Compacted` if the change log no longer reaches back to the revision. `Invalid` or `Across`
+    /// for an invalid key or prefix.
+    pub fn kv_changes(&self, watch: &KvWatch, limit: usize) -> Result<Changes, Refusal> {
+        self.shard.kv.changes(watch, limit, Revision::end_of(self.index))
+    }
+
+    /// The revision of the latest change. If it is unchanged, watchers have nothing new to read.
+    pub fn kv_newest(&self) -> Option<Revision> {
+        self.shard.kv.window.newest()
+    }
+
+    /// The newest compacted revision. A watcher at an older revision must list again.
+    pub fn kv_forgotten(&self) -> Revision {
+        self.shard.kv.counters.forgotten
+    }
+
+    /// Sets the length limit of the change log. The log is replicated state, so every replica must
+    /// use the same limit.
+    pub fn keeping_changes(mut self, changes_max: usize) -> Self {
+        self.shard.kv.keep_changes(changes_max);
+        self
+    }
+
+    /// The leases from `first` on, with their TTLs in milliseconds.
+    pub fn kv_leases_from(&self, first: LeaseId) -> impl Iterator<Item = (LeaseId, u64)> {
+        let kv = &self.shard.kv;
+        let part = 1 + u64::from(kv.faults.lease_halved);
+        kv.leases.range(first..).map(move |(id, lease)| (*id, lease.ttl_ms / part))
+    }
+
+    /// The number of key-value leases.
+    pub fn kv_lease_count(&self) -> usize {
+        self.shard.kv.leases.len()
+    }
+
+    /// A lease's TTL in milliseconds.
+    pub fn kv_lease_ttl(&self, lease: LeaseId) -> Option<u64> {
+        self.shard.kv.leases.get(&lease).map(|lease| lease.ttl_ms)
+    }
+
+    /// Checks that an agent may write a value of `bytes` bytes to one of its keys.
+    ///
+    /// # Errors
+    /// `Full` if the write would exceed `AGENT_KEYS_MAX` or `AGENT_KEYS_BYTES_MAX`.
+    pub fn kv_check_share(&self, namespace: &str, key: &str, bytes: usize) -> Result<(), Refusal> {
+        self.shard.kv.check_quota(namespace, key, bytes)
     }
 }

@@ -15,6 +15,8 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use quorate_types::finding::{Finding, Witness};
+use quorate_types::kv::{LeaseId, Value};
+use quorate_types::plugin::Version;
 use quorate_types::view::Decision;
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadReading, NodeId,
@@ -35,13 +37,6 @@ impl Mark {
             *limb = u64::from_le_bytes(*word);
         }
         Self(limbs)
-    }
-}
-
-impl Mark {
-    /// The limbs, for a record that includes another record by its hash.
-    pub(crate) const fn words(&self) -> &[u64; 4] {
-        &self.0
     }
 }
 
@@ -134,6 +129,7 @@ macro_rules! wrapped {
     )+};
 }
 wrapped!(AgentId, GroupId, Incarnation, Index, NodeId, PolicyEpoch, TaskId, Time, Token, TraceId);
+wrapped!(LeaseId, Mark, Value, Version);
 
 fn length(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)

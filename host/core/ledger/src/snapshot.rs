@@ -10,11 +10,11 @@ use quorate_types::{Digest, GroupId, Index, Time, cbor};
 
 use crate::kv;
 use crate::ledger::Ledger;
-use crate::library::Item;
 use crate::outcome::RestoreError;
-use crate::rollout::Course;
-use crate::roster::Roster;
 use crate::shard::{self, Adopted, AdoptedPolicy, Decided};
+use crate::system::members::Roster;
+use crate::system::plugin_registry::Item;
+use crate::system::rollout::Course;
 use crate::system::{self, Agent, Node, Policy};
 
 /// The kind of a group's snapshot. Every snapshot has both state machines, whatever the role.
@@ -48,7 +48,7 @@ struct Head {
     decided: u64,
     /// Absent in snapshots that predate the key-value store.
     #[serde(default)]
-    kv: kv::keep::Head,
+    kv: kv::snapshot::Head,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -132,9 +132,9 @@ impl Ledger {
         }
         ledger.index = head.index;
         ledger.advance(head.time);
-        ledger.system.restore_counters(head.system);
+        ledger.system.counters = head.system;
         ledger.system.store_roster(head.roster);
-        ledger.shard.restore_counters(head.shard);
+        ledger.shard.counters = head.shard;
         for _node in 0..head.nodes {
             ledger.system.store_node(read::<Node>(rest)?);
         }
@@ -156,13 +156,13 @@ impl Ledger {
             }
         }
         for _adopted in 0..head.adopted_agents {
-            ledger.shard.restore_agent(read::<Adopted>(rest)?);
+            ledger.shard.store_agent(read::<Adopted>(rest)?);
         }
         for _adopted in 0..head.adopted_policies {
-            ledger.shard.restore_policy(read::<AdoptedPolicy>(rest)?);
+            ledger.shard.store_policy(read::<AdoptedPolicy>(rest)?);
         }
         for _decided in 0..head.decided {
-            ledger.shard.restore_decided(read::<Decided>(rest)?);
+            ledger.shard.store_decided(read::<Decided>(rest)?);
         }
         for _record in 0..ledger.shard.kv.restore_head(head.kv) {
             if !ledger.shard.kv.restore(read(rest)?) {

@@ -17,9 +17,9 @@ use quorate_types::{
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::query::{Room, namespace_of};
-use crate::record::{Stage, Task};
-use crate::rollout::Rollout;
-use crate::roster::Roster;
+use crate::shard::task::{Stage, Task};
+use crate::system::members::Roster;
+use crate::system::rollout::Rollout;
 use crate::system::{Agent, Node, Policy};
 
 /// The latest applied ledger of each group. A clone costs a few reference counts.

@@ -9,8 +9,8 @@ use quorate_types::kv::{Done, LeaseId, LeaseInfo, Revision};
 use quorate_types::{Refusal, Token};
 
 use super::{Attached, Kv, Lease, Turn, full, no_room};
-use crate::rebirth::LEAP;
-use crate::shard::Moment;
+use crate::entry::Moment;
+use crate::limits::LEAP;
 
 impl Kv {
     pub(super) fn grant(

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use quorate_types::kv::{Holder, LeaseId, SeatAct, SeatKind, SeatStand, Value, segment};
 use quorate_types::{Refusal, Token};
 
-use super::window::Told;
+use super::change_log::Told;
 use super::{Attached, Kv, Turn, full};
 use crate::set_hash::{Canon, Canonical, Mark, SetHash, canonical};
 

@@ -10,15 +10,15 @@
 //! The errors of operations are cached in [`dedup`] and hashed into the digest, so their text must
 //! be the same in every release.
 
-mod client;
-pub(crate) mod keep;
+mod blob_refs;
+mod change_log;
+mod dedup;
 mod lease;
-mod named;
+mod lock;
 mod ops;
+mod quota;
 mod read;
-mod seat;
-mod shares;
-mod window;
+pub(crate) mod snapshot;
 
 pub(crate) use read::joined;
 
@@ -31,20 +31,20 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use quorate_types::kv::{
-    ClientId, Done, Holder, KvAnswer, KvRecord, KvRequest, LeaseId, Revision, SeatKind, Value,
+    ClientId, Done, Holder, KvAnswer, KvRecord, KvRequest, LeaseId, Revision, SeatKind,
 };
 use quorate_types::limits::KV_OPEN_MAX;
 use quorate_types::{Faults, Index, Refusal, Time, Token};
 
+use crate::entry::Moment;
 use crate::outcome::Outcome;
 use crate::set_hash::{Canon, Canonical, Mark, SetHash, canonical};
-use crate::shard::Moment;
 
-use client::{Answered, Client};
-use named::Named;
-use seat::Seat;
-use shares::Shares;
-use window::Window;
+use blob_refs::Named;
+use change_log::Window;
+use dedup::{Answered, Client};
+use lock::Seat;
+use quota::Shares;
 
 /// Capacity limits. Only tests use values other than the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,12 +134,6 @@ pub(crate) struct Space {
     pub(crate) seats: OrdMap<(SeatKind, Arc<str>), Arc<Seat>>,
 }
 
-impl Canonical for Mark {
-    fn write(&self, canon: &mut Canon) {
-        self.words().iter().for_each(|word| word.write(canon));
-    }
-}
-
 impl Canonical for SeatKind {
     fn write(&self, canon: &mut Canon) {
         match self {
@@ -147,18 +141,6 @@ impl Canonical for SeatKind {
             Self::Election => 1_u8,
         }
         .write(canon);
-    }
-}
-
-impl Canonical for Value {
-    fn write(&self, canon: &mut Canon) {
-        self.0.write(canon);
-    }
-}
-
-impl Canonical for LeaseId {
-    fn write(&self, canon: &mut Canon) {
-        self.0.write(canon);
     }
 }
 
@@ -174,7 +156,7 @@ pub(crate) struct Kv {
     pub(crate) spaces: OrdMap<Arc<str>, Space>,
     pub(crate) leases: OrdMap<LeaseId, Arc<Lease>>,
     pub(crate) clients: OrdMap<ClientId, Client>,
-    answers: OrdMap<client::At, Arc<(Answered, Mark)>>,
+    answers: OrdMap<dedup::At, Arc<(Answered, Mark)>>,
     pub(crate) window: Window,
     /// Derived: leases by namespace.
     leases_of: OrdSet<(Arc<str>, LeaseId)>,
@@ -283,15 +265,15 @@ impl Kv {
     fn request(&mut self, turn: &mut Turn, request: KvRequest) -> KvAnswer {
         let KvRequest { namespace, nonce, acts } = request;
         let of_key = nonce.is_some_and(|nonce| nonce.is_of_key());
-        let body = of_key.then(|| client::body_of(&acts));
+        let body = of_key.then(|| dedup::body_of(&acts));
         if let Some(nonce) = &nonce
             && let Some(answer) = self.answered(nonce, body.as_ref(), acts.len())
         {
             return answer;
         }
-        let only_reads = acts.iter().all(client::is_read);
+        let only_reads = acts.iter().all(dedup::is_read);
         let namespace = self.named(&namespace);
-        let mut room = client::ANSWER_BYTES_MAX;
+        let mut room = dedup::ANSWER_BYTES_MAX;
         turn.deleted.0 = 0;
         let acts = acts.into_iter();
         let answer: KvAnswer = acts.map(|act| self.act(turn, &namespace, act, &mut room)).collect();
@@ -458,6 +440,6 @@ fn no_room(what: &str, limit: impl std::fmt::Display, next: &str) -> Refusal {
 fn full(what: &str, limit: usize) -> Refusal {
     Refusal::Busy {
         what: format!("{what} ({limit} at most)"),
-        retry_after_ms: crate::bounds::BUSY_RETRY_MS,
+        retry_after_ms: crate::limits::BUSY_RETRY_MS,
     }
 }

@@ -8,8 +8,8 @@ use quorate_types::kv::{
     Compare, Done, Expect, KvRecord, LeaseId, Op, OpDone, Revision, Txn, Value, segment,
 };
 
+use super::change_log::Told;
 use super::{Kept, Kv, MAKE_ROOM, Turn, full, no_room, weight};
-use crate::kv::window::Told;
 
 /// Keys that one request may remove by range deletes. Larger deletes need narrower prefixes.
 const DELETED_MAX: usize = 10_000;
@@ -31,7 +31,7 @@ impl Kv {
             Op::Get { key } => {
                 let record = self.kept(namespace, &key).map(|kept| kept.record.clone());
                 let bytes = record.as_ref().map_or(0, weight);
-                *room = room.checked_sub(bytes).ok_or_else(super::client::too_much)?;
+                *room = room.checked_sub(bytes).ok_or_else(super::dedup::too_much)?;
                 Ok(OpDone::Got(record))
             }
             Op::Put { key, value, lease, expect } => {

@@ -9,8 +9,7 @@ use quorate_types::Refusal;
 use quorate_types::kv::{AGENTS, KvRecord, segment};
 use quorate_types::limits::{AGENT_KEYS_BYTES_MAX, AGENT_KEYS_MAX};
 
-use super::{MAKE_ROOM, weight};
-use crate::Ledger;
+use super::{Kv, MAKE_ROOM, weight};
 
 /// Key counts and bytes of agents' keys, by namespace and partition key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,15 +41,15 @@ impl Shares {
     }
 }
 
-impl Ledger {
-    /// Checks that an agent may write a value of `bytes` bytes to one of its keys.
-    ///
-    /// # Errors
-    /// `Full` if the write would exceed `AGENT_KEYS_MAX` or `AGENT_KEYS_BYTES_MAX`.
-    pub fn kv_check_share(&self, namespace: &str, key: &str, bytes: usize) -> Result<(), Refusal> {
-        let kv = &self.shard.kv;
-        let (keys, all) = kv.shares.of(namespace, key);
-        let before = kv.kept(namespace, key).map(|kept| weight(&kept.record));
+impl Kv {
+    pub(crate) fn check_quota(
+        &self,
+        namespace: &str,
+        key: &str,
+        bytes: usize,
+    ) -> Result<(), Refusal> {
+        let (keys, all) = self.shares.of(namespace, key);
+        let before = self.kept(namespace, key).map(|kept| weight(&kept.record));
         let given = u64::try_from(key.len() + bytes).unwrap_or(u64::MAX);
         let taken = before.unwrap_or(0);
         let is_over = given > taken && all - taken + given > AGENT_KEYS_BYTES_MAX;

@@ -10,7 +10,6 @@ use quorate_types::kv::{
 };
 
 use super::{Kept, Kv, Lease, Seat, lease, weight};
-use crate::Ledger;
 
 /// The maximum number of items on a page.
 const PAGE_MAX: usize = 1000;
@@ -44,6 +43,72 @@ impl Room {
 }
 
 impl Kv {
+    pub(crate) fn read(&self, read: &KvRead, as_of: Revision) -> Result<KvFound, Refusal> {
+        match read {
+            KvRead::Get { namespace, key } => {
+                check_key(key)?;
+                let record = self.kept(namespace, key).map(|kept| kept.record.clone());
+                Ok(KvFound::Get(record, as_of))
+            }
+            KvRead::Range { namespace, prefix, cursor, limit } => {
+                check_prefix(prefix)?;
+                let page = self.range(namespace, prefix, cursor.as_deref(), *limit, as_of);
+                Ok(KvFound::Range(page))
+            }
+            KvRead::Lease(id) => {
+                let found = self.leases.get(id).map(|lease| self.describe(lease));
+                found.map(KvFound::Lease).ok_or_else(|| lease::missing(*id))
+            }
+            KvRead::Leases { namespace, after, limit } => {
+                let leases = self.leases_after(namespace, *after).take(page_of(*limit));
+                Ok(KvFound::Leases(leases.map(|lease| self.describe(lease)).collect()))
+            }
+            KvRead::Seat { namespace, kind, name } => {
+                check_key(name)?;
+                let at = (*kind, Arc::from(name.as_str()));
+                let seat = self.seat_at(namespace, &at).map(|seat| info(seat));
+                let free =
+                    || SeatInfo { kind: *kind, name: at.1, holder: None, waiting: Vec::new() };
+                Ok(KvFound::Seat(seat.unwrap_or_else(free), as_of))
+            }
+            KvRead::Seats { namespace, kind, cursor, limit } => {
+                Ok(KvFound::Seats(self.seats(namespace, *kind, cursor.as_deref(), *limit)))
+            }
+        }
+    }
+
+    pub(crate) fn changes(
+        &self,
+        watch: &KvWatch,
+        limit: usize,
+        as_of: Revision,
+    ) -> Result<Changes, Refusal> {
+        match &watch.subject {
+            Subject::Key(key) | Subject::Seat(_, key) => check_key(key)?,
+            Subject::Prefix(prefix) => check_prefix(prefix)?,
+        }
+        let Some(after) = watch.after else {
+            return Ok(Changes { changes: Vec::new(), seen: as_of });
+        };
+        if after < self.counters.forgotten && !self.faults.compaction_untold {
+            return Err(Refusal::Compacted(format!("the change history after revision {after}")));
+        }
+        let mut room = Room::of(limit);
+        let mut changes = Vec::new();
+        for change in self.window.after(&watch.namespace, &watch.subject, after) {
+            if !room.takes(RECORD_BYTES + shown_bytes(&change.what)) {
+                let seen =
+                    changes.last().map_or(after, |last: &quorate_types::kv::Change| last.revision);
+                return Ok(Changes { changes, seen });
+            }
+            if self.faults.changes_skipped {
+                changes.clear();
+            }
+            changes.push(change);
+        }
+        Ok(Changes { changes, seen: after.max(as_of) })
+    }
+
     /// The keys with a prefix, in order, optionally starting after a key.
     pub(super) fn under<'a>(
         &'a self,
@@ -173,116 +238,6 @@ fn info(seat: &Seat) -> SeatInfo {
         name: Arc::clone(&seat.name),
         holder: Some(seat.holder.of.clone()),
         waiting: seat.waiting.iter().map(|waiter| waiter.lease).collect(),
-    }
-}
-
-/// Keys, leases and locks.
-impl Ledger {
-    /// Reads keys, leases or locks as of this state.
-    ///
-    /// # Errors
-    /// `NotFound` for a missing lease. `Invalid` or `Across` for an invalid key or prefix.
-    pub fn kv_read(&self, read: &KvRead) -> Result<KvFound, Refusal> {
-        let kv = &self.shard.kv;
-        let as_of = Revision::end_of(self.index);
-        match read {
-            KvRead::Get { namespace, key } => {
-                check_key(key)?;
-                let record = kv.kept(namespace, key).map(|kept| kept.record.clone());
-                Ok(KvFound::Get(record, as_of))
-            }
-            KvRead::Range { namespace, prefix, cursor, limit } => {
-                check_prefix(prefix)?;
-                let page = kv.range(namespace, prefix, cursor.as_deref(), *limit, as_of);
-                Ok(KvFound::Range(page))
-            }
-            KvRead::Lease(id) => {
-                let found = kv.leases.get(id).map(|lease| kv.describe(lease));
-                found.map(KvFound::Lease).ok_or_else(|| lease::missing(*id))
-            }
-            KvRead::Leases { namespace, after, limit } => {
-                let leases = kv.leases_after(namespace, *after).take(page_of(*limit));
-                Ok(KvFound::Leases(leases.map(|lease| kv.describe(lease)).collect()))
-            }
-            KvRead::Seat { namespace, kind, name } => {
-                check_key(name)?;
-                let at = (*kind, Arc::from(name.as_str()));
-                let seat = kv.seat_at(namespace, &at).map(|seat| info(seat));
-                let free =
-                    || SeatInfo { kind: *kind, name: at.1, holder: None, waiting: Vec::new() };
-                Ok(KvFound::Seat(seat.unwrap_or_else(free), as_of))
-            }
-            KvRead::Seats { namespace, kind, cursor, limit } => {
-                Ok(KvFound::Seats(kv.seats(namespace, *kind, cursor.as_deref(), *limit)))
-            }
-        }
-    }
-
-    /// Returns the changes after the watch's revision, or none if the watch has no revision.
-    ///
-    /// # Errors
-    /// `Compacted` if the change log no longer reaches back to the revision. `Invalid` or `Across`
-    /// for an invalid key or prefix.
-    pub fn kv_changes(&self, watch: &KvWatch, limit: usize) -> Result<Changes, Refusal> {
-        match &watch.subject {
-            Subject::Key(key) | Subject::Seat(_, key) => check_key(key)?,
-            Subject::Prefix(prefix) => check_prefix(prefix)?,
-        }
-        let (kv, as_of) = (&self.shard.kv, Revision::end_of(self.index));
-        let Some(after) = watch.after else {
-            return Ok(Changes { changes: Vec::new(), seen: as_of });
-        };
-        if after < kv.counters.forgotten && !kv.faults.compaction_untold {
-            return Err(Refusal::Compacted(format!("the change history after revision {after}")));
-        }
-        let mut room = Room::of(limit);
-        let mut changes = Vec::new();
-        for change in kv.window.after(&watch.namespace, &watch.subject, after) {
-            if !room.takes(RECORD_BYTES + shown_bytes(&change.what)) {
-                let seen =
-                    changes.last().map_or(after, |last: &quorate_types::kv::Change| last.revision);
-                return Ok(Changes { changes, seen });
-            }
-            if kv.faults.changes_skipped {
-                changes.clear();
-            }
-            changes.push(change);
-        }
-        Ok(Changes { changes, seen: after.max(as_of) })
-    }
-
-    /// The revision of the latest change. If it is unchanged, watchers have nothing new to read.
-    pub fn kv_newest(&self) -> Option<Revision> {
-        self.shard.kv.window.newest()
-    }
-
-    /// The newest compacted revision. A watcher at an older revision must list again.
-    pub fn kv_forgotten(&self) -> Revision {
-        self.shard.kv.counters.forgotten
-    }
-
-    /// Sets the length limit of the change log. The log is replicated state, so every replica must
-    /// use the same limit.
-    pub fn keeping_changes(mut self, changes_max: usize) -> Self {
-        self.shard.kv.keep_changes(changes_max);
-        self
-    }
-
-    /// The leases from `first` on, with their TTLs in milliseconds.
-    pub fn kv_leases_from(&self, first: LeaseId) -> impl Iterator<Item = (LeaseId, u64)> {
-        let kv = &self.shard.kv;
-        let part = 1 + u64::from(kv.faults.lease_halved);
-        kv.leases.range(first..).map(move |(id, lease)| (*id, lease.ttl_ms / part))
-    }
-
-    /// The number of key-value leases.
-    pub fn kv_lease_count(&self) -> usize {
-        self.shard.kv.leases.len()
-    }
-
-    /// A lease's TTL in milliseconds.
-    pub fn kv_lease_ttl(&self, lease: LeaseId) -> Option<u64> {
-        self.shard.kv.leases.get(&lease).map(|lease| lease.ttl_ms)
     }
 }
 

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::kv::{ClientId, Holder, KvRecord, Revision, SeatKind};
 
-use super::client::{Answered, Client};
-use super::window::Told;
+use super::change_log::Told;
+use super::dedup::{Answered, Client};
 use super::{Counters, Kept, Kv, Lease, Seat, key_mark};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,15 +1,15 @@
 //! Tests of the key-value store: scenarios for each guarantee, and random histories checked against
 //! a model without hashes, indexes or sharing.
 
-mod bounds;
+mod blob_refs;
+mod dedup;
 mod digests;
+mod guarantees;
 mod histories;
+mod limits;
 mod model;
-mod named;
 mod pages;
-mod promises;
 mod reads;
-mod repeats;
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ impl Store {
     pub(super) fn pass(&mut self, span: Duration) {
         let until = self.now + span;
         while self.now < until {
-            self.now = until.min(self.now + super::client::STEP_MAX);
+            self.now = until.min(self.now + super::dedup::STEP_MAX);
             self.apply(ShardCommand::KvExpire(Vec::new()));
         }
     }

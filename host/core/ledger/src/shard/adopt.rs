@@ -3,12 +3,11 @@
 
 use quorate_types::{AgentId, EventKind, Incarnation, Index, PolicyEpoch, TaskId, Token};
 
-use super::{Adopted, AdoptedPolicy, Moment, Shard};
-use crate::SLOT_BALANCER;
-use crate::bounds::clip;
-use crate::command::{AgentAdoption, PolicyAdoption, Standing};
+use super::{Adopted, AdoptedPolicy, Shard};
+use crate::command::{AgentAdoption, PolicyAdoption, SLOT_BALANCER, Standing};
+use crate::entry::Moment;
+use crate::limits::{LEAP, clip};
 use crate::outcome::Outcome;
-use crate::rebirth::LEAP;
 use crate::set_hash::Mark;
 
 impl Shard {

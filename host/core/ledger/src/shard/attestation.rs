@@ -12,10 +12,11 @@ use quorate_proof::finding::is_signed;
 use quorate_types::finding::{Failure, Finding, Found};
 use quorate_types::{Digest, EventKind, NodeId, Payload, Refusal, TaskId, Token};
 
-use super::{Moment, Shard, Step};
-use crate::bounds::check_payload;
-use crate::outcome::Outcome;
-use crate::record::{Lease, Setback, Stage, Task};
+use super::Shard;
+use super::task::{Lease, Setback, Stage, Task};
+use crate::entry::Moment;
+use crate::limits::check_payload;
+use crate::outcome::{CommandResult, Outcome};
 
 /// Failed or lost attempts allowed per node.
 const TRIES: u32 = 3;
@@ -74,7 +75,7 @@ impl Shard {
         token: Token,
         (found, signature): (Found, [Digest; 2]),
         events: &mut Vec<EventKind>,
-    ) -> Step {
+    ) -> CommandResult {
         let task = self.find(id)?;
         let is_said = task.found.iter().any(|finding| finding.token == token);
         if is_said || task.failed == Some(token) {

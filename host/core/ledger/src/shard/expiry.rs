@@ -4,10 +4,11 @@
 
 use quorate_types::{EventKind, TaskId, Time};
 
-use super::{Moment, Shard};
-use crate::bounds::SWEEP_MAX;
+use super::Shard;
+use super::task::Stage;
+use crate::entry::Moment;
+use crate::limits::SWEEP_MAX;
 use crate::outcome::Outcome;
-use crate::record::Stage;
 
 impl Shard {
     pub(super) fn sweep(&mut self, at: Moment, events: &mut Vec<EventKind>) -> Outcome {

@@ -10,7 +10,7 @@ use imbl::{OrdMap, OrdSet};
 
 use quorate_types::{AgentId, Digest, Payload, TaskId, TaskState, Time, Wanted};
 
-use crate::record::{Nonce, Task};
+use super::task::{Nonce, Task};
 
 /// The waiting tasks that have the same requirements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

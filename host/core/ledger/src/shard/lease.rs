@@ -8,12 +8,12 @@ use quorate_types::rng::Rng;
 use quorate_types::view::Decision;
 use quorate_types::{EventKind, Payload, PolicyEpoch, Refusal, Retry, TaskId, TaskState, Token};
 
-use super::{Decided, Moment, Shard, Step};
-use crate::SLOT_BALANCER;
-use crate::bounds::{EPOCHS_MAX, LOST_MAX, check_payload, clip};
-use crate::command::Assignment;
-use crate::outcome::{Outcome, Unassigned};
-use crate::record::{Lease, Stage, Task};
+use super::task::{Lease, Stage, Task};
+use super::{Decided, Shard};
+use crate::command::{Assignment, SLOT_BALANCER};
+use crate::entry::Moment;
+use crate::limits::{EPOCHS_MAX, LOST_MAX, check_payload, clip};
+use crate::outcome::{CommandResult, Outcome, Unassigned};
 
 impl Shard {
     pub(super) fn assign(
@@ -100,7 +100,7 @@ impl Shard {
         token: Token,
         result: Payload,
         events: &mut Vec<EventKind>,
-    ) -> Step {
+    ) -> CommandResult {
         let task = self.find(id)?;
         if matches!(task.stage, Stage::Completed { token: ended, .. } if ended == token) {
             return Ok(Outcome::Done);
@@ -143,7 +143,7 @@ impl Shard {
         error: String,
         retry: bool,
         events: &mut Vec<EventKind>,
-    ) -> Step {
+    ) -> CommandResult {
         let task = self.find(id)?;
         if task.failed == Some(token) {
             return Ok(Outcome::Done);
@@ -260,7 +260,12 @@ impl Shard {
         }
     }
 
-    pub(super) fn cancel(&mut self, at: Moment, id: TaskId, events: &mut Vec<EventKind>) -> Step {
+    pub(super) fn cancel(
+        &mut self,
+        at: Moment,
+        id: TaskId,
+        events: &mut Vec<EventKind>,
+    ) -> CommandResult {
         let task = self.find(id)?;
         match task.state() {
             TaskState::Queued | TaskState::Leased | TaskState::Retrying

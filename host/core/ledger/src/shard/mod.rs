@@ -10,11 +10,12 @@
 //! which readers of the log rely on as the boundary between epochs.
 
 mod adopt;
+mod attestation;
+mod expiry;
 mod index;
 mod lease;
 mod submit;
-mod sweep;
-mod vouch;
+pub(crate) mod task;
 
 use std::sync::Arc;
 
@@ -26,21 +27,15 @@ use quorate_types::{
     Token,
 };
 
-use crate::bounds::Bounds;
+use self::task::Task;
 use crate::command::ShardCommand;
+use crate::entry::Moment;
 use crate::kv::Kv;
-use crate::outcome::Outcome;
-use crate::record::Task;
+use crate::limits::Bounds;
+use crate::outcome::{CommandResult, Outcome};
 use crate::set_hash::{Mark, SetHash, canonical};
 
 pub(crate) use index::Places;
-
-/// The ledger time and log index of the entry being applied.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
-    pub(crate) now: Time,
-    pub(crate) index: Index,
-}
 
 /// An agent's latest incarnation, as adopted by the shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,8 +109,6 @@ pub(crate) struct Shard {
     bounds: Bounds,
     faults: Faults,
 }
-
-type Step = Result<Outcome, Refusal>;
 
 impl Shard {
     pub(crate) fn new(group: GroupId, faults: &Faults, bounds: Bounds) -> Self {
@@ -221,21 +214,21 @@ impl Shard {
         }
     }
 
-    fn store_agent(&mut self, adopted: Adopted) {
+    pub(crate) fn store_agent(&mut self, adopted: Adopted) {
         self.sum.add(Mark::of("adopted-agent", &adopted));
         if let Some(before) = self.agents.insert(adopted.agent, adopted) {
             self.sum.remove(Mark::of("adopted-agent", &before));
         }
     }
 
-    fn store_policy(&mut self, adopted: AdoptedPolicy) {
+    pub(crate) fn store_policy(&mut self, adopted: AdoptedPolicy) {
         self.sum.add(Mark::of("adopted-policy", &adopted));
         if let Some(before) = self.policies.insert(adopted.slot.clone(), adopted) {
             self.sum.remove(Mark::of("adopted-policy", &before));
         }
     }
 
-    fn store_decided(&mut self, decided: Decided) {
+    pub(crate) fn store_decided(&mut self, decided: Decided) {
         self.sum.add(Mark::of("decided", &decided));
         if let Some(before) = self.decided.insert(decided.epoch, decided) {
             self.sum.remove(Mark::of("decided", &before));
@@ -261,13 +254,6 @@ impl Shard {
         self.decided.values().for_each(|decided| sum.add(Mark::of("decided", decided)));
         sum
     }
-}
-
-/// Restoring a shard from a snapshot, one record at a time.
-impl Shard {
-    pub(crate) fn restore_counters(&mut self, counters: Counters) {
-        self.counters = counters;
-    }
 
     /// Restores a task. Returns false if its id is already present.
     pub(crate) fn restore_task(&mut self, mut task: Task) -> bool {
@@ -281,17 +267,5 @@ impl Shard {
             self.places.forget_keys();
         }
         true
-    }
-
-    pub(crate) fn restore_agent(&mut self, adopted: Adopted) {
-        self.store_agent(adopted);
-    }
-
-    pub(crate) fn restore_policy(&mut self, adopted: AdoptedPolicy) {
-        self.store_policy(adopted);
-    }
-
-    pub(crate) fn restore_decided(&mut self, decided: Decided) {
-        self.store_decided(decided);
     }
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use quorate_types::view::Submitted;
 use quorate_types::{Digest, EventKind, Refusal, Submission, TaskId, TaskSpec, Time};
 
-use super::{Moment, Shard};
-use crate::bounds::{BUSY_RETRY_MS, check_task};
+use super::Shard;
+use super::task::{Nonce, Stage, Task};
+use crate::entry::Moment;
+use crate::limits::{BUSY_RETRY_MS, check_task};
 use crate::outcome::Outcome;
-use crate::record::{Nonce, Stage, Task};
 use crate::set_hash::digest_of;
 
 /// The digest of a specification, which stands for it in the task's hash.

@@ -12,7 +12,7 @@ use quorate_types::{
     TaskState, Time, Token, Wanted,
 };
 
-use crate::bounds::DECISIONS_MAX;
+use crate::limits::DECISIONS_MAX;
 use crate::set_hash::{Canon, Canonical, Mark, canonical};
 
 /// A task's state, with the data specific to that state.

@@ -11,11 +11,11 @@ use quorate_proof::members::{Genesis, Members};
 use quorate_types::council::{Followed, Heed};
 use quorate_types::{EventKind, PolicyEpoch, Refusal, cbor};
 
-use crate::ledger::SLOT_BALANCER;
-use crate::library::{Item, Place};
-use crate::outcome::Outcome;
-use crate::shard::Moment;
-use crate::system::{Policy, Step, System};
+use super::plugin_registry::{Item, Place};
+use super::{Policy, System};
+use crate::command::SLOT_BALANCER;
+use crate::entry::Moment;
+use crate::outcome::{CommandResult, Outcome};
 
 /// Builds a denial. The audit log stores the text, so it must be the same in every release.
 fn denied(why: &str) -> Refusal {
@@ -24,7 +24,12 @@ fn denied(why: &str) -> Refusal {
 
 impl System {
     /// Verifies a council decision and applies it.
-    pub(crate) fn heed(&mut self, at: Moment, heed: &Heed, events: &mut Vec<EventKind>) -> Step {
+    pub(crate) fn heed(
+        &mut self,
+        at: Moment,
+        heed: &Heed,
+        events: &mut Vec<EventKind>,
+    ) -> CommandResult {
         let decision = read(heed).ok_or_else(|| denied("it is no decision"))?;
         let known = self.members().cloned();
         let known =

@@ -17,29 +17,15 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::{EventKind, GroupId, NodeId, Refusal};
 
-use crate::bounds::check_member_text;
-use crate::command::Reservation;
-use crate::outcome::Outcome;
+use super::{Node, System};
+use crate::command::{Reservation, RosterMember};
+use crate::entry::Moment;
+use crate::limits::check_member_text;
+use crate::outcome::{CommandResult, Outcome};
 use crate::set_hash::{Canon, Canonical, Mark, canonical};
-use crate::shard::Moment;
-use crate::system::{Node, System};
 
 /// The maximum cluster size. Gossip lists all members in one frame, and no transport dials more.
 const MEMBERS_MAX: usize = 64;
-
-/// A member of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RosterMember {
-    /// The node's id.
-    pub id: NodeId,
-    /// A display name.
-    pub name: String,
-    /// The libp2p peer id of the node's key. Proving possession of the key authenticates the node.
-    pub peer: String,
-    /// The listen address, in the transport's format.
-    pub address: String,
-}
 
 /// The cluster's members and voter reservations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +96,14 @@ impl Roster {
         NodeId(self.last_id.0 + 1)
     }
 
+    /// The list's contribution to the digest, which is empty until the list is seeded.
+    pub(crate) fn marks(&self) -> impl Iterator<Item = Mark> {
+        let reserved = self.reserved.iter().map(|(group, voters)| {
+            Mark::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))
+        });
+        self.begun().then(|| reserved.chain([Mark::of("roster", self)])).into_iter().flatten()
+    }
+
     fn begin(&mut self, members: Vec<RosterMember>) -> Result<(), Refusal> {
         for member in members {
             self.last_id = self.last_id.max(member.id);
@@ -178,7 +172,7 @@ impl Roster {
 }
 
 impl System {
-    pub(crate) fn seed_members(&mut self, members: Vec<RosterMember>) -> Result<Outcome, Refusal> {
+    pub(crate) fn seed_members(&mut self, members: Vec<RosterMember>) -> CommandResult {
         if self.roster.begun() {
             return Ok(Outcome::Done);
         }
@@ -188,7 +182,7 @@ impl System {
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn admit_member(&mut self, member: RosterMember) -> Result<Outcome, Refusal> {
+    pub(crate) fn admit_member(&mut self, member: RosterMember) -> CommandResult {
         self.expect_roster()?;
         let mut roster = Roster::clone(&self.roster);
         roster.admit(member)?;
@@ -204,7 +198,7 @@ impl System {
         at: Moment,
         id: NodeId,
         events: &mut Vec<EventKind>,
-    ) -> Result<Outcome, Refusal> {
+    ) -> CommandResult {
         self.expect_roster()?;
         if id > self.roster.last_id || id.0 == 0 {
             return Err(Refusal::NotFound(format!("node {id}")));
@@ -236,7 +230,7 @@ impl System {
     }
 
     /// Replaces a group's reservation.
-    pub(crate) fn reserve_voters(&mut self, reservation: Reservation) -> Result<Outcome, Refusal> {
+    pub(crate) fn reserve_voters(&mut self, reservation: Reservation) -> CommandResult {
         self.expect_roster()?;
         let Reservation { group, voters } = reservation;
         if let Some(strange) = voters.iter().find(|voter| self.roster.get(**voter).is_none()) {
@@ -274,15 +268,5 @@ impl System {
             return Ok(());
         }
         Err(Refusal::Conflict("the member list is not committed yet; try again".to_owned()))
-    }
-}
-
-impl Roster {
-    /// The list's contribution to the digest, which is empty until the list is seeded.
-    pub(crate) fn marks(&self) -> impl Iterator<Item = Mark> {
-        let reserved = self.reserved.iter().map(|(group, voters)| {
-            Mark::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))
-        });
-        self.begun().then(|| reserved.chain([Mark::of("roster", self)])).into_iter().flatten()
     }
 }

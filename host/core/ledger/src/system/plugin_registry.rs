@@ -12,20 +12,18 @@ use serde::{Deserialize, Serialize};
 
 use quorate_proof::members::Members;
 use quorate_types::plugin::{
-    AuditEntry, Library, LibraryChange, PluginOrigin, Publisher, PublisherKey, Release, Trust,
-    Version,
+    AuditEntry, LibraryChange, PluginOrigin, Publisher, PublisherKey, Release, Trust, Version,
 };
 use quorate_types::text::printable;
 use quorate_types::{Digest, EventKind, Index, Refusal, cbor};
 
-use crate::bounds::{FEATURE_LEVEL_CAPABILITIES, check_member_text, clip};
+use super::{System, council};
 use crate::command::{AuditNote, SystemCommand};
-use crate::council;
-use crate::ledger::Ledger;
-use crate::outcome::Outcome;
+use crate::entry::Moment;
+use crate::feature_level::FEATURE_LEVEL_CAPABILITIES;
+use crate::limits::{check_member_text, clip};
+use crate::outcome::{CommandResult, Outcome};
 use crate::set_hash::{Canon, Canonical, canonical};
-use crate::shard::Moment;
-use crate::system::{Step, System};
 
 /// Trusted publishers: the people and teams whose plugins a cluster runs.
 const PUBLISHERS_MAX: usize = 64;
@@ -78,12 +76,6 @@ impl Canonical for PublisherKey {
     }
 }
 
-impl Canonical for Version {
-    fn write(&self, canon: &mut Canon) {
-        self.0.iter().for_each(|number| number.write(canon));
-    }
-}
-
 canonical!(Publisher { key, name, grants });
 canonical!(Release { name, version, publisher, digest, size });
 canonical!(PluginOrigin { publisher, name, version });
@@ -109,7 +101,7 @@ impl System {
         at: Moment,
         change: LibraryChange,
         events: &mut Vec<EventKind>,
-    ) -> Step {
+    ) -> CommandResult {
         match change {
             LibraryChange::Trust(publisher) => {
                 check_member_text("the publisher's name", &publisher.name)?;
@@ -236,7 +228,7 @@ impl System {
     }
 
     /// Appends a completed or denied operation to the audit log.
-    pub(crate) fn note(&mut self, at: Moment, note: AuditNote) -> Step {
+    pub(crate) fn note(&mut self, at: Moment, note: AuditNote) -> CommandResult {
         let AuditNote { act, subject, denied } = note;
         let (index, at) = (at.index, at.now);
         let line = |text: String| printable(&clip(text));
@@ -285,6 +277,14 @@ impl System {
         trust
     }
 
+    pub(crate) fn audit_log(&self, most: usize) -> Vec<AuditEntry> {
+        let entries = self.library.range(AUDIT).rev().take(most);
+        let entry = |item: &Item| {
+            if let Item::Audit(entry) = item { Some(entry.clone()) } else { None }
+        };
+        entries.filter_map(|(_place, item)| entry(item)).collect()
+    }
+
     pub(crate) fn releases(&self) -> impl Iterator<Item = &Release> {
         self.library.values().filter_map(|item| as_release(item))
     }
@@ -292,30 +292,6 @@ impl System {
 
 fn as_release(item: &Item) -> Option<&Release> {
     if let Item::Release(release) = item { Some(release) } else { None }
-}
-
-/// The plugin registry and the audit log.
-impl Ledger {
-    /// The trusted publishers and newest versions, against which nodes verify plugins.
-    pub fn trust(&self) -> Trust {
-        self.system.trust()
-    }
-
-    /// The trusted publishers, the stored releases and the council that the cluster follows.
-    pub fn library(&self) -> Library {
-        let releases = self.system.releases().cloned().collect();
-        let council = self.system.followed();
-        Library { publishers: self.system.trust().publishers, releases, council }
-    }
-
-    /// Returns the latest audit entries, newest first.
-    pub fn audit(&self, most: usize) -> Vec<AuditEntry> {
-        let entries = self.system.library.range(AUDIT).rev().take(most);
-        let entry = |item: &Item| {
-            if let Item::Audit(entry) = item { Some(entry.clone()) } else { None }
-        };
-        entries.filter_map(|(_place, item)| entry(item)).collect()
-    }
 }
 
 /// Returns the audit entry for a command that changes the cluster's configuration or plugins.

@@ -12,16 +12,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::plugin::PluginOrigin;
-use quorate_types::rollout::{Limits, Plan, Stage, Step as Line, Turn, share_text};
+use quorate_types::rollout::{Limits, Plan, Stage, Step, Turn, share_text};
 use quorate_types::{Digest, EventKind, GroupId, Index, PolicyEpoch, Refusal, Time};
 
-use crate::bounds::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_STAGES, check_plan, clip};
-use crate::command::{Advance, AuditNote, Offer, Revert};
-use crate::ledger::SLOT_BALANCER;
-use crate::outcome::Outcome;
+use super::{Policy, System};
+use crate::command::{Advance, AuditNote, Offer, Revert, SLOT_BALANCER};
+use crate::entry::Moment;
+use crate::feature_level::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_STAGES};
+use crate::limits::{check_plan, clip};
+use crate::outcome::{CommandResult, Outcome};
 use crate::set_hash::{Canon, Canonical, canonical};
-use crate::shard::Moment;
-use crate::system::{Policy, Step, System};
 
 /// Entries in a slot's history. The oldest are evicted first.
 const LINES_MAX: usize = 64;
@@ -69,7 +69,7 @@ pub struct Course {
     /// The policy that a rollback restores.
     pub before: Option<Policy>,
     /// Past rollout events, oldest first.
-    pub steps: Vec<Line>,
+    pub steps: Vec<Step>,
 }
 
 impl Canonical for Turn {
@@ -88,7 +88,7 @@ impl Canonical for Turn {
 canonical!(Stage { share_ppm, span_ms });
 canonical!(Limits { error_ppm, p99_percent, traps });
 canonical!(Plan { stages, soak_ms, limits });
-canonical!(Line { index, at, turn, name, digest, epoch, note });
+canonical!(Step { index, at, turn, name, digest, epoch, note });
 canonical!(Course { slot, given, rollout, before, steps });
 
 impl Canonical for Rollout {
@@ -134,7 +134,7 @@ impl Course {
     fn note(&mut self, at: Moment, turn: Turn, policy: &Policy, note: String) -> EventKind {
         let Policy { slot, name, digest, epoch, .. } = policy.clone();
         let (index, at) = (at.index, at.now);
-        self.steps.push(Line { index, at, turn, name: name.clone(), digest, epoch, note });
+        self.steps.push(Step { index, at, turn, name: name.clone(), digest, epoch, note });
         let step = word(turn).to_owned();
         EventKind::Policy { slot, name, epoch, step, group: GroupId::SYSTEM }
     }
@@ -162,7 +162,12 @@ impl Course {
 
 impl System {
     /// Starts a rollout, or activates the version immediately if the plan has no stages.
-    pub(crate) fn offer(&mut self, at: Moment, offer: Offer, events: &mut Vec<EventKind>) -> Step {
+    pub(crate) fn offer(
+        &mut self,
+        at: Moment,
+        offer: Offer,
+        events: &mut Vec<EventKind>,
+    ) -> CommandResult {
         let Offer { activate, plan, origin } = offer;
         check_plan(&plan)?;
         let policy = self.next_version(at, activate)?;
@@ -225,7 +230,7 @@ impl System {
         at: Moment,
         Advance { slot, epoch, stage }: Advance,
         events: &mut Vec<EventKind>,
-    ) -> Step {
+    ) -> CommandResult {
         let mut course = self.course_of(&slot);
         let rollout = course.rollout.as_mut().filter(|rollout| rollout.policy.epoch == epoch);
         let Some(rollout) = rollout else { return Err(over(&slot, epoch)) };
@@ -247,7 +252,7 @@ impl System {
                 None => self.enter(at, &mut course, events),
             }
         }
-        let came = course.steps.last().map(|Line { name, turn, note, .. }| {
+        let came = course.steps.last().map(|Step { name, turn, note, .. }| {
             format!("{name} ({epoch}) in slot {slot}: {} {note}", word(*turn)).trim_end().to_owned()
         });
         self.store_course(course);
@@ -266,7 +271,7 @@ impl System {
         at: Moment,
         Revert { slot, epoch, reason, measured }: Revert,
         events: &mut Vec<EventKind>,
-    ) -> Step {
+    ) -> CommandResult {
         let mut course = self.course_of(&slot);
         let turn = if measured { Turn::RolledBack } else { Turn::Withdrawn };
         if let Some(rollout) = course.rollout.take()

@@ -13,9 +13,9 @@ use quorate_types::{
 };
 
 use super::fixture::{N1, World, agent, member, text};
-use crate::library::Item;
-use crate::record::{Lease, Setback, Stage, Task};
 use crate::set_hash::{Canonical, digest_of};
+use crate::shard::task::{Lease, Setback, Stage, Task};
+use crate::system::plugin_registry::Item;
 use crate::{Course, Policy, Rebirth, Reservation, Rollout, SystemCommand};
 
 /// Asserts that the record and each changed copy of it all have different hashes.

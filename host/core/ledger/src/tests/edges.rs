@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_types::{Faults, Incarnation, NodeId, Refusal, TaskSpec, TaskState, Time, Timeouts};
 
 use super::fixture::{World, assignment, member, task};
-use crate::bounds::Bounds;
+use crate::limits::Bounds;
 use crate::set_hash::digest_of;
 use crate::{
     AgentAdoption, Outcome, RosterMember, ShardCommand, Standing, SystemCommand, Unassigned,

@@ -8,7 +8,7 @@ use quorate_types::{
 };
 
 use super::fixture::{N1, World, activation, agent, assignment, complete, fail, member, task};
-use crate::bounds::FEATURE_LEVEL_FIRST;
+use crate::feature_level::FEATURE_LEVEL_FIRST;
 use crate::{
     AgentAdoption, ApplyError, Command, Ledger, NodeDown, NodeUp, PolicyAdoption, RestoreError,
     RetireAgent, SetCapabilities, ShardCommand, Standing, SystemCommand,

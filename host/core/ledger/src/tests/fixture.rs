@@ -9,7 +9,7 @@ use quorate_types::{
     NodeId, Payload, PolicyEpoch, Refusal, Submission, TaskId, TaskSpec, TaskState, Time, Token,
 };
 
-use crate::bounds::Bounds;
+use crate::limits::Bounds;
 use crate::{
     Activate, Applied, Assignment, Command, Ledger, NodeUp, Outcome, RosterMember, SLOT_BALANCER,
     ShardCommand, SystemCommand, Unassigned, Views,

@@ -6,7 +6,8 @@ use quorate_types::kv::{
 use quorate_types::{Faults, Index, NodeId, Refusal, TaskState, Token};
 
 use super::fixture::{N1, World, agent, complete, member, task};
-use crate::rebirth::{LEAP, Rebirth};
+use crate::generation_reset::Rebirth;
+use crate::limits::LEAP;
 use crate::{Command, Ledger, Outcome, ShardCommand, SystemCommand};
 
 fn rebirth(ids: &[u64], ids_given: u64) -> Rebirth {

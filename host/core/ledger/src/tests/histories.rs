@@ -12,7 +12,7 @@ use quorate_types::{
 
 use super::fixture::{activation, agent, assignment, complete, fail, task, text};
 use super::oracle::Oracle;
-use crate::bounds::Bounds;
+use crate::limits::Bounds;
 use crate::{
     Command, Ledger, NodeDown, NodeUp, RetireAgent, SLOT_BALANCER, ShardCommand, SystemCommand,
 };

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use quorate_types::{Faults, GroupId, Index, NodeId, Refusal, Time};
 
 use super::fixture::{World, activation, member, task};
-use crate::bounds::{Bounds, FEATURE_LEVEL_KNOWN};
+use crate::feature_level::FEATURE_LEVEL_KNOWN;
+use crate::limits::Bounds;
 use crate::{
     ApplyError, Command, Ledger, Outcome, Reservation, RestoreError, ShardCommand, SystemCommand,
 };

@@ -10,7 +10,7 @@ use quorate_types::limits::{KV_ACTS_MAX, KV_OPEN_MAX, KV_VALUE_BYTES_MAX};
 
 use super::{SPACE, Store, nonce, put};
 use crate::kv::KvBounds;
-use crate::kv::client::{SILENT_MAX, STEP_MAX};
+use crate::kv::dedup::{SILENT_MAX, STEP_MAX};
 use crate::{Outcome, ShardCommand};
 
 fn key(key: u128) -> Option<Nonce> {

@@ -8,9 +8,9 @@ use quorate_types::kv::{
 use quorate_types::{Index, Refusal, Time, Token};
 
 use super::nonce;
-use crate::kv::client::Answered;
-use crate::kv::seat::{Seat, Waiter};
-use crate::kv::window::Told;
+use crate::kv::change_log::Told;
+use crate::kv::dedup::Answered;
+use crate::kv::lock::{Seat, Waiter};
 use crate::kv::{Kept, key_mark};
 use crate::tests::digests::assert_apart;
 

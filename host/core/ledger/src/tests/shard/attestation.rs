@@ -10,7 +10,7 @@ use quorate_types::{
     Token,
 };
 
-use super::fixture::{World, agent, assignment, complete, task, text};
+use crate::tests::fixture::{World, agent, assignment, complete, task, text};
 use crate::{
     Assignment, FEATURE_LEVEL_COMPARED, Ledger, Outcome, SLOT_BALANCER, ShardCommand,
     SystemCommand, Unassigned,
@@ -157,7 +157,7 @@ fn nobody_speaks_for_another_or_twice() {
     };
     let other = ShardCommand::Vouch { task, token, found: Ok(text("other")), signature };
     trio.world.refusal(other);
-    trio.world.refusal(super::fixture::fail(task, token, false));
+    trio.world.refusal(crate::tests::fixture::fail(task, token, false));
     let vouch = trio.vouch(token, "true", 1);
     trio.world.apply(vouch);
     assert_eq!(trio.lease(1, Some(witness(1))), Err(Unassigned::Witness), "already attested");

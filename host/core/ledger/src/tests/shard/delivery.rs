@@ -7,10 +7,10 @@ use quorate_types::{
     AgentSpec, EventKind, Faults, Payload, PolicyEpoch, Refusal, Retry, TaskSpec, TaskState, Token,
 };
 
-use super::fixture::{
+use crate::limits::{Bounds, EPOCHS_MAX, LOST_MAX};
+use crate::tests::fixture::{
     N1, World, activation, agent, assignment, complete, fail, states, task, text,
 };
-use crate::bounds::{Bounds, EPOCHS_MAX, LOST_MAX};
 use crate::{Outcome, SLOT_BALANCER, ShardCommand, SystemCommand, Unassigned};
 
 #[test]

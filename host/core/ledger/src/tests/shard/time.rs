@@ -6,8 +6,8 @@ use quorate_types::door::TaskFilter;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Digest, Faults, Payload, TaskSpec, TaskState, Time, Timeouts};
 
-use super::fixture::{World, complete, states, task, text};
-use crate::bounds::{Bounds, SWEEP_MAX};
+use crate::limits::{Bounds, SWEEP_MAX};
+use crate::tests::fixture::{World, complete, states, task, text};
 use crate::{Outcome, ShardCommand};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -9,9 +9,9 @@ use quorate_types::plugin::LibraryChange;
 use quorate_types::rollout::{Plan, Stage};
 use quorate_types::{Digest, Faults, NodeId, PolicyEpoch, Refusal, cbor};
 
-use super::fixture::{World, activation, member};
-use super::library::world_at;
-use crate::rebirth::Rebirth;
+use super::plugin_registry::world_at;
+use crate::generation_reset::Rebirth;
+use crate::tests::fixture::{World, activation, member};
 use crate::{
     Activate, Advance, FEATURE_LEVEL_COUNCIL, Ledger, Offer, Outcome, Revert, SLOT_BALANCER,
     SystemCommand,

@@ -2,7 +2,7 @@
 
 use quorate_types::{EventKind, Faults, Incarnation, NodeId, Refusal};
 
-use super::fixture::{N1, World, agent, member};
+use crate::tests::fixture::{N1, World, agent, member};
 use crate::{Ledger, NodeUp, Outcome, RosterMember, SystemCommand};
 
 fn seed(ids: &[u64]) -> SystemCommand {

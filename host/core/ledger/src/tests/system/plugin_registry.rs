@@ -6,8 +6,8 @@ use quorate_types::plugin::{LibraryChange, PluginOrigin, Publisher, PublisherKey
 use quorate_types::rollout::{Plan, Stage};
 use quorate_types::{Digest, Faults, PolicyEpoch, Refusal};
 
-use super::fixture::{World, activation, member};
-use crate::bounds::FEATURE_LEVEL_STAGES;
+use crate::feature_level::FEATURE_LEVEL_STAGES;
+use crate::tests::fixture::{World, activation, member};
 use crate::{
     AuditNote, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_LIBRARY, Ledger, Offer, Outcome,
     SLOT_BALANCER, SystemCommand,

@@ -7,8 +7,9 @@ use quorate_types::{
     Digest, EventKind, Faults, Incarnation, NodeId, PolicyEpoch, Refusal, TaskState,
 };
 
-use super::fixture::{N1, World, agent, complete, states, task};
-use crate::bounds::{Bounds, FEATURE_LEVEL_LIBRARY, FEATURE_LEVEL_SLOTS};
+use crate::feature_level::{FEATURE_LEVEL_LIBRARY, FEATURE_LEVEL_SLOTS};
+use crate::limits::Bounds;
+use crate::tests::fixture::{N1, World, agent, complete, states, task};
 use crate::{
     Activate, AgentAdoption, ApplyError, Command, FEATURE_LEVEL_CAPABILITIES, Ledger, NodeDown,
     NodeUp, Outcome, RetireAgent, SetCapabilities, ShardCommand, Standing, SystemCommand,
@@ -218,7 +219,7 @@ fn what_was_read_before_a_record_is_passed_over() {
     let node = world.start(N1, 1);
     let (agent, first) = world.register(agent("worker", N1, node, &["x"]));
     let stale = world.ledger.clone();
-    world.register(super::fixture::agent("worker", N1, node, &["x"]));
+    world.register(crate::tests::fixture::agent("worker", N1, node, &["x"]));
     world.adopt();
     let second = Incarnation(first.0 + 1);
     assert_eq!(world.ledger.assignable(agent), Some(second));

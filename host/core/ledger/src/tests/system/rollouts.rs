@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_types::rollout::{Limits, Plan, Stage, Turn};
 use quorate_types::{Digest, EventKind, Faults, PolicyEpoch, Refusal};
 
-use super::fixture::{World, activation};
+use crate::tests::fixture::{World, activation};
 use crate::{
     Advance, Course, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_ROLLOUTS, Ledger, Offer, Outcome,
     Revert, SLOT_BALANCER, SystemCommand,

@@ -1,0 +1,43 @@
+//! Feature levels: the versions of the replicated rules that a cluster can agree on.
+
+/// The feature level of a new cluster.
+pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
+
+/// The highest feature level that this binary supports.
+///
+/// | level | adds |
+/// |---|---|
+/// | 1 | everything that predates feature levels |
+/// | 2 | voter reservations: a current or future voter cannot be removed |
+/// | 3 | staged policy rollouts, with monitoring and rollback |
+/// | 4 | trusted publishers, the plugin registry and the audit log |
+/// | 5 | 1,024 slots instead of 64 |
+/// | 6 | hosted agents change capabilities without a new incarnation; only an activated version blocks downgrades; rollbacks stay longer in the history; an offered version must match the registered component |
+/// | 7 | an audit entry for each rollout stage |
+/// | 8 | council decisions, which can pin a slot's policy |
+/// | 9 | comparison of the results of deterministic tasks |
+pub const FEATURE_LEVEL_KNOWN: u32 = 9;
+
+/// The level that adds voter reservations.
+pub const FEATURE_LEVEL_RESERVES: u32 = 2;
+
+/// The level that adds staged rollouts.
+pub const FEATURE_LEVEL_ROLLOUTS: u32 = 3;
+
+/// The level that adds the plugin registry and the audit log.
+pub const FEATURE_LEVEL_LIBRARY: u32 = 4;
+
+/// The level that raises the slot limit.
+pub(crate) const FEATURE_LEVEL_SLOTS: u32 = 5;
+
+/// The level that lets a running agent change its capabilities.
+pub const FEATURE_LEVEL_CAPABILITIES: u32 = 6;
+
+/// The level that audits rollout stages.
+pub(crate) const FEATURE_LEVEL_STAGES: u32 = 7;
+
+/// The level that adds council decisions.
+pub const FEATURE_LEVEL_COUNCIL: u32 = quorate_types::council::FEATURE_LEVEL;
+
+/// The level that adds comparison of attested results.
+pub const FEATURE_LEVEL_COMPARED: u32 = 9;

@@ -1,0 +1,5 @@
+//! Tests of the shard state machine.
+
+mod attestation;
+mod delivery;
+mod time;
