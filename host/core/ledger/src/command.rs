@@ -76,8 +76,10 @@ pub enum SystemCommand {
     /// Rolls a policy version back. Requires feature level 3.
     RevertPolicy(Revert),
     /// Changes the trusted publishers or the registered plugins. Requires feature level 4.
+    // RENAME: ChangeRegistry
     ChangeLibrary(LibraryChange),
     /// Appends a denied operation to the audit log. Requires feature level 4.
+    // RENAME: Audit
     Note(AuditNote),
     /// Changes a hosted agent's capabilities. Requires feature level 6.
     SetCapabilities(SetCapabilities),
@@ -123,6 +125,7 @@ pub enum ShardCommand {
         result: Payload,
     },
     /// Ends an attempt of a task whose results are compared. Requires feature level 9.
+    // RENAME: Attest
     Vouch {
         /// The task.
         task: TaskId,
@@ -168,14 +171,14 @@ pub enum ShardCommand {
     Sweep,
     /// Executes requests on keys, leases and locks. Returns `Outcome::Kv`, in the same order.
     Kv(Vec<KvRequest>),
-    /// Expires key-value leases that had no keepalive for their TTL, skipping any that already
-    /// ended.
+    /// Expires key-value leases that had no keepalive for their TTL, unless they already ended.
     KvExpire(Vec<LeaseId>),
 }
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: ClusterMember
 pub struct RosterMember {
     /// The node's id.
     pub id: NodeId,
@@ -286,6 +289,8 @@ pub struct Offer {
 #[serde(deny_unknown_fields)]
 pub struct AuditNote {
     /// The attempted operation.
+    #[serde(rename = "act")]
+    // RENAME: operation
     pub act: String,
     /// The operation's target.
     pub subject: String,
@@ -317,6 +322,8 @@ pub struct Revert {
     /// The reason to record.
     pub reason: String,
     /// Whether measurements triggered the rollback, rather than an operator.
+    #[serde(rename = "measured")]
+    // RENAME: automatic
     pub measured: bool,
 }
 
@@ -339,22 +346,28 @@ pub struct Assignment {
     /// The number of eligible agents.
     pub candidates: u32,
     /// The chosen agent's load, as the policy saw it.
+    #[serde(rename = "reading")]
+    // RENAME: load
     pub reading: LoadReading,
     /// The lease's term, in milliseconds.
     pub term_ms: u64,
     /// The node that must sign the result, if results are compared. Requires feature level 9.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
+    // RENAME: attester
     pub witness: Option<Witness>,
 }
 
 /// The status that a shard records for an agent's incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+// RENAME: AdoptedStatus
 pub enum Standing {
     /// The incarnation may hold leases.
     Live,
     /// The incarnation has ended and has no successor.
     Retired,
     /// The system state machine has evicted the agent, so the shard drops it too.
+    #[serde(rename = "Forgotten")]
+    // RENAME: Evicted
     Forgotten,
 }
 
@@ -367,6 +380,8 @@ pub struct AgentAdoption {
     /// The incarnation. The shard ignores it if it has adopted a newer one.
     pub incarnation: Incarnation,
     /// The incarnation's status.
+    #[serde(rename = "standing")]
+    // RENAME: status
     pub standing: Standing,
     /// The reason recorded on requeued leases.
     pub reason: String,

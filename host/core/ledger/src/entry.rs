@@ -52,7 +52,7 @@ const VERSION: u16 = 1;
 
 /// The ledger time and log index of the entry being applied.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
+pub(crate) struct ApplyAt {
     pub(crate) now: Time,
     pub(crate) index: Index,
 }

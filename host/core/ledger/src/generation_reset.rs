@@ -11,20 +11,22 @@
 use quorate_types::{GroupId, Incarnation, Index, NodeId, Token};
 
 use crate::command::{AuditNote, RosterMember};
-use crate::entry::Moment;
+use crate::entry::ApplyAt;
 use crate::ledger::Ledger;
 use crate::limits::LEAP;
 use crate::shard::Shard;
 use crate::system::members::Roster;
-use crate::system::plugin_registry::Place;
+use crate::system::plugin_registry::ItemKey;
 use crate::system::{Agent, Node, Retired, System};
 
 /// The parameters of a new generation.
 #[derive(Clone, Debug)]
+// RENAME: GenerationReset
 pub struct Rebirth {
     /// The new member list.
     pub members: Vec<RosterMember>,
     /// The highest node id already used. Ids up to this one are not reused.
+    // RENAME: max_node_id
     pub ids_given: NodeId,
     /// The reason recorded on the ended leases, agents and nodes.
     pub reason: String,
@@ -33,31 +35,32 @@ pub struct Rebirth {
 impl Ledger {
     /// Turns this state, whose log ended at `last`, into the first state of a new generation. The
     /// new index is `last + GENERATION_GAP`.
-    pub fn reborn(mut self, last: Index, rebirth: &Rebirth) -> Self {
+    // RENAME: reset_generation
+    pub fn reborn(mut self, last: Index, reset: &Rebirth) -> Self {
         assert!(self.index <= last, "the state is ahead of its log");
         self.index = Index(last.0 + LEAP);
-        let at = Moment { now: self.time, index: self.index };
+        let at = ApplyAt { now: self.time, index: self.index };
         if self.group() == GroupId::SYSTEM {
-            self.system.reborn(at, rebirth);
+            self.system.reset_generation(at, reset);
         }
-        self.shard.reborn(at, &rebirth.reason);
+        self.shard.reset_generation(at, &reset.reason);
         self
     }
 }
 
 impl System {
-    fn reborn(&mut self, at: Moment, rebirth: &Rebirth) {
-        let Rebirth { members, ids_given, reason } = rebirth;
-        self.store_roster(Roster::of(members.clone(), *ids_given));
+    fn reset_generation(&mut self, at: ApplyAt, reset: &Rebirth) {
+        let Rebirth { members, ids_given, reason } = reset;
+        self.store_member_list(Roster::of(members.clone(), *ids_given));
         self.counters.agents += LEAP;
         // The council may be lost or belong to another cluster. Dropping it gives away nothing,
         // because an operator who can reset the generation already controls the cluster.
         if let Some(followed) = self.followed() {
-            self.forget_item(&Place::Members);
+            self.remove_item(&ItemKey::Members);
             let subject = format!("{}: its slots are free", followed.council.short());
             let note = AuditNote { act: "forget council".to_owned(), subject, denied: None };
-            let noted = self.note(at, note);
-            assert!(noted.is_ok(), "appending to the audit log cannot fail");
+            let audited = self.audit(at, note);
+            assert!(audited.is_ok(), "appending to the audit log cannot fail");
         }
         for node in self.nodes.clone().values() {
             let down = Some(node.down.clone().unwrap_or_else(|| reason.clone()));
@@ -65,8 +68,8 @@ impl System {
             self.store_node(Node { incarnation, down, ..Node::clone(node) });
         }
         for agent in self.agents.clone().values() {
-            let now = || Retired { at: at.now, reason: reason.clone() };
-            let retired = Some(agent.retired.clone().unwrap_or_else(now));
+            let retired_now = || Retired { at: at.now, reason: reason.clone() };
+            let retired = Some(agent.retired.clone().unwrap_or_else(retired_now));
             let incarnation = Incarnation(agent.incarnation.0 + LEAP);
             self.store_agent(Agent { incarnation, retired, ..Agent::clone(agent) });
         }
@@ -74,16 +77,16 @@ impl System {
 }
 
 impl Shard {
-    fn reborn(&mut self, at: Moment, reason: &str) {
+    fn reset_generation(&mut self, at: ApplyAt, reason: &str) {
         self.counters.tasks += LEAP;
         self.counters.token = Token(self.counters.token.0 + LEAP);
         // Task watchers must list again, so these events are discarded.
-        let mut unheard = Vec::new();
+        let mut discarded = Vec::new();
         for (id, token) in self.held_leases() {
-            let lost = self.lose(at, id, token, reason, &mut unheard);
+            let lost = self.lose(at, id, token, reason, &mut discarded);
             assert!(lost.is_some(), "the indexed lease of {id} is missing");
         }
         self.retire_recorded();
-        self.kv.reborn(at);
+        self.kv.reset_generation(at);
     }
 }

@@ -6,11 +6,11 @@ use quorate_types::{AgentId, Digest, Faults, GroupId, Index, Layout, Role, Time}
 use crate::command::{
     AgentAdoption, Command, PolicyAdoption, ShardCommand, Standing, SystemCommand,
 };
-use crate::entry::Moment;
+use crate::entry::ApplyAt;
 use crate::feature_level::FEATURE_LEVEL_KNOWN;
-use crate::limits::{ADOPTIONS_MAX, Bounds};
+use crate::limits::{ADOPTIONS_MAX, Limits};
 use crate::outcome::{Applied, ApplyError};
-use crate::set_hash::{Mark, SetHash};
+use crate::set_hash::{RecordHash, SetHash};
 use crate::shard::Shard;
 use crate::system::System;
 
@@ -33,17 +33,18 @@ impl Ledger {
     }
 
     /// Creates the empty state of `group`.
+    // RENAME: for_group
     pub fn of(layout: Layout, group: GroupId, faults: &Faults) -> Self {
         let role = layout.role(group);
-        Self { role, ..Self::with_bounds(group, faults, Bounds::default()) }
+        Self { role, ..Self::with_limits(group, faults, Limits::default()) }
     }
 
-    pub(crate) fn with_bounds(group: GroupId, faults: &Faults, bounds: Bounds) -> Self {
+    pub(crate) fn with_limits(group: GroupId, faults: &Faults, limits: Limits) -> Self {
         Self {
             index: Index(0),
             time: Time::ZERO,
-            system: System::new(bounds),
-            shard: Shard::new(group, faults, bounds),
+            system: System::new(limits),
+            shard: Shard::new(group, faults, limits),
             role: Role::Both,
             known: faults.feature_level_known.unwrap_or(FEATURE_LEVEL_KNOWN),
         }
@@ -54,8 +55,8 @@ impl Ledger {
     /// # Errors
     /// After any error, the state is unchanged and the node must stop.
     pub fn apply(&mut self, index: Index, entry: &[u8]) -> Result<Applied, ApplyError> {
-        let again = index == self.index && self.shard.kv.faults.applied_twice;
-        if index <= self.index && !again {
+        let duplicate = index == self.index && self.shard.kv.faults.applied_twice;
+        if index <= self.index && !duplicate {
             return Err(ApplyError::Order { last: self.index, got: index });
         }
         let (command, stamp) = Command::decode(entry)?;
@@ -74,10 +75,10 @@ impl Ledger {
         if level > self.feature_level() && matches!(command, Command::System(_)) {
             return Err(ApplyError::Early { level, agreed: self.feature_level() });
         }
-        self.admit(&command)?;
+        self.check_role(&command)?;
         self.index = index;
         self.advance(stamp);
-        let at = Moment { now: self.time, index };
+        let at = ApplyAt { now: self.time, index };
         Ok(match command {
             Command::System(command) => self.apply_system(at, command),
             Command::Shard(command) => self.apply_shard(at, command),
@@ -85,7 +86,7 @@ impl Ledger {
     }
 
     /// Checks that this group runs the state machine that the command is for.
-    fn admit(&self, command: &Command) -> Result<(), ApplyError> {
+    fn check_role(&self, command: &Command) -> Result<(), ApplyError> {
         match (self.role, command) {
             (Role::Both, _)
             | (Role::System, Command::System(_))
@@ -94,13 +95,13 @@ impl Ledger {
         }
     }
 
-    fn apply_system(&mut self, at: Moment, command: SystemCommand) -> Applied {
+    fn apply_system(&mut self, at: ApplyAt, command: SystemCommand) -> Applied {
         let mut events = Vec::new();
         let outcome = self.system.apply(at, command, &mut events);
         Applied { outcome, events }
     }
 
-    fn apply_shard(&mut self, at: Moment, command: ShardCommand) -> Applied {
+    fn apply_shard(&mut self, at: ApplyAt, command: ShardCommand) -> Applied {
         let mut events = Vec::new();
         let outcome = self.shard.apply(at, command, &mut events);
         Applied { outcome, events }
@@ -109,9 +110,9 @@ impl Ledger {
     /// Advances ledger time. The time never goes back: a leader with a slow clock only pauses it.
     pub(crate) fn advance(&mut self, stamp: Time) {
         if stamp > self.time {
-            self.shard.kv.pass(stamp.since(self.time));
+            self.shard.kv.advance_clock(stamp.since(self.time));
             self.time = stamp;
-            self.shard.follow(stamp);
+            self.shard.advance(stamp);
         }
     }
 
@@ -136,6 +137,7 @@ impl Ledger {
     }
 
     /// The highest feature level that this binary supports.
+    // RENAME: supported_level
     pub const fn knows_level(&self) -> u32 {
         self.known
     }
@@ -152,8 +154,8 @@ impl Ledger {
 
     fn digest_with(&self, system: SetHash, shard: SetHash) -> Digest {
         let mut sum = system;
-        sum.join(shard);
-        sum.add(Mark::of("ledger", &(self.group(), self.index, self.time)));
+        sum.merge(shard);
+        sum.add(RecordHash::of("ledger", &(self.group(), self.index, self.time)));
         sum.digest()
     }
 
@@ -168,8 +170,8 @@ impl Ledger {
         if from < shard.counters.adopted_from {
             return commands;
         }
-        let lost = shard.agents.keys().filter(|agent| !system.agents.contains_key(*agent));
-        let agents = system.agents.keys().chain(lost);
+        let evicted = shard.agents.keys().filter(|agent| !system.agents.contains_key(*agent));
+        let agents = system.agents.keys().chain(evicted);
         let agents = agents.filter_map(|agent| adoption(system, shard, *agent));
         let agents: Vec<_> = agents.take(ADOPTIONS_MAX).collect();
         if !agents.is_empty() {

@@ -30,8 +30,7 @@ pub(crate) const DECISIONS_MAX: usize = 16;
 /// Policy epochs with an assignment count. The oldest epoch is evicted first.
 pub(crate) const EPOCHS_MAX: usize = 64;
 
-/// Records that one `Sweep` expires or purges. Each takes a few microseconds, so later entries see
-/// no noticeable delay.
+/// Records that one `Sweep` expires or purges. At microseconds each, later entries barely wait.
 pub(crate) const SWEEP_MAX: usize = 1024;
 
 /// The retry delay for a `Busy` error, in milliseconds: enough for a few hundred completions.
@@ -39,6 +38,7 @@ pub(crate) const BUSY_RETRY_MS: u64 = 500;
 
 /// The amount added to each counter by a generation reset. This covers eight days of lost history
 /// at 100,000 entries a second. A 48-bit id allows 4,096 resets.
+// RENAME: GENERATION_GAP
 pub const LEAP: u64 = 1 << 36;
 
 const NAME_BYTES_MAX: usize = 128;
@@ -49,7 +49,7 @@ const SLOTS_PER_AGENT_MAX: u32 = 10_000;
 const ATTEMPTS_MAX: u32 = 1000;
 const RETENTION_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 /// At this limit, a task runs up to eleven times.
-const LIARS_MAX: u8 = 5;
+const BYZANTINE_MAX: u8 = 5;
 const STAGES_MAX: usize = 16;
 const STAGE_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 /// The size limit of a policy's configuration.
@@ -57,10 +57,9 @@ const CONFIG_BYTES_MAX: usize = 64 << 10;
 
 /// Capacity limits. Only tests use values other than the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Bounds {
+pub(crate) struct Limits {
     /// Registered agents, including retired ones. At the limit, the longest-retired agent is
-    /// evicted; if none is retired, registration fails. 64 Ki records of under 1 KiB stay below 64
-    /// MiB.
+    /// evicted, or registration fails if there is none. At under 1 KiB each, they fit in 64 MiB.
     pub(crate) agents_max: usize,
     /// Unfinished tasks: ten seconds' worth at 10,000 completions a second. More get `Busy`.
     pub(crate) open_max: usize,
@@ -72,7 +71,7 @@ pub(crate) struct Bounds {
     pub(crate) finished_bytes_max: u64,
 }
 
-impl Default for Bounds {
+impl Default for Limits {
     fn default() -> Self {
         Self {
             agents_max: 1 << 16,
@@ -85,7 +84,7 @@ impl Default for Bounds {
 }
 
 /// Validates a text field of a member, a publisher or a plugin.
-pub(crate) fn check_member_text(what: &str, value: &str) -> Result<(), Refusal> {
+pub(crate) fn check_name(what: &str, value: &str) -> Result<(), Refusal> {
     name(what, value)
 }
 
@@ -113,7 +112,7 @@ pub fn check_task(spec: &TaskSpec) -> Result<(), Refusal> {
         name("a label", label)?;
         (value.len() <= TEXT_BYTES_MAX)
             .then_some(())
-            .ok_or_else(|| long(&format!("label `{label}`"), value.len(), TEXT_BYTES_MAX))?;
+            .ok_or_else(|| too_large(&format!("label `{label}`"), value.len(), TEXT_BYTES_MAX))?;
     }
     if !(1..=ATTEMPTS_MAX).contains(&spec.retry.attempts_max) {
         return invalid(format!("retry.attempts_max must be from 1 to {ATTEMPTS_MAX}"));
@@ -122,12 +121,12 @@ pub fn check_task(spec: &TaskSpec) -> Result<(), Refusal> {
         return invalid("retry.jitter_ppm must be from 0 to 1000000".to_owned());
     }
     if spec.liars_max > 0 && !spec.deterministic {
-        let why = "liars_max requires a task that is declared `deterministic`";
-        return invalid(why.to_owned());
+        let reason = "liars_max requires a task that is declared `deterministic`";
+        return invalid(reason.to_owned());
     }
-    if spec.liars_max > LIARS_MAX {
+    if spec.liars_max > BYZANTINE_MAX {
         return invalid(format!(
-            "liars_max is {}; it must be from 0 to {LIARS_MAX}",
+            "liars_max is {}; it must be from 0 to {BYZANTINE_MAX}",
             spec.liars_max
         ));
     }
@@ -158,7 +157,7 @@ pub fn check_agent(spec: &AgentSpec) -> Result<(), Refusal> {
 pub fn check_payload(what: &str, payload: &Payload) -> Result<(), Refusal> {
     match payload {
         Payload::Inline(bytes) if bytes.len() > INLINE_BYTES_MAX => {
-            Err(long(&format!("{what} (inline)"), bytes.len(), INLINE_BYTES_MAX))
+            Err(too_large(&format!("{what} (inline)"), bytes.len(), INLINE_BYTES_MAX))
         }
         Payload::Blob { size, .. } if *size > BLOB_BYTES_MAX => Err(Refusal::TooLarge {
             what: format!("{what} (blob)"),
@@ -174,7 +173,7 @@ pub(crate) fn check_policy(policy: &Activate) -> Result<(), Refusal> {
     name("name", &policy.name)?;
     text("world", &policy.world)?;
     if policy.config.len() > CONFIG_BYTES_MAX {
-        return Err(long("config", policy.config.len(), CONFIG_BYTES_MAX));
+        return Err(too_large("config", policy.config.len(), CONFIG_BYTES_MAX));
     }
     Ok(())
 }
@@ -193,8 +192,8 @@ pub fn check_plan(plan: &Plan) -> Result<(), Refusal> {
     if plan.stages.iter().any(|stage| stage.share_ppm > WHOLE_PPM) {
         return invalid("a stage's share of calls must be at most 100%".to_owned());
     }
-    let spans = plan.stages.iter().map(|stage| stage.span_ms).chain([plan.soak_ms]);
-    if spans.max().is_some_and(|longest| longest > STAGE_MS_MAX) {
+    let durations = plan.stages.iter().map(|stage| stage.span_ms).chain([plan.soak_ms]);
+    if durations.max().is_some_and(|longest| longest > STAGE_MS_MAX) {
         return invalid("a stage or soak period must last at most 7 days".to_owned());
     }
     Ok(())
@@ -227,14 +226,14 @@ fn bounded(what: &str, value: &str, limit: usize) -> Result<(), Refusal> {
     if value.is_empty() {
         return invalid(format!("{what} must not be empty"));
     }
-    if value.len() > limit { Err(long(what, value.len(), limit)) } else { Ok(()) }
+    if value.len() > limit { Err(too_large(what, value.len(), limit)) } else { Ok(()) }
 }
 
 fn invalid(reason: String) -> Result<(), Refusal> {
     Err(Refusal::Invalid(reason))
 }
 
-fn long(what: &str, got: usize, limit: usize) -> Refusal {
+fn too_large(what: &str, got: usize, limit: usize) -> Refusal {
     let bytes = |count| u64::try_from(count).unwrap_or(u64::MAX);
     Refusal::TooLarge { what: what.to_owned(), got: bytes(got), limit: bytes(limit) }
 }

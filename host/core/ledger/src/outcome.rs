@@ -39,6 +39,8 @@ pub enum Outcome {
         /// The number of tasks dead-lettered for passing their deadline or queue timeout.
         dead: u32,
         /// The number of finished tasks purged.
+        #[serde(rename = "forgotten")]
+        // RENAME: purged
         forgotten: u32,
         /// Whether work remains at this ledger time, so that the leader should propose again.
         more: bool,
@@ -46,13 +48,17 @@ pub enum Outcome {
     /// One response per request, in response to `Kv`.
     Kv(Vec<KvAnswer>),
     /// The command was rejected. Only the audit log may have changed.
+    #[serde(rename = "Refused")]
+    // RENAME: Rejected
     Refused(Refusal),
 }
 
-pub(crate) type CommandResult = Result<Outcome, Refusal>;
+pub(crate) type StepResult = Result<Outcome, Refusal>;
+pub(crate) type Events = Vec<EventKind>;
 
 /// The reason that an assignment was rejected. The leader then picks again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+// RENAME: AssignError
 pub enum Unassigned {
     /// The task does not exist, or was purged.
     #[error("the task does not exist")]
@@ -77,6 +83,8 @@ pub enum Unassigned {
     },
     /// Results are compared, but the attester is missing or may not run the task again.
     #[error("results are compared, but the attesting node is missing or excluded")]
+    #[serde(rename = "Witness")]
+    // RENAME: Attester
     Witness,
     /// The lease's term is zero.
     #[error("the lease's term is zero")]

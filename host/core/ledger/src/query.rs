@@ -1,5 +1,4 @@
-//! Read-only queries on one group's ledger, used by the assigning leader, lease keepalives and the
-//! API.
+//! Read-only queries on one group's ledger, for the leader, lease keepalives and the API.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,15 +18,14 @@ use quorate_types::{
 
 use crate::command::SLOT_BALANCER;
 use crate::ledger::Ledger;
-use crate::shard::Places;
+use crate::shard::TaskIndex;
 use crate::system::members::Roster;
 use crate::system::rollout::Course;
 use crate::system::{Agent, Node, Policy};
 
 /// The maximum number of tasks on a page.
 const PAGE_MAX: usize = 1000;
-/// The maximum encoded size of a page: a quarter of a frame. A page ends before the first task that
-/// does not fit.
+/// The encoded size limit of a page, a quarter of a frame. A task that does not fit ends the page.
 const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 const _: () = assert!(2 * INLINE_BYTES_MAX < PAGE_BYTES_MAX);
 /// Records scanned per page, so that a selective filter gives short pages rather than slow ones.
@@ -56,8 +54,9 @@ impl Ledger {
     }
 
     /// Returns whether the task once existed and has been purged.
+    // RENAME: was_purged
     pub fn was_forgotten(&self, id: TaskId) -> bool {
-        self.shard.numbered(id) && self.shard.task(id).is_none()
+        self.shard.allocated(id) && self.shard.task(id).is_none()
     }
 
     /// Appends this shard's tasks to a page, in id order. Returns false once the page is full.
@@ -65,27 +64,27 @@ impl Ledger {
         &self,
         filter: &TaskFilter,
         after: Option<TaskId>,
-        room: &mut Room,
+        budget: &mut TaskPageBudget,
         page: &mut TaskPage,
     ) -> bool {
         let namespace = namespace_of(filter);
-        for id in self.shard.places.ids(namespace, filter.state, after) {
-            if room.tasks == 0 || room.scans == 0 {
+        for id in self.shard.indexes.ids(namespace, filter.state, after) {
+            if budget.tasks == 0 || budget.scans == 0 {
                 return false;
             }
-            room.scans -= 1;
+            budget.scans -= 1;
             let wanted = self
                 .shard
                 .task(id)
                 .filter(|task| filter.queue.as_ref().is_none_or(|queue| *queue == task.spec.queue));
             if let Some(view) = wanted.map(|task| task.view()) {
                 let bytes = cbor::encode(&view).len();
-                if bytes > room.bytes && !page.tasks.is_empty() {
+                if bytes > budget.bytes && !page.tasks.is_empty() {
                     // The cursor stays at the previous record.
                     return false;
                 }
-                room.bytes = room.bytes.saturating_sub(bytes);
-                room.tasks -= 1;
+                budget.bytes = budget.bytes.saturating_sub(bytes);
+                budget.tasks -= 1;
                 page.tasks.push(view);
             }
             page.cursor = Some(id.to_string());
@@ -95,56 +94,57 @@ impl Ledger {
 
     /// Counts a namespace's tasks by state, omitting states with no tasks.
     pub fn counts(&self, namespace: &str) -> BTreeMap<TaskState, u64> {
-        let census = self.shard.places.census.get(namespace);
-        let counts = census.into_iter().flat_map(|census| {
-            TaskState::ALL.into_iter().map(|state| (state, Places::count(census.of(state))))
+        let by_state = self.shard.indexes.by_state.get(namespace);
+        let counts = by_state.into_iter().flat_map(|by_state| {
+            TaskState::ALL.into_iter().map(|state| (state, TaskIndex::count(by_state.of(state))))
         });
         counts.filter(|(_state, count)| *count > 0).collect()
     }
 
     /// The namespaces that have tasks.
     pub fn namespaces(&self) -> impl Iterator<Item = &str> {
-        self.shard.places.census.keys().map(Arc::as_ref)
+        self.shard.indexes.by_state.keys().map(Arc::as_ref)
     }
 
     /// The blobs that this group's tasks, slots and releases refer to.
     pub fn blobs(&self) -> impl Iterator<Item = Digest> {
-        self.shard.places.blobs.keys().copied().chain(self.components())
+        self.shard.indexes.blobs.keys().copied().chain(self.components())
     }
 
     /// The components that are active, in a rollout, kept for rollback or stored as releases.
     fn components(&self) -> impl Iterator<Item = Digest> {
-        let courses = self.system.courses.values().flat_map(|course| {
-            let coming = course.rollout.as_ref().map(|rollout| rollout.policy.digest);
-            coming.into_iter().chain(course.before.as_ref().map(|before| before.digest))
+        let rollouts = self.system.rollouts.values().flat_map(|history| {
+            let offered = history.rollout.as_ref().map(|rollout| rollout.policy.digest);
+            offered.into_iter().chain(history.before.as_ref().map(|before| before.digest))
         });
         let now = self.system.policies.values().map(|policy| policy.digest);
         let held = self.system.releases().map(|release| release.digest);
         // The native default has no component.
-        now.chain(courses).chain(held).filter(|digest| *digest != Digest::default())
+        now.chain(rollouts).chain(held).filter(|digest| *digest != Digest::default())
     }
 
     /// The digests that appear in this group's values. Any of them that is a blob must be retained.
+    // RENAME: kv_blob_refs
     pub fn named_by_keys(&self) -> impl Iterator<Item = Digest> {
-        self.shard.kv.named.all()
+        self.shard.kv.blob_refs.all()
     }
 
     /// Returns whether any record of this group refers to the blob.
     pub fn refers_to(&self, blob: &Digest) -> bool {
-        self.shard.places.blobs.contains_key(blob)
-            || self.shard.kv.named.has(blob)
+        self.shard.indexes.blobs.contains_key(blob)
+            || self.shard.kv.blob_refs.contains(blob)
             || self.components().any(|digest| digest == *blob)
     }
 }
 
 /// The remaining capacity of a page of tasks.
-pub(crate) struct Room {
+pub(crate) struct TaskPageBudget {
     pub(crate) tasks: usize,
     pub(crate) bytes: usize,
     pub(crate) scans: usize,
 }
 
-impl Room {
+impl TaskPageBudget {
     pub(crate) fn of(filter: &TaskFilter) -> Self {
         let tasks = usize::try_from(filter.limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
         Self { tasks, bytes: PAGE_BYTES_MAX, scans: SCAN_MAX }
@@ -159,22 +159,23 @@ pub(crate) fn namespace_of(filter: &TaskFilter) -> &str {
 /// Pending work for the leader.
 impl Ledger {
     /// The requirements of each queue that has a task ready at `now`.
+    // RENAME: ready_queues
     pub fn wanted(&self, now: Time) -> impl Iterator<Item = &Arc<Wanted>> {
-        let queues = self.shard.places.queues.iter();
+        let queues = self.shard.indexes.queues.iter();
         queues.filter(move |(_wanted, queue)| queue.is_ready(now)).map(|(wanted, _queue)| wanted)
     }
 
     /// Returns up to `limit` (task, priority) pairs with exactly these requirements that are ready
     /// at `now`, by priority and then by age.
     pub fn ready_tasks(&self, wanted: &Wanted, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
-        let queue = self.shard.places.queues.get(wanted);
+        let queue = self.shard.indexes.queues.get(wanted);
         queue.map_or_else(Vec::new, |queue| queue.ready(now, limit))
     }
 
     /// The earliest time after `now` at which a delayed task becomes ready.
     pub fn next_ready(&self, now: Time) -> Option<Time> {
         let after = (Bound::Excluded((now, TaskId(u64::MAX))), Bound::Unbounded);
-        self.shard.places.wakes.range(after).next().map(|(from, _id)| *from)
+        self.shard.indexes.wakes.range(after).next().map(|(from, _id)| *from)
     }
 
     /// The earliest time at which `Sweep` has work to do.
@@ -198,14 +199,16 @@ impl Ledger {
     }
 
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.
+    // RENAME: attestation
     pub fn finding(&self, task: TaskId, token: Token, found: &Found) -> Option<Finding> {
         let task = self.shard.task(task)?;
-        task.finding(task.lease().filter(|lease| lease.token == token)?, found)
+        task.attestation(task.lease().filter(|lease| lease.token == token)?, found)
     }
 
     /// The token of the lease that produced the task's latest attestation.
+    // RENAME: last_attested_token
     pub fn newest_finding(&self, task: TaskId) -> Option<Token> {
-        self.shard.task(task)?.found.last().map(|finding| finding.token)
+        self.shard.task(task)?.attestations.last().map(|signed| signed.token)
     }
 
     /// Returns whether the task needs matching results from several nodes.
@@ -215,22 +218,21 @@ impl Ledger {
 
     /// All task leases, ordered by agent.
     pub fn leases(&self) -> impl Iterator<Item = LeaseView> {
-        self.shard.places.leases.values().flatten().filter_map(|id| self.lease(*id))
+        self.shard.indexes.leases.values().flatten().filter_map(|id| self.lease(*id))
     }
 
     /// One agent's leases.
     pub fn leases_of(&self, agent: AgentId) -> impl Iterator<Item = LeaseView> {
-        let held = self.shard.places.leases.get(&agent).into_iter().flatten();
+        let held = self.shard.indexes.leases.get(&agent).into_iter().flatten();
         held.filter_map(|id| self.lease(*id))
     }
 
     /// The number of leases that an agent holds.
     pub fn leases_count(&self, agent: AgentId) -> usize {
-        self.shard.places.leases.get(&agent).map_or(0, imbl::OrdSet::len)
+        self.shard.indexes.leases.get(&agent).map_or(0, imbl::OrdSet::len)
     }
 
-    /// The incarnation that assignments to an agent must carry, if the shard has adopted a live
-    /// one.
+    /// The live, adopted incarnation that assignments to the agent must carry, if any.
     pub fn assignable(&self, agent: AgentId) -> Option<Incarnation> {
         self.shard.assignable(agent)
     }
@@ -270,8 +272,9 @@ impl Ledger {
     }
 
     /// The member list. Pointer equality implies that the list is unchanged.
+    // RENAME: member_list
     pub const fn roster(&self) -> &Arc<Roster> {
-        &self.system.roster
+        &self.system.member_list
     }
 
     /// The active policy of a slot.
@@ -280,8 +283,9 @@ impl Ledger {
     }
 
     /// A slot's rollout history. `None` if no version was ever offered to the slot.
+    // RENAME: slot_history
     pub fn course(&self, slot: &str) -> Option<&Course> {
-        self.system.courses.get(slot).map(Arc::as_ref)
+        self.system.rollouts.get(slot).map(Arc::as_ref)
     }
 
     /// The epoch that the shard has adopted for a slot, which assignments must carry.
@@ -310,6 +314,7 @@ impl Ledger {
     }
 
     /// The trusted publishers, the stored releases and the council that the cluster follows.
+    // RENAME: plugin_registry
     pub fn library(&self) -> Library {
         let releases = self.system.releases().cloned().collect();
         let council = self.system.followed();
@@ -343,18 +348,19 @@ impl Ledger {
 
     /// The revision of the latest change. If it is unchanged, watchers have nothing new to read.
     pub fn kv_newest(&self) -> Option<Revision> {
-        self.shard.kv.window.newest()
+        self.shard.kv.change_log.newest()
     }
 
     /// The newest compacted revision. A watcher at an older revision must list again.
+    // RENAME: kv_compacted
     pub fn kv_forgotten(&self) -> Revision {
-        self.shard.kv.counters.forgotten
+        self.shard.kv.counters.compacted
     }
 
-    /// Sets the length limit of the change log. The log is replicated state, so every replica must
-    /// use the same limit.
+    /// Sets the change log's length limit. The log is replicated, so all replicas must agree on it.
+    // RENAME: with_change_log_limit
     pub fn keeping_changes(mut self, changes_max: usize) -> Self {
-        self.shard.kv.keep_changes(changes_max);
+        self.shard.kv.set_change_log_limit(changes_max);
         self
     }
 
@@ -379,6 +385,7 @@ impl Ledger {
     ///
     /// # Errors
     /// `Full` if the write would exceed `AGENT_KEYS_MAX` or `AGENT_KEYS_BYTES_MAX`.
+    // RENAME: kv_check_quota
     pub fn kv_check_share(&self, namespace: &str, key: &str, bytes: usize) -> Result<(), Refusal> {
         self.shard.kv.check_quota(namespace, key, bytes)
     }

@@ -25,16 +25,16 @@ use quorate_types::{
 
 /// The hash of one record as a 256-bit number, least significant limb first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Mark([u64; 4]);
+pub(crate) struct RecordHash([u64; 4]);
 
-impl Mark {
+impl RecordHash {
     /// Hashes `record`, with `kind` for domain separation.
     pub(crate) fn of<T: Canonical + ?Sized>(kind: &str, record: &T) -> Self {
         let Digest(bytes) = digest_of(kind, record);
-        let (words, _rest) = bytes.as_chunks::<8>();
+        let (chunks, _rest) = bytes.as_chunks::<8>();
         let mut limbs = [0; 4];
-        for (limb, word) in limbs.iter_mut().zip(words) {
-            *limb = u64::from_le_bytes(*word);
+        for (limb, addend) in limbs.iter_mut().zip(chunks) {
+            *limb = u64::from_le_bytes(*addend);
         }
         Self(limbs)
     }
@@ -42,10 +42,10 @@ impl Mark {
 
 /// The SHA-256 of a record's canonical bytes.
 pub(crate) fn digest_of<T: Canonical + ?Sized>(kind: &str, record: &T) -> Digest {
-    let mut canon = Canon(Sha256::new());
-    kind.write(&mut canon);
-    record.write(&mut canon);
-    Digest(canon.0.finalize().into())
+    let mut out = HashWriter(Sha256::new());
+    kind.write(&mut out);
+    record.write(&mut out);
+    Digest(out.0.finalize().into())
 }
 
 /// An order-independent digest of a set of record hashes.
@@ -53,10 +53,10 @@ pub(crate) fn digest_of<T: Canonical + ?Sized>(kind: &str, record: &T) -> Digest
 pub(crate) struct SetHash([u64; 4]);
 
 impl SetHash {
-    pub(crate) fn add(&mut self, Mark(mark): Mark) {
+    pub(crate) fn add(&mut self, RecordHash(hash): RecordHash) {
         let mut carry = false;
-        for (limb, word) in self.0.iter_mut().zip(mark) {
-            let (sum, first) = limb.overflowing_add(word);
+        for (limb, addend) in self.0.iter_mut().zip(hash) {
+            let (sum, first) = limb.overflowing_add(addend);
             let (sum, second) = sum.overflowing_add(u64::from(carry));
             *limb = sum;
             carry = first || second;
@@ -64,10 +64,10 @@ impl SetHash {
     }
 
     /// Removes a record that was added earlier.
-    pub(crate) fn remove(&mut self, Mark(mark): Mark) {
+    pub(crate) fn remove(&mut self, RecordHash(hash): RecordHash) {
         let mut borrow = false;
-        for (limb, word) in self.0.iter_mut().zip(mark) {
-            let (rest, first) = limb.overflowing_sub(word);
+        for (limb, addend) in self.0.iter_mut().zip(hash) {
+            let (rest, first) = limb.overflowing_sub(addend);
             let (rest, second) = rest.overflowing_sub(u64::from(borrow));
             *limb = rest;
             borrow = first || second;
@@ -75,33 +75,33 @@ impl SetHash {
     }
 
     /// Adds all records of another set.
-    pub(crate) fn join(&mut self, Self(other): Self) {
-        self.add(Mark(other));
+    pub(crate) fn merge(&mut self, Self(other): Self) {
+        self.add(RecordHash(other));
     }
 
     /// The sum, most significant byte first.
     pub(crate) fn digest(self) -> Digest {
         let mut bytes = [0; 32];
-        for (place, limb) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(self.0.iter().rev()) {
-            *place = limb.to_be_bytes();
+        for (chunk, limb) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(self.0.iter().rev()) {
+            *chunk = limb.to_be_bytes();
         }
         Digest(bytes)
     }
 }
 
-pub(crate) struct Canon(Sha256);
+pub(crate) struct HashWriter(Sha256);
 
 /// A value with a canonical byte encoding for hashing.
 pub(crate) trait Canonical {
-    fn write(&self, canon: &mut Canon);
+    fn write(&self, out: &mut HashWriter);
 }
 
 macro_rules! canonical {
     ($name:ty { $($field:ident),+ $(,)? }) => {
         impl $crate::set_hash::Canonical for $name {
-            fn write(&self, canon: &mut $crate::set_hash::Canon) {
+            fn write(&self, out: &mut $crate::set_hash::HashWriter) {
                 let Self { $($field),+ } = self;
-                $($field.write(canon);)+
+                $($field.write(out);)+
             }
         }
     };
@@ -111,8 +111,8 @@ pub(crate) use canonical;
 macro_rules! big_endian {
     ($($number:ty),+) => {$(
         impl Canonical for $number {
-            fn write(&self, canon: &mut Canon) {
-                canon.0.update(self.to_be_bytes());
+            fn write(&self, out: &mut HashWriter) {
+                out.0.update(self.to_be_bytes());
             }
         }
     )+};
@@ -122,134 +122,134 @@ big_endian!(u8, u16, u32, u64, u128);
 macro_rules! wrapped {
     ($($name:ident),+) => {$(
         impl Canonical for $name {
-            fn write(&self, canon: &mut Canon) {
-                self.0.write(canon);
+            fn write(&self, out: &mut HashWriter) {
+                self.0.write(out);
             }
         }
     )+};
 }
 wrapped!(AgentId, GroupId, Incarnation, Index, NodeId, PolicyEpoch, TaskId, Time, Token, TraceId);
-wrapped!(LeaseId, Mark, Value, Version);
+wrapped!(LeaseId, RecordHash, Value, Version);
 
 fn length(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
 impl Canonical for bool {
-    fn write(&self, canon: &mut Canon) {
-        u8::from(*self).write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        u8::from(*self).write(out);
     }
 }
 
 impl Canonical for [u8] {
-    fn write(&self, canon: &mut Canon) {
-        length(self.len()).write(canon);
-        canon.0.update(self);
+    fn write(&self, out: &mut HashWriter) {
+        length(self.len()).write(out);
+        out.0.update(self);
     }
 }
 
 impl Canonical for str {
-    fn write(&self, canon: &mut Canon) {
-        self.as_bytes().write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        self.as_bytes().write(out);
     }
 }
 
 impl Canonical for String {
-    fn write(&self, canon: &mut Canon) {
-        self.as_str().write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        self.as_str().write(out);
     }
 }
 
 impl Canonical for Bytes {
-    fn write(&self, canon: &mut Canon) {
-        self.as_ref().write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        self.as_ref().write(out);
     }
 }
 
 impl Canonical for Digest {
-    fn write(&self, canon: &mut Canon) {
-        canon.0.update(self.0);
+    fn write(&self, out: &mut HashWriter) {
+        out.0.update(self.0);
     }
 }
 
 impl<T: Canonical + ?Sized> Canonical for Arc<T> {
-    fn write(&self, canon: &mut Canon) {
-        self.as_ref().write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        self.as_ref().write(out);
     }
 }
 
 impl<T: Canonical> Canonical for Option<T> {
-    fn write(&self, canon: &mut Canon) {
-        self.is_some().write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        self.is_some().write(out);
         if let Some(value) = self {
-            value.write(canon);
+            value.write(out);
         }
     }
 }
 
 impl<T: Canonical, const N: usize> Canonical for [T; N] {
-    fn write(&self, canon: &mut Canon) {
-        self.iter().for_each(|item| item.write(canon));
+    fn write(&self, out: &mut HashWriter) {
+        self.iter().for_each(|item| item.write(out));
     }
 }
 
 impl<T: Canonical> Canonical for Vec<T> {
-    fn write(&self, canon: &mut Canon) {
-        length(self.len()).write(canon);
-        self.iter().for_each(|item| item.write(canon));
+    fn write(&self, out: &mut HashWriter) {
+        length(self.len()).write(out);
+        self.iter().for_each(|item| item.write(out));
     }
 }
 
 impl<K: Canonical, V: Canonical> Canonical for BTreeMap<K, V> {
-    fn write(&self, canon: &mut Canon) {
-        length(self.len()).write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        length(self.len()).write(out);
         for (key, value) in self {
-            key.write(canon);
-            value.write(canon);
+            key.write(out);
+            value.write(out);
         }
     }
 }
 
 impl<T: Canonical> Canonical for BTreeSet<T> {
-    fn write(&self, canon: &mut Canon) {
-        length(self.len()).write(canon);
-        self.iter().for_each(|item| item.write(canon));
+    fn write(&self, out: &mut HashWriter) {
+        length(self.len()).write(out);
+        self.iter().for_each(|item| item.write(out));
     }
 }
 
 impl<A: Canonical, B: Canonical> Canonical for (A, B) {
-    fn write(&self, canon: &mut Canon) {
-        self.0.write(canon);
-        self.1.write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        self.0.write(out);
+        self.1.write(out);
     }
 }
 
 impl<A: Canonical, B: Canonical, C: Canonical> Canonical for (A, B, C) {
-    fn write(&self, canon: &mut Canon) {
-        self.0.write(canon);
-        self.1.write(canon);
-        self.2.write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        self.0.write(out);
+        self.1.write(out);
+        self.2.write(out);
     }
 }
 
 impl Canonical for CapabilitySet {
-    fn write(&self, canon: &mut Canon) {
-        length(self.names().len()).write(canon);
-        self.names().iter().for_each(|name| name.write(canon));
+    fn write(&self, out: &mut HashWriter) {
+        length(self.names().len()).write(out);
+        self.names().iter().for_each(|name| name.write(out));
     }
 }
 
 impl Canonical for Payload {
-    fn write(&self, canon: &mut Canon) {
+    fn write(&self, out: &mut HashWriter) {
         match self {
             Self::Inline(bytes) => {
-                0_u8.write(canon);
-                bytes.write(canon);
+                0_u8.write(out);
+                bytes.write(out);
             }
             Self::Blob { digest, size } => {
-                1_u8.write(canon);
-                digest.write(canon);
-                size.write(canon);
+                1_u8.write(out);
+                digest.write(out);
+                size.write(out);
             }
         }
     }
@@ -274,7 +274,7 @@ canonical!(Decision {
 });
 
 impl Canonical for TaskSpec {
-    fn write(&self, canon: &mut Canon) {
+    fn write(&self, out: &mut HashWriter) {
         let Self {
             namespace,
             queue,
@@ -293,21 +293,21 @@ impl Canonical for TaskSpec {
             deterministic,
             liars_max,
         } = self;
-        namespace.write(canon);
-        queue.write(canon);
-        capabilities.write(canon);
-        content_type.write(canon);
-        input.write(canon);
-        priority.write(canon);
-        (*not_before, *deadline).write(canon);
-        timeouts.write(canon);
-        retry.write(canon);
-        idempotency_key.write(canon);
-        labels.write(canon);
-        (*trace, *retention_ms).write(canon);
+        namespace.write(out);
+        queue.write(out);
+        capabilities.write(out);
+        content_type.write(out);
+        input.write(out);
+        priority.write(out);
+        (*not_before, *deadline).write(out);
+        timeouts.write(out);
+        retry.write(out);
+        idempotency_key.write(out);
+        labels.write(out);
+        (*trace, *retention_ms).write(out);
         // Plain tasks omit both fields, so the digest matches that of older feature levels.
         if self.is_compared() {
-            (*deterministic, *liars_max).write(canon);
+            (*deterministic, *liars_max).write(out);
         }
     }
 }
@@ -317,19 +317,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_hash_forgets_order_and_what_was_taken_out() {
-        let marks: Vec<Mark> = (0..64_u64).map(|n| Mark::of("n", &n)).collect();
+    fn set_hash_ignores_order_and_supports_removal() {
+        let hashes: Vec<RecordHash> = (0..64_u64).map(|n| RecordHash::of("n", &n)).collect();
         let (mut up, mut down) = (SetHash::default(), SetHash::default());
-        marks.iter().for_each(|mark| up.add(*mark));
-        marks.iter().rev().for_each(|mark| down.add(*mark));
+        hashes.iter().for_each(|hash| up.add(*hash));
+        hashes.iter().rev().for_each(|hash| down.add(*hash));
         assert_eq!(up, down);
         assert_ne!(up, SetHash::default());
-        marks.iter().for_each(|mark| up.remove(*mark));
+        hashes.iter().for_each(|hash| up.remove(*hash));
         assert_eq!(up, SetHash::default(), "carries and borrows cancel");
     }
 
     #[test]
-    fn equal_bytes_at_other_borders_are_another_record() {
+    fn field_boundaries_affect_digest() {
         let split = |a: &str, b: &str| digest_of("pair", &(a.to_owned(), b.to_owned()));
         assert_ne!(split("ab", "c"), split("a", "bc"));
         assert_ne!(digest_of("a", &1_u64), digest_of("b", &1_u64), "kinds separate hash domains");

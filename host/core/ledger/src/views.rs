@@ -16,8 +16,8 @@ use quorate_types::{
 
 use crate::kv;
 use crate::ledger::Ledger;
-use crate::query::{Room, namespace_of};
-use crate::shard::task::{Stage, Task};
+use crate::query::{TaskPageBudget, namespace_of};
+use crate::shard::task::{Phase, Task};
 use crate::system::members::Roster;
 use crate::system::rollout::Rollout;
 use crate::system::{Agent, Node, Policy};
@@ -37,6 +37,7 @@ impl Views {
     }
 
     /// Creates empty views with injected bugs.
+    // RENAME: with_faults
     pub fn with(layout: Layout, faults: &Faults) -> Self {
         let empty = |group| Arc::new(Ledger::of(layout, group, faults));
         Self { layout, groups: layout.groups().map(empty).collect() }
@@ -93,59 +94,58 @@ impl Views {
     }
 
     /// Returns whether the task once existed and has been purged.
+    // RENAME: was_purged
     pub fn was_forgotten(&self, id: TaskId) -> bool {
         self.shard_of(id).is_some_and(|shard| shard.was_forgotten(id))
     }
 
     /// A task's routing history, and the reason that it is waiting.
+    // RENAME: explain
     pub fn why(&self, id: TaskId) -> Option<Why> {
         let shard = self.shard_of(id)?;
         let task = shard.shard.task(id)?;
         Some(Why {
             task: id,
             trace: task.spec.trace,
-            waits: self.waits(shard, task),
+            waits: self.wait_reason(shard, task),
             decisions: task.decisions.clone(),
         })
     }
 
-    fn waits(&self, shard: &Ledger, task: &Task) -> Option<String> {
+    fn wait_reason(&self, shard: &Ledger, task: &Task) -> Option<String> {
         let from = task.ready_from()?;
         if from > shard.time() {
             let until = from.since(shard.time()).as_millis();
-            return Some(match task.stage {
-                Stage::Retrying { .. } => format!("its next attempt is due in {until} ms"),
-                Stage::Queued
-                | Stage::Leased(_)
-                | Stage::Completed { .. }
-                | Stage::DeadLetter { .. }
-                | Stage::Cancelled { .. } => format!("it may not start for another {until} ms"),
+            return Some(if matches!(task.stage, Phase::Retrying { .. }) {
+                format!("its next attempt is due in {until} ms")
+            } else {
+                format!("it may not start for another {until} ms")
             });
         }
-        let able: Vec<&Agent> = self.agents_for(&task.wanted).collect();
-        if able.is_empty() {
-            return Some(self.nobody_serves(&task.wanted));
+        let eligible: Vec<&Agent> = self.agents_for(&task.wanted).collect();
+        if eligible.is_empty() {
+            return Some(self.no_agent_reason(&task.wanted));
         }
-        let until = if able.iter().any(|agent| self.may_ask(agent)) {
+        let until = if eligible.iter().any(|agent| self.has_capacity(agent)) {
             "to poll for work"
         } else {
             "with free capacity"
         };
-        Some(format!("eligible agents: {}; waiting for one {until}", able.len()))
+        Some(format!("eligible agents: {}; waiting for one {until}", eligible.len()))
     }
 
     /// Returns whether an external agent has free capacity and only needs to poll.
-    fn may_ask(&self, agent: &Agent) -> bool {
+    fn has_capacity(&self, agent: &Agent) -> bool {
         let slots = usize::try_from(agent.spec.slots).unwrap_or(usize::MAX);
         !agent.spec.hosted && self.leases_count(agent.id) < slots
     }
 
-    fn nobody_serves(&self, wanted: &Wanted) -> String {
-        let elsewhere = self.agents().filter(|agent| {
+    fn no_agent_reason(&self, wanted: &Wanted) -> String {
+        let foreign = self.agents().filter(|agent| {
             agent.spec.namespace != wanted.namespace
                 && agent.spec.capabilities.covers(&wanted.capabilities)
         });
-        match elsewhere.count() {
+        match foreign.count() {
             0 => format!("no live agent has {wanted}"),
             others => format!(
                 "no live agent has {wanted}; matching agents in other namespaces, which cannot \
@@ -163,9 +163,9 @@ impl Views {
         let after = after.map_err(|error| Refusal::Invalid(format!("invalid cursor: {error}")))?;
         let counts = self.counts(namespace_of(filter));
         let mut page = TaskPage { counts, ..TaskPage::default() };
-        let mut room = Room::of(filter);
+        let mut budget = TaskPageBudget::of(filter);
         // Each shard's ids precede the next shard's, so one cursor spans all shards.
-        if self.shards().all(|shard| shard.fill_page(filter, after, &mut room, &mut page)) {
+        if self.shards().all(|shard| shard.fill_page(filter, after, &mut budget, &mut page)) {
             page.cursor = None;
         }
         Ok(page)
@@ -196,6 +196,7 @@ impl Views {
     }
 
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.
+    // RENAME: attestation
     pub fn finding(&self, task: TaskId, token: Token, found: &Found) -> Option<Finding> {
         self.shard_of(task)?.finding(task, token, found)
     }
@@ -206,6 +207,7 @@ impl Views {
     }
 
     /// The token of the lease that produced the task's latest attestation.
+    // RENAME: last_attested_token
     pub fn newest_finding(&self, task: TaskId) -> Option<Token> {
         self.shard_of(task)?.newest_finding(task)
     }
@@ -221,6 +223,7 @@ impl Views {
     }
 
     /// The number of leases ever granted to an agent.
+    // RENAME: leases_granted
     pub fn given(&self, agent: AgentId) -> u64 {
         self.shards().map(|shard| shard.shard.given(agent)).sum()
     }
@@ -236,7 +239,7 @@ impl Views {
         let groups = read.groups(self.layout);
         let mut found = groups.iter().filter_map(|group| self.group(*group));
         let first = found.next().unwrap_or_else(|| self.system()).kv_read(read)?;
-        found.try_fold(first, |all, ledger| Ok(kv::joined(read, all, ledger.kv_read(read)?)))
+        found.try_fold(first, |all, ledger| Ok(kv::merge_reads(read, all, ledger.kv_read(read)?)))
     }
 }
 
@@ -260,11 +263,11 @@ impl Views {
     /// The API's view of the live agents that match the filter, without their load.
     pub fn agent_views(&self, filter: &AgentFilter) -> Vec<AgentView> {
         let wanted = CapabilitySet::from(filter.capabilities.clone());
-        let shown = self.agents().filter(|agent| {
+        let matching = self.agents().filter(|agent| {
             filter.namespace.as_ref().is_none_or(|named| *named == agent.spec.namespace)
                 && agent.spec.capabilities.covers(&wanted)
         });
-        let views = shown.map(|agent| AgentView {
+        let views = matching.map(|agent| AgentView {
             id: agent.id,
             incarnation: agent.incarnation,
             spec: agent.spec.clone(),
@@ -280,6 +283,7 @@ impl Views {
     }
 
     /// The member list.
+    // RENAME: member_list
     pub fn roster(&self) -> &Arc<Roster> {
         self.system().roster()
     }
@@ -302,14 +306,14 @@ impl Views {
     /// The API's view of every slot, with `nodes` left empty.
     pub fn policies(&self) -> Vec<PolicyView> {
         let system = &self.system().system;
-        let new = system.courses.keys().filter(|slot| !system.policies.contains_key(*slot));
+        let new = system.rollouts.keys().filter(|slot| !system.policies.contains_key(*slot));
         let new = new.map(|slot| Arc::new(Policy::native(slot)));
         let slots = system.policies.values().cloned().chain(new).map(|policy| {
             let adopted = self.shards().filter_map(|shard| {
                 let index = shard.shard.adopted_index(&policy.slot, policy.epoch)?;
                 Some((shard.group(), index))
             });
-            let course = system.courses.get(&policy.slot);
+            let history = system.rollouts.get(&policy.slot);
             PolicyView {
                 slot: policy.slot.clone(),
                 name: policy.name.clone(),
@@ -319,8 +323,8 @@ impl Views {
                 adopted: adopted.collect(),
                 nodes: BTreeMap::new(),
                 decisions: self.decisions(&policy.slot),
-                rollout: course.and_then(|course| course.rollout.as_ref()).map(rollout_view),
-                history: course.map(|course| course.steps.clone()).unwrap_or_default(),
+                rollout: history.and_then(|history| history.rollout.as_ref()).map(rollout_view),
+                history: history.map(|history| history.steps.clone()).unwrap_or_default(),
             }
         });
         slots.collect()

@@ -2,8 +2,7 @@
 //! stored as a blob with its digest in a value. The blob must last as long as the key.
 //!
 //! Any run of exactly 64 hexadecimal digits counts as a reference, so a value can hold a digest
-//! within other text. The blob's existence is not checked: a number that only looks like a digest
-//! retains nothing.
+//! within other text. Existence is not checked: a number that only looks like one retains nothing.
 
 use imbl::OrdMap;
 
@@ -17,16 +16,16 @@ const STEP: usize = 8;
 /// Reference counts by digest. The keys bound the size: each digest takes 64 bytes in a value, and
 /// about as many here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Named(OrdMap<Digest, u64>);
+pub(crate) struct BlobRefs(OrdMap<Digest, u64>);
 
-impl Named {
-    pub(super) fn refer(&mut self, value: &Value) {
+impl BlobRefs {
+    pub(super) fn add(&mut self, value: &Value) {
         for digest in digests(value) {
             *self.0.entry(digest).or_default() += 1;
         }
     }
 
-    pub(super) fn unrefer(&mut self, value: &Value) {
+    pub(super) fn remove(&mut self, value: &Value) {
         for digest in digests(value) {
             let last = self.0.get_mut(&digest).is_some_and(|count| {
                 *count = count.saturating_sub(1);
@@ -38,7 +37,7 @@ impl Named {
         }
     }
 
-    pub(crate) fn has(&self, digest: &Digest) -> bool {
+    pub(crate) fn contains(&self, digest: &Digest) -> bool {
         self.0.contains_key(digest)
     }
 
@@ -49,7 +48,7 @@ impl Named {
 
 /// A fast filter for values without digests, which are the majority. It samples every `STEP`th
 /// byte, because any run of `DIGITS` digits covers `DIGITS / STEP` consecutive samples.
-fn may_name(bytes: &[u8]) -> bool {
+fn may_contain_digest(bytes: &[u8]) -> bool {
     let mut row = 0;
     bytes.iter().skip(STEP - 1).step_by(STEP).any(|byte| {
         row = if byte.is_ascii_hexdigit() { row + 1 } else { 0 };
@@ -58,7 +57,7 @@ fn may_name(bytes: &[u8]) -> bool {
 }
 
 fn digests(Value(bytes): &Value) -> impl Iterator<Item = Digest> {
-    let some = may_name(bytes).then_some(&bytes[..]).into_iter();
+    let some = may_contain_digest(bytes).then_some(&bytes[..]).into_iter();
     let runs = some.flat_map(|bytes| bytes.split(|byte| !byte.is_ascii_hexdigit()));
     let runs = runs.filter(|run| run.len() == DIGITS);
     runs.filter_map(|run| std::str::from_utf8(run).ok()?.parse().ok())

@@ -18,38 +18,38 @@ use serde::{Deserialize, Serialize};
 use quorate_types::kv::{Act, ClientId, Done, KvAnswer, Nonce, Op, OpDone, SeatStand};
 use quorate_types::{Digest, Refusal, Time, cbor};
 
-use super::{Kv, weight};
-use crate::set_hash::{Canon, Canonical, Mark};
+use super::{Kv, record_size};
+use crate::set_hash::{Canonical, HashWriter, RecordHash};
 
 /// Twice the longest API deadline, within which retries arrive, plus a margin for six clock jumps.
-pub(super) const SILENT_MAX: Duration = Duration::from_secs(660);
+pub(super) const SESSION_TTL: Duration = Duration::from_secs(660);
 /// The most that one entry advances the session clock. A jump of an hour or a day counts as this
 /// much. If entries are further apart, responses are cached for longer.
-pub(super) const STEP_MAX: Duration = Duration::from_secs(10);
+pub(super) const CLOCK_STEP_MAX: Duration = Duration::from_secs(10);
 /// Responses expired per entry, plus two per request so that expiry outpaces growth. The last
 /// session can exceed this by up to 4,096 responses, which take a few milliseconds.
-const FORGOTTEN_MAX: usize = 16;
+const EXPIRED_MAX: usize = 16;
 /// The maximum size of a response, which must fit in a frame between nodes.
-pub(super) const ANSWER_BYTES_MAX: u64 = 1 << 20;
+pub(super) const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 /// The largest response that is cached in full. This limits one client's unacknowledged responses
 /// to about half of the cache.
-pub(super) const KEPT_BYTES_MAX: u64 = 16 << 10;
+pub(super) const CACHED_BYTES_MAX: u64 = 16 << 10;
 /// The memory overhead of a response, excluding its results.
-const ANSWER_BYTES: u64 = 320;
+const RESPONSE_BYTES: u64 = 320;
 /// The memory overhead of a result, excluding its values.
 const OUTCOME_BYTES: u64 = 96;
 
-pub(super) fn too_much() -> Refusal {
+pub(super) fn response_too_large() -> Refusal {
     Refusal::TooLarge {
         what: "the answer to this request so far".to_owned(),
-        got: ANSWER_BYTES_MAX + 1,
-        limit: ANSWER_BYTES_MAX,
+        got: RESPONSE_BYTES_MAX + 1,
+        limit: RESPONSE_BYTES_MAX,
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Answered {
+pub(crate) struct CachedResponse {
     /// The request's nonce, with `below` as the session knew it then.
     pub(crate) nonce: Nonce,
     /// The time on the session clock.
@@ -58,39 +58,40 @@ pub(crate) struct Answered {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) body: Option<Digest>,
     /// Empty if the response was too large to cache.
-    pub(crate) answer: KvAnswer,
+    #[serde(rename = "answer")]
+    pub(crate) response: KvAnswer,
 }
 
-impl Answered {
+impl CachedResponse {
     fn bytes(&self) -> u64 {
-        ANSWER_BYTES + bytes_of(&self.answer)
+        RESPONSE_BYTES + bytes_of(&self.response)
     }
 
-    fn mark(&self) -> Mark {
-        Mark::of("kv-answer", self)
+    fn hash(&self) -> RecordHash {
+        RecordHash::of("kv-answer", self)
     }
 }
 
-fn bytes_of(answer: &KvAnswer) -> u64 {
+fn bytes_of(response: &KvAnswer) -> u64 {
     let one = |outcome: &Result<Done, Refusal>| match outcome {
         Ok(Done::Op(done)) => read_bytes(done),
         Ok(Done::Txn { results, .. }) => {
             results.iter().map(|done| OUTCOME_BYTES + read_bytes(done)).sum()
         }
         Ok(Done::Granted(_) | Done::Revoked | Done::Seat(_)) => 0,
-        Err(refusal) => u64::try_from(refusal.to_string().len()).unwrap_or(u64::MAX),
+        Err(error) => u64::try_from(error.to_string().len()).unwrap_or(u64::MAX),
     };
-    answer.iter().map(|outcome| OUTCOME_BYTES + one(outcome)).sum()
+    response.iter().map(|outcome| OUTCOME_BYTES + one(outcome)).sum()
 }
 
 fn read_bytes(done: &OpDone) -> u64 {
     match done {
-        OpDone::Got(record) => record.as_ref().map_or(0, weight),
+        OpDone::Got(record) => record.as_ref().map_or(0, record_size),
         OpDone::Put { .. } | OpDone::Deleted { .. } => 0,
     }
 }
 
-pub(super) fn body_of(acts: &[Act]) -> Digest {
+pub(super) fn body_digest(acts: &[Act]) -> Digest {
     Digest::of(&cbor::encode(&acts))
 }
 
@@ -105,35 +106,35 @@ pub(super) fn is_read(act: &Act) -> bool {
 }
 
 /// Returns whether every operation failed for lack of capacity, so that a retry should execute.
-fn found_no_room(answer: &KvAnswer) -> bool {
-    let no_room = |one| matches!(one, &Err(Refusal::Busy { .. } | Refusal::Full { .. }));
-    answer.iter().all(no_room)
+fn is_out_of_capacity(response: &KvAnswer) -> bool {
+    let is_full = |one| matches!(one, &Err(Refusal::Busy { .. } | Refusal::Full { .. }));
+    response.iter().all(is_full)
 }
 
 /// A client and the sequence number of its request.
-pub(super) type At = (ClientId, u64);
+pub(super) type ResponseKey = (ClientId, u64);
 
 /// A client's session. While it has cached responses, the session can be rebuilt from them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Client {
+pub(crate) struct Session {
     /// The number of cached responses.
     #[serde(skip)]
-    answers: usize,
+    responses: usize,
     /// Requests below this number are no longer executed.
     below: u64,
     /// The time of the last request, on the session clock.
     used: Time,
 }
 
-impl Client {
+impl Session {
     /// The key in the idle order. Whole seconds keep a busy session from moving on every request.
-    fn place(&self, id: ClientId) -> (u64, ClientId) {
+    fn idle_key(&self, id: ClientId) -> (u64, ClientId) {
         (second(self.used), id)
     }
 
-    fn mark(&self, id: ClientId) -> Mark {
-        Mark::of("kv-client", &(id.0, self.below, self.used))
+    fn hash(&self, id: ClientId) -> RecordHash {
+        RecordHash::of("kv-client", &(id.0, self.below, self.used))
     }
 }
 
@@ -143,188 +144,190 @@ fn second(at: Time) -> u64 {
 
 impl Kv {
     /// Advances the session clock after ledger time has advanced.
-    pub(crate) fn pass(&mut self, span: Duration) {
-        self.counters.clock += span.min(STEP_MAX);
+    pub(crate) fn advance_clock(&mut self, elapsed: Duration) {
+        self.counters.clock += elapsed.min(CLOCK_STEP_MAX);
     }
 
     /// Returns the cached response to a retry, or an error if the request must not be executed.
-    pub(super) fn answered(
+    pub(super) fn cached_response(
         &self,
         nonce: &Nonce,
         body: Option<&Digest>,
         acts: usize,
     ) -> Option<KvAnswer> {
-        let refusal = match self.answers.get(&(nonce.client, nonce.seq)) {
-            Some(kept) if kept.0.body.as_ref() != body => another_request(),
-            Some(kept) if kept.0.answer.is_empty() => no_answer(nonce),
-            Some(kept) => return Some(kept.0.answer.clone()),
-            None => self.may_ask(nonce).err()?,
+        let error = match self.responses.get(&(nonce.client, nonce.seq)) {
+            Some(cached) if cached.0.body.as_ref() != body => key_reused(),
+            Some(cached) if cached.0.response.is_empty() => response_evicted(nonce),
+            Some(cached) => return Some(cached.0.response.clone()),
+            None => self.check_request(nonce).err()?,
         };
-        Some(vec![Err(refusal); acts])
+        Some(vec![Err(error); acts])
     }
 
     /// Checks that a request without a cached response may be executed.
-    fn may_ask(&self, nonce: &Nonce) -> Result<(), Refusal> {
-        let Some(client) = self.clients.get(&nonce.client) else { return self.may_come(nonce) };
-        if nonce.seq < client.below {
-            return Err(no_answer(nonce));
+    fn check_request(&self, nonce: &Nonce) -> Result<(), Refusal> {
+        let Some(session) = self.sessions.get(&nonce.client) else {
+            return self.check_new_session(nonce);
+        };
+        if nonce.seq < session.below {
+            return Err(response_evicted(nonce));
         }
-        let most = self.bounds.answers_max;
-        // Responses that this request acknowledges do not count, although they are dropped only
-        // later.
-        let waits = || self.answers.range((nonce.client, nonce.below)..=(nonce.client, u64::MAX));
-        if client.answers >= most && waits().count() >= most {
-            return Err(super::full("this client's response cache", most));
+        let limit = self.limits.responses_max;
+        // Responses that this request acknowledges are dropped later, but no longer count.
+        let waits = || self.responses.range((nonce.client, nonce.below)..=(nonce.client, u64::MAX));
+        if session.responses >= limit && waits().count() >= limit {
+            return Err(super::busy("this client's response cache", limit));
         }
         Ok(())
     }
 
     /// Checks that there is capacity for another session. Idempotency keys may use only seven
     /// eighths of the table, so that a flood of keys cannot lock out nodes and streams.
-    fn may_come(&self, nonce: &Nonce) -> Result<(), Refusal> {
-        let all = self.bounds.clients_max;
-        let most = if nonce.is_of_key() { all - all / 8 } else { all };
-        if self.clients.len() < most {
+    fn check_new_session(&self, nonce: &Nonce) -> Result<(), Refusal> {
+        let all = self.limits.sessions_max;
+        let limit = if nonce.is_of_key() { all - all / 8 } else { all };
+        if self.sessions.len() < limit {
             return Ok(());
         }
-        let goes = self.first_silent().map_or(0, |(used, _id)| used + SILENT_MAX.as_secs() + 1);
-        let left_s = goes.saturating_sub(second(self.counters.clock)).max(1);
+        let expires_at =
+            self.longest_idle().map_or(0, |(used, _id)| used + SESSION_TTL.as_secs() + 1);
+        let left_s = expires_at.saturating_sub(second(self.counters.clock)).max(1);
         Err(Refusal::Busy {
-            what: format!("the deduplication table ({most} clients at most)"),
+            what: format!("the deduplication table ({limit} clients at most)"),
             retry_after_ms: left_s * 1000,
         })
     }
 
     /// Caches a response. Errors are cached too, because the log may contain the request twice.
-    pub(super) fn remember(
+    pub(super) fn cache_response(
         &mut self,
         nonce: Nonce,
         body: Option<Digest>,
-        answer: &KvAnswer,
-        only_reads: bool,
+        response: &KvAnswer,
+        read_only: bool,
     ) {
-        let long = bytes_of(answer) > KEPT_BYTES_MAX;
-        if (long && only_reads) || (nonce.is_of_key() && found_no_room(answer)) {
+        let too_large = bytes_of(response) > CACHED_BYTES_MAX;
+        if (too_large && read_only) || (nonce.is_of_key() && is_out_of_capacity(response)) {
             return;
         }
-        let answer = if long { KvAnswer::new() } else { answer.clone() };
-        let below = self.clients.get(&nonce.client).map_or(0, |client| client.below);
+        let response = if too_large { KvAnswer::new() } else { response.clone() };
+        let below = self.sessions.get(&nonce.client).map_or(0, |session| session.below);
         // A request cannot acknowledge itself.
         let nonce = Nonce { below: nonce.below.min(nonce.seq).max(below), ..nonce };
-        self.keep(Answered { nonce, at: self.counters.clock, body, answer });
-        while self.totals.answer_bytes > self.bounds.answer_bytes_max {
+        self.store_response(CachedResponse { nonce, at: self.counters.clock, body, response });
+        while self.totals.response_bytes > self.limits.response_bytes_max {
             let others = self.idle.iter().find(|(_second, id)| *id != nonce.client);
-            let Some((_second, silent)) = others.copied() else { return };
-            self.let_go(silent);
+            let Some((_second, idle_id)) = others.copied() else { return };
+            self.evict_responses(idle_id);
         }
     }
 
     /// Stores a new or restored response, and updates its session.
-    pub(super) fn keep(&mut self, answered: Answered) {
-        let Nonce { client: id, seq, below } = answered.nonce;
-        let before = self.clients.get(&id).copied();
-        let mut client = before.unwrap_or_default();
-        client.below = client.below.max(below);
-        client.used = client.used.max(answered.at);
-        let (mark, bytes) = (answered.mark(), answered.bytes());
-        self.sum.add(mark);
-        self.totals.answer_bytes += bytes;
-        let twice = self.answers.insert((id, seq), Arc::new((answered, mark)));
-        assert!(twice.is_none(), "duplicate cached response");
-        client.answers += 1;
-        let below = client.below;
-        self.drop_answers(&mut client, id, |seq| seq < below);
-        self.clients.insert(id, client);
+    pub(super) fn store_response(&mut self, cached: CachedResponse) {
+        let Nonce { client: id, seq, below } = cached.nonce;
+        let before = self.sessions.get(&id).copied();
+        let mut session = before.unwrap_or_default();
+        session.below = session.below.max(below);
+        session.used = session.used.max(cached.at);
+        let (hash, bytes) = (cached.hash(), cached.bytes());
+        self.sum.add(hash);
+        self.totals.response_bytes += bytes;
+        let previous = self.responses.insert((id, seq), Arc::new((cached, hash)));
+        assert!(previous.is_none(), "duplicate cached response");
+        session.responses += 1;
+        let below = session.below;
+        self.trim_cache(&mut session, id, |seq| seq < below);
+        self.sessions.insert(id, session);
         match before {
-            Some(before) if before.answers == 0 => {
-                self.sum.remove(before.mark(id));
-                self.spent.remove(&before.place(id));
+            Some(before) if before.responses == 0 => {
+                self.sum.remove(before.hash(id));
+                self.evicted.remove(&before.idle_key(id));
             }
-            Some(before) if before.place(id) == client.place(id) => return,
+            Some(before) if before.idle_key(id) == session.idle_key(id) => return,
             Some(before) => {
-                self.idle.remove(&before.place(id));
+                self.idle.remove(&before.idle_key(id));
             }
             None => {}
         }
-        self.idle.insert(client.place(id));
+        self.idle.insert(session.idle_key(id));
     }
 
     /// Drops a session's oldest responses while their sequence numbers satisfy `should_drop`.
-    fn drop_answers(&mut self, client: &mut Client, id: ClientId, over: impl Fn(u64) -> bool) {
-        while let Some((&at, _kept)) = self.answers.get_next(&(id, 0))
+    fn trim_cache(&mut self, session: &mut Session, id: ClientId, is_done: impl Fn(u64) -> bool) {
+        while let Some((&at, _cached)) = self.responses.get_next(&(id, 0))
             && at.0 == id
-            && over(at.1)
+            && is_done(at.1)
         {
-            if let Some(kept) = self.answers.remove(&at) {
-                self.sum.remove(kept.1);
-                self.totals.answer_bytes -= kept.0.bytes();
-                client.answers -= 1;
+            if let Some(cached) = self.responses.remove(&at) {
+                self.sum.remove(cached.1);
+                self.totals.response_bytes -= cached.0.bytes();
+                session.responses -= 1;
             }
         }
     }
 
     /// Evicts a session's responses, but still prevents its past requests from executing again.
-    fn let_go(&mut self, id: ClientId) {
-        let Some(mut client) = self.clients.get(&id).copied() else { return };
-        let last = self.answers.range((id, 0)..=(id, u64::MAX)).next_back();
-        client.below = last.map_or(client.below, |((_id, seq), _kept)| seq.saturating_add(1));
-        self.drop_answers(&mut client, id, |_seq| true);
-        self.idle.remove(&client.place(id));
-        self.store_spent(id, client);
+    fn evict_responses(&mut self, id: ClientId) {
+        let Some(mut session) = self.sessions.get(&id).copied() else { return };
+        let last = self.responses.range((id, 0)..=(id, u64::MAX)).next_back();
+        session.below = last.map_or(session.below, |((_id, seq), _cached)| seq.saturating_add(1));
+        self.trim_cache(&mut session, id, |_seq| true);
+        self.idle.remove(&session.idle_key(id));
+        self.store_evicted(id, session);
     }
 
     /// Stores a session without responses, after an eviction or from a snapshot.
-    pub(super) fn store_spent(&mut self, id: ClientId, client: Client) {
-        assert_eq!(client.answers, 0, "{id:?} still has cached responses");
-        self.sum.add(client.mark(id));
-        self.spent.insert(client.place(id));
-        self.clients.insert(id, client);
+    pub(super) fn store_evicted(&mut self, id: ClientId, session: Session) {
+        assert_eq!(session.responses, 0, "{id:?} still has cached responses");
+        self.sum.add(session.hash(id));
+        self.evicted.insert(session.idle_key(id));
+        self.sessions.insert(id, session);
     }
 
     /// The sessions without responses, longest idle first.
-    pub(super) fn spent(&self) -> impl Iterator<Item = (ClientId, Client)> {
-        let of = |(_second, id): &(u64, ClientId)| Some((*id, *self.clients.get(id)?));
-        self.spent.iter().filter_map(of)
+    pub(super) fn evicted(&self) -> impl Iterator<Item = (ClientId, Session)> {
+        let of = |(_second, id): &(u64, ClientId)| Some((*id, *self.sessions.get(id)?));
+        self.evicted.iter().filter_map(of)
     }
 
     /// Recomputes the hashes of all responses and of the sessions without any.
-    pub(super) fn client_marks(&self) -> impl Iterator<Item = Mark> {
-        let answers = self.answers.values().map(|kept| kept.0.mark());
-        answers.chain(self.spent().map(|(id, client)| client.mark(id)))
+    pub(super) fn session_hashes(&self) -> impl Iterator<Item = RecordHash> {
+        let responses = self.responses.values().map(|cached| cached.0.hash());
+        responses.chain(self.evicted().map(|(id, session)| session.hash(id)))
     }
 
     /// The longest-idle session, with the second of its last request.
-    fn first_silent(&self) -> Option<(u64, ClientId)> {
-        [&self.idle, &self.spent].into_iter().filter_map(OrdSet::get_min).min().copied()
+    fn longest_idle(&self) -> Option<(u64, ClientId)> {
+        [&self.idle, &self.evicted].into_iter().filter_map(OrdSet::get_min).min().copied()
     }
 
     /// Expires a bounded number of idle sessions, before an entry with `requests` requests.
-    pub(super) fn forget_silent(&mut self, requests: usize) {
+    pub(super) fn expire_sessions(&mut self, requests: usize) {
         let now = second(self.counters.clock);
-        let mut left = FORGOTTEN_MAX + 2 * requests;
+        let mut left = EXPIRED_MAX + 2 * requests;
         while left > 0 {
-            let Some((used, id)) = self.first_silent() else { return };
-            if now.saturating_sub(used) <= SILENT_MAX.as_secs() {
+            let Some((used, id)) = self.longest_idle() else { return };
+            if now.saturating_sub(used) <= SESSION_TTL.as_secs() {
                 return;
             }
-            let answers = self.clients.get(&id).map_or(0, |client| client.answers);
-            if answers > 0 {
-                self.let_go(id);
+            let responses = self.sessions.get(&id).map_or(0, |session| session.responses);
+            if responses > 0 {
+                self.evict_responses(id);
             }
-            self.drop_spent(id);
-            left = left.saturating_sub(answers.max(1));
+            self.drop_evicted(id);
+            left = left.saturating_sub(responses.max(1));
         }
     }
 
-    fn drop_spent(&mut self, id: ClientId) {
-        if let Some(client) = self.clients.remove(&id) {
-            self.sum.remove(client.mark(id));
-            self.spent.remove(&client.place(id));
+    fn drop_evicted(&mut self, id: ClientId) {
+        if let Some(session) = self.sessions.remove(&id) {
+            self.sum.remove(session.hash(id));
+            self.evicted.remove(&session.idle_key(id));
         }
     }
 }
 
-fn another_request() -> Refusal {
+fn key_reused() -> Refusal {
     Refusal::Conflict(
         "the idempotency key already belongs to another request; use another key, or resend the \
          original request"
@@ -332,7 +335,7 @@ fn another_request() -> Refusal {
     )
 }
 
-fn no_answer(nonce: &Nonce) -> Refusal {
+fn response_evicted(nonce: &Nonce) -> Refusal {
     let which =
         if nonce.is_of_key() { "under this key".to_owned() } else { format!("{}", nonce.seq) };
     Refusal::Conflict(format!(
@@ -341,50 +344,50 @@ fn no_answer(nonce: &Nonce) -> Refusal {
     ))
 }
 
-impl Canonical for Answered {
-    fn write(&self, canon: &mut Canon) {
-        let Self { nonce: Nonce { client, seq, below }, at, body, answer } = self;
-        (client.0, *seq, *below).write(canon);
-        at.write(canon);
-        body.write(canon);
-        answer.iter().for_each(|outcome| write_outcome(outcome, canon));
+impl Canonical for CachedResponse {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { nonce: Nonce { client, seq, below }, at, body, response } = self;
+        (client.0, *seq, *below).write(out);
+        at.write(out);
+        body.write(out);
+        response.iter().for_each(|outcome| write_outcome(outcome, out));
     }
 }
 
-fn write_outcome(outcome: &Result<Done, Refusal>, canon: &mut Canon) {
+fn write_outcome(outcome: &Result<Done, Refusal>, out: &mut HashWriter) {
     match outcome {
         Ok(Done::Op(done)) => {
-            0_u8.write(canon);
-            write_op(done, canon);
+            0_u8.write(out);
+            write_op(done, out);
         }
         Ok(Done::Txn { held, results }) => {
-            (1_u8, *held).write(canon);
-            results.iter().for_each(|done| write_op(done, canon));
+            (1_u8, *held).write(out);
+            results.iter().for_each(|done| write_op(done, out));
         }
-        Ok(Done::Granted(info)) => (2_u8, info.lease).write(canon),
-        Ok(Done::Revoked) => 3_u8.write(canon),
+        Ok(Done::Granted(info)) => (2_u8, info.lease).write(out),
+        Ok(Done::Revoked) => 3_u8.write(out),
         Ok(Done::Seat(SeatStand::Holds { token, revision })) => {
-            (4_u8, *token, *revision).write(canon);
+            (4_u8, *token, *revision).write(out);
         }
-        Ok(Done::Seat(SeatStand::Waits { before })) => (5_u8, *before).write(canon),
-        Ok(Done::Seat(SeatStand::Gone)) => 6_u8.write(canon),
-        Err(refusal) => {
-            7_u8.write(canon);
-            refusal.to_string().write(canon);
+        Ok(Done::Seat(SeatStand::Waits { before })) => (5_u8, *before).write(out),
+        Ok(Done::Seat(SeatStand::Gone)) => 6_u8.write(out),
+        Err(error) => {
+            7_u8.write(out);
+            error.to_string().write(out);
         }
     }
 }
 
-fn write_op(done: &OpDone, canon: &mut Canon) {
+fn write_op(done: &OpDone, out: &mut HashWriter) {
     match done {
         OpDone::Got(record) => {
-            0_u8.write(canon);
-            record.write(canon);
+            0_u8.write(out);
+            record.write(out);
         }
-        OpDone::Put { revision, version } => (1_u8, *revision, *version).write(canon),
+        OpDone::Put { revision, version } => (1_u8, *revision, *version).write(out),
         OpDone::Deleted { count, revision } => {
-            (2_u8, *count).write(canon);
-            revision.write(canon);
+            (2_u8, *count).write(out);
+            revision.write(out);
         }
     }
 }

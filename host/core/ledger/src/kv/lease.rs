@@ -8,25 +8,25 @@ use imbl::OrdSet;
 use quorate_types::kv::{Done, LeaseId, LeaseInfo, Revision};
 use quorate_types::{Refusal, Token};
 
-use super::{Attached, Kv, Lease, Turn, full, no_room};
-use crate::entry::Moment;
+use super::{Attached, Batch, Kv, KvLease, busy, full};
+use crate::entry::ApplyAt;
 use crate::limits::LEAP;
 
 impl Kv {
     pub(super) fn grant(
         &mut self,
-        turn: &mut Turn,
+        batch: &mut Batch,
         namespace: &Arc<str>,
         segment: String,
         ttl_ms: u64,
     ) -> Result<Done, Refusal> {
-        if self.leases.len() >= self.bounds.leases_max {
-            return Err(full("the table of leases", self.bounds.leases_max));
+        if self.leases.len() >= self.limits.leases_max {
+            return Err(busy("the table of leases", self.limits.leases_max));
         }
         let id = LeaseId::new(self.shard, self.counters.leases);
         self.counters.leases += 1;
-        let granted = turn.revision();
-        let lease = Lease { id, namespace: Arc::clone(namespace), segment, ttl_ms, granted };
+        let granted = batch.revision();
+        let lease = KvLease { id, namespace: Arc::clone(namespace), segment, ttl_ms, granted };
         let info = self.describe(&lease);
         self.store_lease(lease);
         Ok(Done::Granted(info))
@@ -34,7 +34,7 @@ impl Kv {
 
     pub(super) fn revoke(
         &mut self,
-        turn: &mut Turn,
+        batch: &mut Batch,
         namespace: &str,
         id: LeaseId,
     ) -> Result<Done, Refusal> {
@@ -42,21 +42,21 @@ impl Kv {
         if self.leases.get(&id).is_some_and(|lease| &*lease.namespace != namespace) {
             return Err(missing(id));
         }
-        self.end_lease(turn, id);
+        self.end_lease(batch, id);
         Ok(Done::Revoked)
     }
 
     /// Ends a lease, if it exists.
-    pub(super) fn end_lease(&mut self, turn: &mut Turn, id: LeaseId) {
+    pub(super) fn end_lease(&mut self, batch: &mut Batch, id: LeaseId) {
         let Some(lease) = self.drop_lease(id) else { return };
         let attached = self.attached.get(&id).cloned().unwrap_or_default();
         for what in attached {
             match what {
                 Attached::Key(key) => {
-                    self.delete(turn, &lease.namespace, &key, true);
+                    self.delete(batch, &lease.namespace, &key, true);
                 }
-                Attached::Seat(kind, name) => {
-                    self.leave(turn, &lease.namespace, &(kind, name), id);
+                Attached::Lock(kind, name) => {
+                    self.leave(batch, &lease.namespace, &(kind, name), id);
                 }
             }
         }
@@ -82,28 +82,28 @@ impl Kv {
     }
 
     /// Checks that another key or lock can be attached to the lease.
-    pub(super) fn room_on(&self, id: LeaseId) -> Result<(), Refusal> {
-        if self.attached.get(&id).map_or(0, OrdSet::len) >= self.bounds.attached_max {
+    pub(super) fn check_attachable(&self, id: LeaseId) -> Result<(), Refusal> {
+        if self.attached.get(&id).map_or(0, OrdSet::len) >= self.limits.attached_max {
             let next = "grant another lease for what else shall end with it";
-            return Err(no_room(&format!("lease {id}"), self.bounds.attached_max, next));
+            return Err(full(&format!("lease {id}"), self.limits.attached_max, next));
         }
         Ok(())
     }
 
     /// Starts a new generation: ends all leases and advances the counters past any used number.
-    pub(crate) fn reborn(&mut self, at: Moment) {
-        let mut turn = Turn::at(at.index);
+    pub(crate) fn reset_generation(&mut self, at: ApplyAt) {
+        let mut batch = Batch::at(at.index);
         self.counters.leases += LEAP;
         self.counters.token = Token(self.counters.token.0 + LEAP);
         let held: Vec<LeaseId> = self.leases.keys().copied().collect();
         for lease in held {
-            self.end_lease(&mut turn, lease);
+            self.end_lease(&mut batch, lease);
         }
         assert!(self.attached.is_empty(), "attachments remain after all leases ended");
-        self.forget_changes(Revision::end_of(at.index));
+        self.compact_all(Revision::end_of(at.index));
     }
 
-    pub(super) fn describe(&self, lease: &Lease) -> LeaseInfo {
+    pub(super) fn describe(&self, lease: &KvLease) -> LeaseInfo {
         let holds = self.attached.get(&lease.id).map_or(0, OrdSet::len);
         LeaseInfo {
             lease: lease.id,

@@ -20,7 +20,7 @@ mod quota;
 mod read;
 pub(crate) mod snapshot;
 
-pub(crate) use read::joined;
+pub(crate) use read::merge_reads;
 
 #[cfg(test)]
 mod tests;
@@ -36,19 +36,19 @@ use quorate_types::kv::{
 use quorate_types::limits::KV_OPEN_MAX;
 use quorate_types::{Faults, Index, Refusal, Time, Token};
 
-use crate::entry::Moment;
+use crate::entry::ApplyAt;
 use crate::outcome::Outcome;
-use crate::set_hash::{Canon, Canonical, Mark, SetHash, canonical};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
 
-use blob_refs::Named;
-use change_log::Window;
-use dedup::{Answered, Client};
-use lock::Seat;
-use quota::Shares;
+use blob_refs::BlobRefs;
+use change_log::ChangeLog;
+use dedup::{CachedResponse, Session};
+use lock::Lock;
+use quota::QuotaUsage;
 
 /// Capacity limits. Only tests use values other than the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KvBounds {
+pub(crate) struct KvLimits {
     pub(crate) keys_max: usize,
     /// Bytes of keys and locks, including values. This keeps a whole snapshot below 1 GiB.
     pub(crate) bytes_max: u64,
@@ -56,63 +56,64 @@ pub(crate) struct KvBounds {
     pub(crate) leases_max: usize,
     /// Keys and locks per lease, all of which end in one entry.
     pub(crate) attached_max: usize,
-    pub(crate) seats_max: usize,
+    pub(crate) locks_max: usize,
     /// Waiters per lock.
     pub(crate) waiting_max: usize,
     /// Sessions, at 112 bytes each plus their responses. The table fills at 1,500 new sessions a
     /// second, and then rejects new ones.
-    pub(crate) clients_max: usize,
+    pub(crate) sessions_max: usize,
     /// Unacknowledged responses per session.
-    pub(crate) answers_max: usize,
+    pub(crate) responses_max: usize,
     /// Bytes of all cached responses, enough for 320,000 single puts. Above this, old responses are
     /// evicted and their retries are rejected.
-    pub(crate) answer_bytes_max: u64,
+    pub(crate) response_bytes_max: u64,
     /// Changes kept for watchers: two seconds at peak load, and minutes at a typical load.
-    pub(crate) window_max: usize,
-    pub(crate) window_bytes_max: u64,
+    pub(crate) changes_max: usize,
+    pub(crate) change_bytes_max: u64,
 }
 
-impl Default for KvBounds {
+impl Default for KvLimits {
     fn default() -> Self {
         Self {
             keys_max: 1_000_000,
             bytes_max: 256 << 20,
             leases_max: 1 << 16,
             attached_max: 1024,
-            seats_max: 1 << 16,
+            locks_max: 1 << 16,
             waiting_max: 1024,
-            clients_max: 1 << 20,
-            answers_max: usize::try_from(KV_OPEN_MAX).unwrap_or(usize::MAX),
-            answer_bytes_max: 128 << 20,
-            window_max: 1 << 17,
-            window_bytes_max: 32 << 20,
+            sessions_max: 1 << 20,
+            responses_max: usize::try_from(KV_OPEN_MAX).unwrap_or(usize::MAX),
+            response_bytes_max: 128 << 20,
+            changes_max: 1 << 17,
+            change_bytes_max: 32 << 20,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Counters {
+pub(crate) struct KvCounters {
     /// The next lease sequence number.
     pub(crate) leases: u64,
     /// The last fencing token granted, or 0 before the first.
     pub(crate) token: Token,
     /// The newest revision that was dropped from the change log.
-    pub(crate) forgotten: Revision,
+    #[serde(rename = "forgotten")]
+    pub(crate) compacted: Revision,
     /// The session clock: ledger time without its jumps.
     pub(crate) clock: Time,
 }
 
 /// A key's record with its cached hash.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct KeyEntry {
     pub(crate) record: KvRecord,
-    mark: Mark,
+    hash: RecordHash,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Lease {
+pub(crate) struct KvLease {
     pub(crate) id: LeaseId,
     pub(crate) namespace: Arc<str>,
     pub(crate) segment: String,
@@ -124,56 +125,54 @@ pub(crate) struct Lease {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Attached {
     Key(Arc<str>),
-    Seat(SeatKind, Arc<str>),
+    Lock(SeatKind, Arc<str>),
 }
 
 /// The keys and locks of one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Space {
-    pub(crate) keys: OrdMap<Arc<str>, Arc<Kept>>,
-    pub(crate) seats: OrdMap<(SeatKind, Arc<str>), Arc<Seat>>,
+    pub(crate) keys: OrdMap<Arc<str>, Arc<KeyEntry>>,
+    pub(crate) locks: OrdMap<(SeatKind, Arc<str>), Arc<Lock>>,
 }
 
 impl Canonical for SeatKind {
-    fn write(&self, canon: &mut Canon) {
+    fn write(&self, out: &mut HashWriter) {
         match self {
             Self::Lock => 0_u8,
             Self::Election => 1_u8,
         }
-        .write(canon);
+        .write(out);
     }
 }
 
 canonical!(Revision { index, ordinal });
-canonical!(Counters { leases, token, forgotten, clock });
+canonical!(KvCounters { leases, token, compacted, clock });
 canonical!(KvRecord { key, value, created, modified, version, lease });
-canonical!(Lease { id, namespace, segment, ttl_ms, granted });
+canonical!(KvLease { id, namespace, segment, ttl_ms, granted });
 canonical!(Holder { lease, token, revision, value });
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Kv {
-    pub(crate) counters: Counters,
+    pub(crate) counters: KvCounters,
     pub(crate) spaces: OrdMap<Arc<str>, Space>,
-    pub(crate) leases: OrdMap<LeaseId, Arc<Lease>>,
-    pub(crate) clients: OrdMap<ClientId, Client>,
-    answers: OrdMap<dedup::At, Arc<(Answered, Mark)>>,
-    pub(crate) window: Window,
+    pub(crate) leases: OrdMap<LeaseId, Arc<KvLease>>,
+    pub(crate) sessions: OrdMap<ClientId, Session>,
+    responses: OrdMap<dedup::ResponseKey, Arc<(CachedResponse, RecordHash)>>,
+    pub(crate) change_log: ChangeLog,
     /// Derived: leases by namespace.
     leases_of: OrdSet<(Arc<str>, LeaseId)>,
     /// Derived: the keys and locks of each lease.
     attached: OrdMap<LeaseId, OrdSet<Attached>>,
     /// Derived: sessions with and without cached responses, by the second of their last request.
     idle: OrdSet<(u64, ClientId)>,
-    spent: OrdSet<(u64, ClientId)>,
-    /// Derived.
-    pub(crate) named: Named,
-    /// Derived.
-    pub(crate) shares: Shares,
-    /// Derived.
+    evicted: OrdSet<(u64, ClientId)>,
+    /// Derived from the records, like `quotas` and `totals`.
+    pub(crate) blob_refs: BlobRefs,
+    pub(crate) quotas: QuotaUsage,
     totals: Totals,
     /// Derived from all records.
     sum: SetHash,
-    bounds: KvBounds,
+    limits: KvLimits,
     /// The shard number in this store's lease ids.
     shard: u16,
     pub(crate) faults: Faults,
@@ -183,12 +182,12 @@ pub(crate) struct Kv {
 struct Totals {
     keys: usize,
     bytes: u64,
-    seats: usize,
-    answer_bytes: u64,
+    locks: usize,
+    response_bytes: u64,
 }
 
 /// The state of the entry being applied, which allocates revisions for its changes.
-struct Turn {
+struct Batch {
     index: Index,
     next: u32,
     /// Keys removed by range deletes, in (the current request, the whole entry). Deletes that were
@@ -196,7 +195,7 @@ struct Turn {
     deleted: (usize, usize),
 }
 
-impl Turn {
+impl Batch {
     const fn at(index: Index) -> Self {
         Self { index, next: 0, deleted: (0, 0) }
     }
@@ -208,103 +207,81 @@ impl Turn {
     }
 }
 
-impl Default for Kv {
-    fn default() -> Self {
-        Self::new(KvBounds::default())
-    }
-}
-
 impl Kv {
     pub(crate) fn of(shard: u16, faults: &Faults) -> Self {
         Self { shard, faults: faults.clone(), ..Self::default() }
     }
 
-    pub(crate) fn new(bounds: KvBounds) -> Self {
-        Self {
-            shard: 0,
-            counters: Counters::default(),
-            spaces: OrdMap::new(),
-            leases: OrdMap::new(),
-            clients: OrdMap::new(),
-            answers: OrdMap::new(),
-            window: Window::default(),
-            leases_of: OrdSet::new(),
-            attached: OrdMap::new(),
-            idle: OrdSet::new(),
-            spent: OrdSet::new(),
-            named: Named::default(),
-            shares: Shares::default(),
-            totals: Totals::default(),
-            sum: SetHash::default(),
-            bounds,
-            faults: Faults::none(),
-        }
+    #[cfg(test)]
+    pub(crate) fn new(limits: KvLimits) -> Self {
+        Self { limits, ..Self::default() }
     }
 
-    pub(crate) fn keep_changes(&mut self, changes_max: usize) {
-        self.bounds.window_max = changes_max;
+    pub(crate) fn set_change_log_limit(&mut self, changes_max: usize) {
+        self.limits.changes_max = changes_max;
     }
 
     /// Executes requests, skipping duplicates.
-    pub(crate) fn apply(&mut self, at: Moment, requests: Vec<KvRequest>) -> Outcome {
-        let mut turn = Turn::at(at.index);
-        self.forget_silent(requests.len());
-        let answers = requests.into_iter().map(|request| self.request(&mut turn, request));
-        Outcome::Kv(answers.collect())
+    pub(crate) fn apply(&mut self, at: ApplyAt, requests: Vec<KvRequest>) -> Outcome {
+        let mut batch = Batch::at(at.index);
+        self.expire_sessions(requests.len());
+        let responses = requests.into_iter().map(|request| self.request(&mut batch, request));
+        Outcome::Kv(responses.collect())
     }
 
     /// Ends leases whose keepalives have stopped.
-    pub(crate) fn expire(&mut self, at: Moment, leases: &[LeaseId]) -> Outcome {
-        let mut turn = Turn::at(at.index);
+    pub(crate) fn expire(&mut self, at: ApplyAt, leases: &[LeaseId]) -> Outcome {
+        let mut batch = Batch::at(at.index);
         for lease in leases {
-            self.end_lease(&mut turn, *lease);
+            self.end_lease(&mut batch, *lease);
         }
         Outcome::Done
     }
 
-    fn request(&mut self, turn: &mut Turn, request: KvRequest) -> KvAnswer {
+    fn request(&mut self, batch: &mut Batch, request: KvRequest) -> KvAnswer {
         let KvRequest { namespace, nonce, acts } = request;
         let of_key = nonce.is_some_and(|nonce| nonce.is_of_key());
-        let body = of_key.then(|| dedup::body_of(&acts));
+        let body = of_key.then(|| dedup::body_digest(&acts));
         if let Some(nonce) = &nonce
-            && let Some(answer) = self.answered(nonce, body.as_ref(), acts.len())
+            && let Some(response) = self.cached_response(nonce, body.as_ref(), acts.len())
         {
-            return answer;
+            return response;
         }
-        let only_reads = acts.iter().all(dedup::is_read);
-        let namespace = self.named(&namespace);
-        let mut room = dedup::ANSWER_BYTES_MAX;
-        turn.deleted.0 = 0;
+        let read_only = acts.iter().all(dedup::is_read);
+        let namespace = self.intern(&namespace);
+        let mut budget = dedup::RESPONSE_BYTES_MAX;
+        batch.deleted.0 = 0;
         let acts = acts.into_iter();
-        let answer: KvAnswer = acts.map(|act| self.act(turn, &namespace, act, &mut room)).collect();
+        let response: KvAnswer =
+            acts.map(|act| self.act(batch, &namespace, act, &mut budget)).collect();
         if let Some(nonce) = nonce {
-            self.remember(nonce, body, &answer, only_reads);
+            self.cache_response(nonce, body, &response, read_only);
         }
-        answer
+        response
     }
 
     fn act(
         &mut self,
-        turn: &mut Turn,
+        batch: &mut Batch,
         namespace: &Arc<str>,
         act: quorate_types::kv::Act,
-        room: &mut u64,
+        budget: &mut u64,
     ) -> Result<Done, Refusal> {
         use quorate_types::kv::Act;
         act.check()?;
         match act {
-            Act::Op(op) => self.op(turn, namespace, op, room).map(Done::Op),
-            Act::Txn(txn) => self.txn(turn, namespace, txn, room),
-            Act::Grant { segment, ttl_ms } => self.grant(turn, namespace, segment, ttl_ms),
-            Act::Revoke(lease) => self.revoke(turn, namespace, lease),
+            Act::Op(op) => self.op(batch, namespace, op, budget).map(Done::Op),
+            Act::Txn(txn) => self.txn(batch, namespace, txn, budget),
+            Act::Grant { segment, ttl_ms } => self.grant(batch, namespace, segment, ttl_ms),
+            Act::Revoke(lease) => self.revoke(batch, namespace, lease),
             Act::Seat { kind, name, lease, act } => {
-                self.seat(turn, namespace, (kind, name.into()), lease, act).map(Done::Seat)
+                self.lock(batch, namespace, (kind, name.into()), lease, act).map(Done::Seat)
             }
         }
     }
 
     /// Returns the store's shared copy of a namespace's name, or a new `Arc`.
-    fn named(&self, namespace: &str) -> Arc<str> {
+    fn intern(&self, namespace: &str) -> Arc<str> {
         let known = self.spaces.get_key_value(namespace);
         known.map_or_else(|| namespace.into(), |(name, _space)| Arc::clone(name))
     }
@@ -314,31 +291,31 @@ impl Kv {
     }
 
     fn drop_if_empty(&mut self, namespace: &str) {
-        let empty = |space: &Space| space.keys.is_empty() && space.seats.is_empty();
+        let empty = |space: &Space| space.keys.is_empty() && space.locks.is_empty();
         if self.spaces.get(namespace).is_some_and(empty) {
             self.spaces.remove(namespace);
         }
     }
 
-    pub(crate) fn kept(&self, namespace: &str, key: &str) -> Option<&Arc<Kept>> {
+    pub(crate) fn get(&self, namespace: &str, key: &str) -> Option<&Arc<KeyEntry>> {
         self.spaces.get(namespace)?.keys.get(key)
     }
 
     /// Inserts or replaces a key.
-    fn store_key(&mut self, namespace: &Arc<str>, record: KvRecord) -> Arc<Kept> {
-        let kept = Arc::new(Kept { mark: key_mark(namespace, &record), record });
-        self.sum.add(kept.mark);
-        self.named.refer(&kept.record.value);
-        self.shares.add(namespace, &kept.record);
-        self.totals.bytes += weight(&kept.record);
-        let key = Arc::clone(&kept.record.key);
-        let before = self.space(namespace).keys.insert(Arc::clone(&key), Arc::clone(&kept));
-        let lease = kept.record.lease;
+    fn store_key(&mut self, namespace: &Arc<str>, record: KvRecord) -> Arc<KeyEntry> {
+        let stored = Arc::new(KeyEntry { hash: key_hash(namespace, &record), record });
+        self.sum.add(stored.hash);
+        self.blob_refs.add(&stored.record.value);
+        self.quotas.add(namespace, &stored.record);
+        self.totals.bytes += record_size(&stored.record);
+        let key = Arc::clone(&stored.record.key);
+        let before = self.space(namespace).keys.insert(Arc::clone(&key), Arc::clone(&stored));
+        let lease = stored.record.lease;
         if let Some(before) = before {
-            self.sum.remove(before.mark);
-            self.named.unrefer(&before.record.value);
-            self.shares.remove(namespace, &before.record);
-            self.totals.bytes -= weight(&before.record);
+            self.sum.remove(before.hash);
+            self.blob_refs.remove(&before.record.value);
+            self.quotas.remove(namespace, &before.record);
+            self.totals.bytes -= record_size(&before.record);
             if before.record.lease != lease {
                 self.detach(before.record.lease, &Attached::Key(Arc::clone(&key)));
                 self.attach(lease, Attached::Key(key));
@@ -347,32 +324,32 @@ impl Kv {
             self.totals.keys += 1;
             self.attach(lease, Attached::Key(key));
         }
-        kept
+        stored
     }
 
-    fn drop_key(&mut self, namespace: &Arc<str>, key: &str) -> Option<Arc<Kept>> {
-        let gone = self.spaces.get_mut(&**namespace)?.keys.remove(key)?;
-        self.sum.remove(gone.mark);
-        self.named.unrefer(&gone.record.value);
-        self.shares.remove(namespace, &gone.record);
+    fn drop_key(&mut self, namespace: &Arc<str>, key: &str) -> Option<Arc<KeyEntry>> {
+        let removed = self.spaces.get_mut(&**namespace)?.keys.remove(key)?;
+        self.sum.remove(removed.hash);
+        self.blob_refs.remove(&removed.record.value);
+        self.quotas.remove(namespace, &removed.record);
         self.totals.keys -= 1;
-        self.totals.bytes -= weight(&gone.record);
-        self.detach(gone.record.lease, &Attached::Key(Arc::clone(&gone.record.key)));
-        Some(gone)
+        self.totals.bytes -= record_size(&removed.record);
+        self.detach(removed.record.lease, &Attached::Key(Arc::clone(&removed.record.key)));
+        Some(removed)
     }
 
-    fn store_lease(&mut self, lease: Lease) {
+    fn store_lease(&mut self, lease: KvLease) {
         self.drop_lease(lease.id);
-        self.sum.add(Mark::of("kv-lease", &lease));
+        self.sum.add(RecordHash::of("kv-lease", &lease));
         self.leases_of.insert((Arc::clone(&lease.namespace), lease.id));
         self.leases.insert(lease.id, Arc::new(lease));
     }
 
-    fn drop_lease(&mut self, id: LeaseId) -> Option<Arc<Lease>> {
-        let gone = self.leases.remove(&id)?;
-        self.sum.remove(Mark::of("kv-lease", &*gone));
-        self.leases_of.remove(&(Arc::clone(&gone.namespace), id));
-        Some(gone)
+    fn drop_lease(&mut self, id: LeaseId) -> Option<Arc<KvLease>> {
+        let removed = self.leases.remove(&id)?;
+        self.sum.remove(RecordHash::of("kv-lease", &*removed));
+        self.leases_of.remove(&(Arc::clone(&removed.namespace), id));
+        Some(removed)
     }
 
     fn attach(&mut self, lease: Option<LeaseId>, what: Attached) {
@@ -393,51 +370,54 @@ impl Kv {
     /// The set hash of the store.
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
-        sum.add(Mark::of("kv", &self.counters));
+        sum.add(RecordHash::of("kv", &self.counters));
         sum
     }
 
     /// Computes the set hash from scratch.
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
-        sum.add(Mark::of("kv", &self.counters));
+        sum.add(RecordHash::of("kv", &self.counters));
         for (namespace, space) in &self.spaces {
             let keys = space.keys.values();
-            keys.for_each(|kept| sum.add(key_mark(namespace, &kept.record)));
-            space.seats.values().for_each(|seat| sum.add(Mark::of("kv-seat", &seat.anew())));
+            keys.for_each(|stored| sum.add(key_hash(namespace, &stored.record)));
+            space
+                .locks
+                .values()
+                .for_each(|lock| sum.add(RecordHash::of("kv-seat", &lock.rehashed())));
         }
-        self.leases.values().for_each(|lease| sum.add(Mark::of("kv-lease", &**lease)));
-        self.client_marks().for_each(|mark| sum.add(mark));
-        self.window.marks().for_each(|mark| sum.add(mark));
+        self.leases.values().for_each(|lease| sum.add(RecordHash::of("kv-lease", &**lease)));
+        self.session_hashes().for_each(|hash| sum.add(hash));
+        self.change_log.hashes().for_each(|hash| sum.add(hash));
         sum
     }
 }
 
-fn key_mark(namespace: &Arc<str>, record: &KvRecord) -> Mark {
-    struct Of<'a>(&'a str, &'a KvRecord);
-    impl Canonical for Of<'_> {
-        fn write(&self, canon: &mut Canon) {
-            self.0.write(canon);
-            self.1.write(canon);
+fn key_hash(namespace: &Arc<str>, record: &KvRecord) -> RecordHash {
+    struct NamespacedKey<'a>(&'a str, &'a KvRecord);
+    impl Canonical for NamespacedKey<'_> {
+        fn write(&self, out: &mut HashWriter) {
+            self.0.write(out);
+            self.1.write(out);
         }
     }
-    Mark::of("kv-key", &Of(namespace, record))
+    RecordHash::of("kv-key", &NamespacedKey(namespace, record))
 }
 
 /// The bytes that a key and its value count against the limits.
-fn weight(record: &KvRecord) -> u64 {
+fn record_size(record: &KvRecord) -> u64 {
     u64::try_from(record.key.len() + record.value.0.len()).unwrap_or(u64::MAX)
 }
 
-const MAKE_ROOM: &str = "delete keys that nobody needs, or let them end with a lease";
+const FREE_SPACE_HINT: &str = "delete keys that nobody needs, or let them end with a lease";
 
 /// The error for a limit that waiting does not resolve, with the remedy.
-fn no_room(what: &str, limit: impl std::fmt::Display, next: &str) -> Refusal {
+fn full(what: &str, limit: impl std::fmt::Display, next: &str) -> Refusal {
     Refusal::Full { what: format!("{what} ({limit} at most)"), next: next.to_owned() }
 }
 
 /// The error for a limit that other clients will free eventually.
-fn full(what: &str, limit: usize) -> Refusal {
+fn busy(what: &str, limit: usize) -> Refusal {
     Refusal::Busy {
         what: format!("{what} ({limit} at most)"),
         retry_after_ms: crate::limits::BUSY_RETRY_MS,

@@ -9,35 +9,35 @@ use quorate_types::Refusal;
 use quorate_types::kv::{AGENTS, KvRecord, segment};
 use quorate_types::limits::{AGENT_KEYS_BYTES_MAX, AGENT_KEYS_MAX};
 
-use super::{Kv, MAKE_ROOM, weight};
+use super::{FREE_SPACE_HINT, Kv, record_size};
 
 /// Key counts and bytes of agents' keys, by namespace and partition key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Shares(OrdMap<(Arc<str>, Box<str>), (usize, u64)>);
+pub(crate) struct QuotaUsage(OrdMap<(Arc<str>, Box<str>), (usize, u64)>);
 
-impl Shares {
+impl QuotaUsage {
     pub(super) fn add(&mut self, namespace: &Arc<str>, record: &KvRecord) {
-        if let Some(place) = place_of(namespace, &record.key) {
-            let (keys, bytes) = self.0.entry(place).or_default();
-            (*keys, *bytes) = (*keys + 1, *bytes + weight(record));
+        if let Some(owner) = owner_of(namespace, &record.key) {
+            let (keys, bytes) = self.0.entry(owner).or_default();
+            (*keys, *bytes) = (*keys + 1, *bytes + record_size(record));
         }
     }
 
     pub(super) fn remove(&mut self, namespace: &Arc<str>, record: &KvRecord) {
-        let Some(place) = place_of(namespace, &record.key) else { return };
-        let last = self.0.get_mut(&place).is_some_and(|(keys, bytes)| {
-            (*keys, *bytes) = (keys.saturating_sub(1), bytes.saturating_sub(weight(record)));
+        let Some(owner) = owner_of(namespace, &record.key) else { return };
+        let last = self.0.get_mut(&owner).is_some_and(|(keys, bytes)| {
+            (*keys, *bytes) = (keys.saturating_sub(1), bytes.saturating_sub(record_size(record)));
             *keys == 0
         });
         if last {
-            self.0.remove(&place);
+            self.0.remove(&owner);
         }
     }
 
     /// The key count and bytes of the agent that owns `key`, or zero if no agent does.
     fn of(&self, namespace: &str, key: &str) -> (usize, u64) {
-        let place = place_of(&namespace.into(), key);
-        place.and_then(|place| self.0.get(&place).copied()).unwrap_or_default()
+        let owner = owner_of(&namespace.into(), key);
+        owner.and_then(|owner| self.0.get(&owner).copied()).unwrap_or_default()
     }
 }
 
@@ -48,21 +48,21 @@ impl Kv {
         key: &str,
         bytes: usize,
     ) -> Result<(), Refusal> {
-        let (keys, all) = self.shares.of(namespace, key);
-        let before = self.kept(namespace, key).map(|kept| weight(&kept.record));
-        let given = u64::try_from(key.len() + bytes).unwrap_or(u64::MAX);
-        let taken = before.unwrap_or(0);
-        let is_over = given > taken && all - taken + given > AGENT_KEYS_BYTES_MAX;
+        let (keys, all) = self.quotas.of(namespace, key);
+        let before = self.get(namespace, key).map(|stored| record_size(&stored.record));
+        let added = u64::try_from(key.len() + bytes).unwrap_or(u64::MAX);
+        let removed = before.unwrap_or(0);
+        let is_over = added > removed && all - removed + added > AGENT_KEYS_BYTES_MAX;
         if !is_over && (before.is_some() || keys < AGENT_KEYS_MAX) {
             return Ok(());
         }
         let (agent, mib) = (segment(key), AGENT_KEYS_BYTES_MAX >> 20);
         let what = format!("the quota of `{agent}/` ({AGENT_KEYS_MAX} keys, {mib} MiB)");
-        Err(Refusal::Full { what, next: MAKE_ROOM.to_owned() })
+        Err(Refusal::Full { what, next: FREE_SPACE_HINT.to_owned() })
     }
 }
 
 /// The agent that owns `key`, if any.
-fn place_of(namespace: &Arc<str>, key: &str) -> Option<(Arc<str>, Box<str>)> {
+fn owner_of(namespace: &Arc<str>, key: &str) -> Option<(Arc<str>, Box<str>)> {
     key.starts_with(AGENTS).then(|| (Arc::clone(namespace), segment(key).into()))
 }

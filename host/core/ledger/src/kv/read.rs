@@ -9,7 +9,7 @@ use quorate_types::kv::{
     Subject, check_key, check_prefix,
 };
 
-use super::{Kept, Kv, Lease, Seat, lease, weight};
+use super::{KeyEntry, Kv, KvLease, Lock, lease, record_size};
 
 /// The maximum number of items on a page.
 const PAGE_MAX: usize = 1000;
@@ -19,23 +19,23 @@ const PAGE_BYTES_MAX: u64 = 1 << 20;
 const RECORD_BYTES: u64 = 128;
 
 /// The remaining capacity of a page. The first item always fits, whatever its size.
-struct Room {
-    things: usize,
+struct PageBudget {
+    items: usize,
     bytes: u64,
     empty: bool,
 }
 
-impl Room {
-    const fn of(things: usize) -> Self {
-        Self { things, bytes: PAGE_BYTES_MAX, empty: true }
+impl PageBudget {
+    const fn of(items: usize) -> Self {
+        Self { items, bytes: PAGE_BYTES_MAX, empty: true }
     }
 
     /// Reserves capacity for one item. Returns false if the item does not fit.
-    fn takes(&mut self, bytes: u64) -> bool {
-        let fits = self.empty || (self.things > 0 && self.bytes >= bytes);
+    fn reserve(&mut self, bytes: u64) -> bool {
+        let fits = self.empty || (self.items > 0 && self.bytes >= bytes);
         if fits {
             self.empty = false;
-            self.things = self.things.saturating_sub(1);
+            self.items = self.items.saturating_sub(1);
             self.bytes = self.bytes.saturating_sub(bytes);
         }
         fits
@@ -47,7 +47,7 @@ impl Kv {
         match read {
             KvRead::Get { namespace, key } => {
                 check_key(key)?;
-                let record = self.kept(namespace, key).map(|kept| kept.record.clone());
+                let record = self.get(namespace, key).map(|stored| stored.record.clone());
                 Ok(KvFound::Get(record, as_of))
             }
             KvRead::Range { namespace, prefix, cursor, limit } => {
@@ -66,13 +66,13 @@ impl Kv {
             KvRead::Seat { namespace, kind, name } => {
                 check_key(name)?;
                 let at = (*kind, Arc::from(name.as_str()));
-                let seat = self.seat_at(namespace, &at).map(|seat| info(seat));
+                let lock = self.lock_at(namespace, &at).map(|lock| info(lock));
                 let free =
                     || SeatInfo { kind: *kind, name: at.1, holder: None, waiting: Vec::new() };
-                Ok(KvFound::Seat(seat.unwrap_or_else(free), as_of))
+                Ok(KvFound::Seat(lock.unwrap_or_else(free), as_of))
             }
             KvRead::Seats { namespace, kind, cursor, limit } => {
-                Ok(KvFound::Seats(self.seats(namespace, *kind, cursor.as_deref(), *limit)))
+                Ok(KvFound::Seats(self.locks(namespace, *kind, cursor.as_deref(), *limit)))
             }
         }
     }
@@ -90,13 +90,13 @@ impl Kv {
         let Some(after) = watch.after else {
             return Ok(Changes { changes: Vec::new(), seen: as_of });
         };
-        if after < self.counters.forgotten && !self.faults.compaction_untold {
+        if after < self.counters.compacted && !self.faults.compaction_untold {
             return Err(Refusal::Compacted(format!("the change history after revision {after}")));
         }
-        let mut room = Room::of(limit);
+        let mut budget = PageBudget::of(limit);
         let mut changes = Vec::new();
-        for change in self.window.after(&watch.namespace, &watch.subject, after) {
-            if !room.takes(RECORD_BYTES + shown_bytes(&change.what)) {
+        for change in self.change_log.after(&watch.namespace, &watch.subject, after) {
+            if !budget.reserve(RECORD_BYTES + value_bytes(&change.what)) {
                 let seen =
                     changes.last().map_or(after, |last: &quorate_types::kv::Change| last.revision);
                 return Ok(Changes { changes, seen });
@@ -115,7 +115,7 @@ impl Kv {
         namespace: &str,
         prefix: &'a str,
         after: Option<&'a str>,
-    ) -> impl Iterator<Item = &'a Arc<Kept>> + 'a {
+    ) -> impl Iterator<Item = &'a Arc<KeyEntry>> + 'a {
         let from = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             Some(_) | None => Bound::Included(prefix),
@@ -125,8 +125,8 @@ impl Kv {
             .flat_map(move |keys| {
                 keys.range::<(Bound<&str>, Bound<&str>), str>((from, Bound::Unbounded))
             })
-            .take_while(move |(key, _kept)| key.starts_with(prefix))
-            .map(|(_key, kept)| kept)
+            .take_while(move |(key, _stored)| key.starts_with(prefix))
+            .map(|(_key, stored)| stored)
     }
 
     fn range(
@@ -138,13 +138,13 @@ impl Kv {
         as_of: Revision,
     ) -> RangePage {
         let mut page = RangePage { as_of, ..RangePage::default() };
-        let mut room = Room::of(page_of(limit));
-        for kept in self.under(namespace, prefix, cursor) {
-            if !room.takes(RECORD_BYTES + weight(&kept.record)) {
+        let mut budget = PageBudget::of(page_of(limit));
+        for stored in self.under(namespace, prefix, cursor) {
+            if !budget.reserve(RECORD_BYTES + record_size(&stored.record)) {
                 page.cursor = page.keys.last().map(|record| record.key.to_string());
                 break;
             }
-            page.keys.push(kept.record.clone());
+            page.keys.push(stored.record.clone());
         }
         page
     }
@@ -154,7 +154,7 @@ impl Kv {
         &self,
         namespace: &str,
         after: Option<LeaseId>,
-    ) -> impl Iterator<Item = &Arc<Lease>> {
+    ) -> impl Iterator<Item = &Arc<KvLease>> {
         let namespace = Arc::<str>::from(namespace);
         let from = (Arc::clone(&namespace), after.unwrap_or(LeaseId(0)));
         let from = if after.is_some() { Bound::Excluded(from) } else { Bound::Included(from) };
@@ -163,32 +163,32 @@ impl Kv {
         ours.filter_map(|(_of, id)| self.leases.get(id))
     }
 
-    fn seats(&self, namespace: &str, kind: SeatKind, cursor: Option<&str>, limit: u32) -> SeatPage {
+    fn locks(&self, namespace: &str, kind: SeatKind, cursor: Option<&str>, limit: u32) -> SeatPage {
         let mut page = SeatPage::default();
         let Some(space) = self.spaces.get(namespace) else { return page };
         let from = match cursor {
             Some(after) => Bound::Excluded((kind, Arc::from(after))),
             None => Bound::Included((kind, Arc::from(""))),
         };
-        let mut room = Room::of(page_of(limit));
-        for ((of, name), seat) in space.seats.range((from, Bound::Unbounded)) {
+        let mut budget = PageBudget::of(page_of(limit));
+        for ((of, name), lock) in space.locks.range((from, Bound::Unbounded)) {
             if *of != kind {
                 break;
             }
-            let seat = info(seat);
-            if !room.takes(seat_bytes(&seat)) {
-                page.cursor = page.seats.last().map(|seat| seat.name.to_string());
+            let lock = info(lock);
+            if !budget.reserve(lock_bytes(&lock)) {
+                page.cursor = page.seats.last().map(|lock| lock.name.to_string());
                 break;
             }
-            assert_eq!(*name, seat.name, "a lock is stored under the wrong name");
-            page.seats.push(seat);
+            assert_eq!(*name, lock.name, "a lock is stored under the wrong name");
+            page.seats.push(lock);
         }
         page
     }
 }
 
 /// Merges two shards' results for a read that spans a namespace.
-pub(crate) fn joined(read: &KvRead, one: KvFound, other: KvFound) -> KvFound {
+pub(crate) fn merge_reads(read: &KvRead, one: KvFound, other: KvFound) -> KvFound {
     match (read, one, other) {
         (KvRead::Leases { limit, .. }, KvFound::Leases(mut one), KvFound::Leases(other)) => {
             one.extend(other);
@@ -197,27 +197,27 @@ pub(crate) fn joined(read: &KvRead, one: KvFound, other: KvFound) -> KvFound {
             KvFound::Leases(one)
         }
         (KvRead::Seats { limit, .. }, KvFound::Seats(one), KvFound::Seats(other)) => {
-            KvFound::Seats(joined_seats(page_of(*limit), one, other))
+            KvFound::Seats(merge_lock_pages(page_of(*limit), one, other))
         }
         (_of_one_group, one, _other) => one,
     }
 }
 
-fn joined_seats(limit: usize, one: SeatPage, other: SeatPage) -> SeatPage {
+fn merge_lock_pages(limit: usize, one: SeatPage, other: SeatPage) -> SeatPage {
     // Stop at the lowest cursor, because that shard's later locks are missing from its page.
     let end = [one.cursor, other.cursor].into_iter().flatten().min();
-    let mut seats = one.seats;
-    seats.extend(other.seats);
-    seats.sort_by(|one, other| one.name.cmp(&other.name));
-    let mut room = Room::of(limit);
-    let fits = |seat: &&SeatInfo| {
-        end.as_ref().is_none_or(|end| *seat.name <= **end) && room.takes(seat_bytes(seat))
+    let mut locks = one.seats;
+    locks.extend(other.seats);
+    locks.sort_by(|one, other| one.name.cmp(&other.name));
+    let mut budget = PageBudget::of(limit);
+    let fits = |lock: &&SeatInfo| {
+        end.as_ref().is_none_or(|end| *lock.name <= **end) && budget.reserve(lock_bytes(lock))
     };
-    let count = seats.iter().take_while(fits).count();
-    let more = end.is_some() || count < seats.len();
-    seats.truncate(count);
-    let cursor = seats.last().filter(|_last| more).map(|seat| seat.name.to_string());
-    SeatPage { seats, cursor }
+    let count = locks.iter().take_while(fits).count();
+    let more = end.is_some() || count < locks.len();
+    locks.truncate(count);
+    let cursor = locks.last().filter(|_last| more).map(|lock| lock.name.to_string());
+    SeatPage { seats: locks, cursor }
 }
 
 fn page_of(limit: u32) -> usize {
@@ -225,30 +225,30 @@ fn page_of(limit: u32) -> usize {
 }
 
 /// The bytes that a lock counts against a page.
-fn seat_bytes(seat: &SeatInfo) -> u64 {
+fn lock_bytes(lock: &SeatInfo) -> u64 {
     const WAITER_BYTES: usize = 9;
-    let value = seat.holder.as_ref().map_or(0, |holder| holder.value.0.len());
-    let bytes = seat.name.len() + value + WAITER_BYTES * seat.waiting.len();
+    let value = lock.holder.as_ref().map_or(0, |holder| holder.value.0.len());
+    let bytes = lock.name.len() + value + WAITER_BYTES * lock.waiting.len();
     RECORD_BYTES + u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
-fn info(seat: &Seat) -> SeatInfo {
+fn info(lock: &Lock) -> SeatInfo {
     SeatInfo {
-        kind: seat.kind,
-        name: Arc::clone(&seat.name),
-        holder: Some(seat.holder.of.clone()),
-        waiting: seat.waiting.iter().map(|waiter| waiter.lease).collect(),
+        kind: lock.kind,
+        name: Arc::clone(&lock.name),
+        holder: Some(lock.holder.of.clone()),
+        waiting: lock.waiting.iter().map(|waiter| waiter.lease).collect(),
     }
 }
 
-fn shown_bytes(what: &quorate_types::kv::What) -> u64 {
+fn value_bytes(what: &quorate_types::kv::What) -> u64 {
     use quorate_types::kv::What;
     match what {
-        What::Put(record) => weight(record),
+        What::Put(record) => record_size(record),
         What::Deleted { key, .. } => u64::try_from(key.len()).unwrap_or(u64::MAX),
         What::Seat { holder, .. } => {
-            let shown = holder.as_ref().map_or(0, |holder| holder.value.0.len());
-            u64::try_from(shown).unwrap_or(u64::MAX)
+            let size = holder.as_ref().map_or(0, |holder| holder.value.0.len());
+            u64::try_from(size).unwrap_or(u64::MAX)
         }
     }
 }

@@ -7,92 +7,99 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::kv::{ClientId, Holder, KvRecord, Revision, SeatKind};
 
-use super::change_log::Told;
-use super::dedup::{Answered, Client};
-use super::{Counters, Kept, Kv, Lease, Seat, key_mark};
+use super::change_log::ChangeKind;
+use super::dedup::{CachedResponse, Session};
+use super::{KeyEntry, Kv, KvCounters, KvLease, Lock, key_hash};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Head {
-    counters: Counters,
+pub(crate) struct KvHeader {
+    counters: KvCounters,
     records: u64,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Record {
     Key(Arc<str>, KvRecord),
-    Lease(Lease),
-    Seat(Seat),
-    Answered(Answered),
+    Lease(KvLease),
+    #[serde(rename = "Seat")]
+    Lock(Lock),
+    #[serde(rename = "Answered")]
+    Response(CachedResponse),
     /// A session without cached responses.
-    Spent(ClientId, Client),
-    Change(Revision, Arc<str>, Changed),
+    #[serde(rename = "Spent")]
+    EvictedSession(ClientId, Session),
+    Change(Revision, Arc<str>, StoredChange),
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Changed {
+pub(crate) enum StoredChange {
     /// A put of the key's current value.
     Put(Arc<str>),
     /// A put of a value that was later replaced or deleted.
     Was(KvRecord),
     Deleted(Arc<str>, bool),
-    Seat(SeatKind, Arc<str>, Option<Holder>),
+    #[serde(rename = "Seat")]
+    Lock(SeatKind, Arc<str>, Option<Holder>),
 }
 
 impl Kv {
-    pub(crate) fn head(&self) -> Head {
+    pub(crate) fn head(&self) -> KvHeader {
         let records = self.totals.keys
-            + self.totals.seats
+            + self.totals.locks
             + self.leases.len()
-            + self.answers.len()
-            + self.spent.len()
-            + self.window.changes.len();
-        Head { counters: self.counters, records: u64::try_from(records).unwrap_or(u64::MAX) }
+            + self.responses.len()
+            + self.evicted.len()
+            + self.change_log.changes.len();
+        KvHeader { counters: self.counters, records: u64::try_from(records).unwrap_or(u64::MAX) }
     }
 
     /// The approximate size of the records in a snapshot.
-    pub(crate) fn bytes_about(&self) -> usize {
-        let bytes = self.totals.bytes + self.totals.answer_bytes + self.window.bytes;
+    pub(crate) fn approx_bytes(&self) -> usize {
+        let bytes = self.totals.bytes + self.totals.response_bytes + self.change_log.bytes;
         usize::try_from(bytes).unwrap_or(0)
     }
 
     /// All records, in an order in which they can be restored.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
-        let leases = self.leases.values().map(|lease| Record::Lease(Lease::clone(lease)));
+        let leases = self.leases.values().map(|lease| Record::Lease(KvLease::clone(lease)));
         let keys = self.spaces.iter().flat_map(|(namespace, space)| {
-            let of = |kept: &Arc<Kept>| Record::Key(Arc::clone(namespace), kept.record.clone());
+            let of =
+                |stored: &Arc<KeyEntry>| Record::Key(Arc::clone(namespace), stored.record.clone());
             space.keys.values().map(of)
         });
-        let seats = self.spaces.values().flat_map(|space| space.seats.values());
-        let seats = seats.map(|seat| Record::Seat(Seat::clone(seat)));
-        let answers = self.answers.values().map(|kept| Record::Answered(kept.0.clone()));
-        let spent = self.spent().map(|(id, client)| Record::Spent(id, client));
-        let changes = self.window.changes.iter().map(|(revision, noted)| {
-            let changed = self.changed(&noted.namespace, &noted.told);
-            Record::Change(*revision, Arc::clone(&noted.namespace), changed)
+        let locks = self.spaces.values().flat_map(|space| space.locks.values());
+        let locks = locks.map(|lock| Record::Lock(Lock::clone(lock)));
+        let responses = self.responses.values().map(|stored| Record::Response(stored.0.clone()));
+        let evicted = self.evicted().map(|(id, session)| Record::EvictedSession(id, session));
+        let changes = self.change_log.changes.iter().map(|(revision, logged)| {
+            let changed = self.changed(&logged.namespace, &logged.change);
+            Record::Change(*revision, Arc::clone(&logged.namespace), changed)
         });
-        leases.chain(keys).chain(seats).chain(answers).chain(spent).chain(changes)
+        leases.chain(keys).chain(locks).chain(responses).chain(evicted).chain(changes)
     }
 
-    fn changed(&self, namespace: &str, told: &Told) -> Changed {
-        match told {
-            Told::Put(kept) => {
-                let now = self.kept(namespace, &kept.record.key);
-                if now.is_some_and(|now| now.mark == kept.mark) {
-                    Changed::Put(Arc::clone(&kept.record.key))
+    fn changed(&self, namespace: &str, change: &ChangeKind) -> StoredChange {
+        match change {
+            ChangeKind::Put(stored) => {
+                let now = self.get(namespace, &stored.record.key);
+                if now.is_some_and(|now| now.hash == stored.hash) {
+                    StoredChange::Put(Arc::clone(&stored.record.key))
                 } else {
-                    Changed::Was(kept.record.clone())
+                    StoredChange::Was(stored.record.clone())
                 }
             }
-            Told::Deleted { key, expired } => Changed::Deleted(Arc::clone(key), *expired),
-            Told::Seat { kind, name, holder } => {
-                Changed::Seat(*kind, Arc::clone(name), holder.clone())
+            ChangeKind::Deleted { key, expired } => {
+                StoredChange::Deleted(Arc::clone(key), *expired)
+            }
+            ChangeKind::Lock { kind, name, holder } => {
+                StoredChange::Lock(*kind, Arc::clone(name), holder.clone())
             }
         }
     }
 
     /// Starts restoring into an empty store. Returns the number of records that follow.
-    pub(crate) fn restore_head(&mut self, head: Head) -> u64 {
+    pub(crate) fn restore_head(&mut self, head: KvHeader) -> u64 {
         self.counters = head.counters;
         head.records
     }
@@ -102,25 +109,25 @@ impl Kv {
         match record {
             Record::Lease(lease) => self.store_lease(lease),
             Record::Key(namespace, record) => {
-                let namespace = self.named(&namespace);
+                let namespace = self.intern(&namespace);
                 self.store_key(&namespace, record);
             }
-            Record::Seat(seat) => {
-                let leases: Vec<_> = std::iter::once(seat.holder.lease)
-                    .chain(seat.waiting.iter().map(|waiter| waiter.lease))
+            Record::Lock(lock) => {
+                let leases: Vec<_> = std::iter::once(lock.holder.lease)
+                    .chain(lock.waiting.iter().map(|waiter| waiter.lease))
                     .collect();
                 for lease in leases {
-                    let what = super::Attached::Seat(seat.kind, Arc::clone(&seat.name));
+                    let what = super::Attached::Lock(lock.kind, Arc::clone(&lock.name));
                     self.attach(Some(lease), what);
                 }
-                self.store_seat(seat);
+                self.store_lock(lock);
             }
-            Record::Answered(answered) => return self.restore_answer(answered),
-            Record::Spent(id, client) => {
-                if self.clients.contains_key(&id) {
+            Record::Response(cached) => return self.restore_response(cached),
+            Record::EvictedSession(id, session) => {
+                if self.sessions.contains_key(&id) {
                     return false;
                 }
-                self.store_spent(id, client);
+                self.store_evicted(id, session);
             }
             Record::Change(revision, namespace, changed) => {
                 return self.restore_change(revision, &namespace, changed);
@@ -129,32 +136,32 @@ impl Kv {
         true
     }
 
-    fn restore_answer(&mut self, answered: Answered) -> bool {
-        let fits = !self.answers.contains_key(&(answered.nonce.client, answered.nonce.seq));
+    fn restore_response(&mut self, cached: CachedResponse) -> bool {
+        let fits = !self.responses.contains_key(&(cached.nonce.client, cached.nonce.seq));
         if fits {
-            self.keep(answered);
+            self.store_response(cached);
         }
         fits
     }
 
-    fn restore_change(&mut self, revision: Revision, name: &str, changed: Changed) -> bool {
-        let namespace = self.named(name);
-        let told = match changed {
-            Changed::Put(key) => match self.kept(&namespace, &key) {
-                Some(kept) => Told::Put(Arc::clone(kept)),
+    fn restore_change(&mut self, revision: Revision, name: &str, changed: StoredChange) -> bool {
+        let namespace = self.intern(name);
+        let change = match changed {
+            StoredChange::Put(key) => match self.get(&namespace, &key) {
+                Some(stored) => ChangeKind::Put(Arc::clone(stored)),
                 None => return false,
             },
-            Changed::Was(record) => {
-                let mark = key_mark(&namespace, &record);
-                Told::Put(Arc::new(Kept { record, mark }))
+            StoredChange::Was(record) => {
+                let hash = key_hash(&namespace, &record);
+                ChangeKind::Put(Arc::new(KeyEntry { record, hash }))
             }
-            Changed::Deleted(key, expired) => Told::Deleted { key, expired },
-            Changed::Seat(kind, name, holder) => Told::Seat { kind, name, holder },
+            StoredChange::Deleted(key, expired) => ChangeKind::Deleted { key, expired },
+            StoredChange::Lock(kind, name, holder) => ChangeKind::Lock { kind, name, holder },
         };
-        if self.window.newest() >= Some(revision) {
+        if self.change_log.newest() >= Some(revision) {
             return false;
         }
-        self.tell(&namespace, revision, told);
+        self.publish(&namespace, revision, change);
         true
     }
 }

@@ -19,7 +19,7 @@ use quorate_types::kv::{
 };
 use quorate_types::{Faults, Index, Refusal, Time};
 
-use super::{Kv, KvBounds};
+use super::{Kv, KvLimits};
 use crate::{Command, Ledger, Outcome, ShardCommand};
 
 const SPACE: &str = "default";
@@ -32,9 +32,9 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn new(bounds: KvBounds) -> Self {
+    pub(super) fn new(limits: KvLimits) -> Self {
         let mut ledger = Ledger::new(&Faults::none());
-        ledger.shard.kv = Kv::new(bounds);
+        ledger.shard.kv = Kv::new(limits);
         Self { ledger, now: Time(1_000_000), index: Index(0) }
     }
 
@@ -48,10 +48,10 @@ impl Store {
     }
 
     /// Advances time in steps, with regular entries as in an active cluster.
-    pub(super) fn pass(&mut self, span: Duration) {
-        let until = self.now + span;
+    pub(super) fn advance(&mut self, duration: Duration) {
+        let until = self.now + duration;
         while self.now < until {
-            self.now = until.min(self.now + super::dedup::STEP_MAX);
+            self.now = until.min(self.now + super::dedup::CLOCK_STEP_MAX);
             self.apply(ShardCommand::KvExpire(Vec::new()));
         }
     }
@@ -59,8 +59,8 @@ impl Store {
     pub(super) fn request(&mut self, nonce: Option<Nonce>, acts: Vec<Act>) -> KvAnswer {
         let request = KvRequest { namespace: SPACE.to_owned(), nonce, acts };
         let outcome = self.apply(ShardCommand::Kv(vec![request]));
-        let Outcome::Kv(mut answers) = outcome else { panic!("{outcome:?}") };
-        answers.remove(0)
+        let Outcome::Kv(mut responses) = outcome else { panic!("{outcome:?}") };
+        responses.remove(0)
     }
 
     pub(super) fn act(&mut self, act: Act) -> Result<Done, Refusal> {
@@ -80,14 +80,14 @@ impl Store {
     /// Returns the ledger as another node would restore it from a snapshot.
     pub(super) fn restored(&self) -> Ledger {
         let mut empty = Ledger::new(&Faults::none());
-        empty.shard.kv = Kv::new(self.ledger.shard.kv.bounds);
+        empty.shard.kv = Kv::new(self.ledger.shard.kv.limits);
         let snapshot = self.ledger.snapshot();
         let restored = Ledger::restore(empty, &snapshot).expect("a valid snapshot");
         assert_eq!(restored.digest(), self.ledger.digest());
         assert_eq!(restored.snapshot(), snapshot);
         assert_eq!(restored.shard.kv.totals, self.ledger.shard.kv.totals);
-        assert_eq!(restored.shard.kv.named, self.ledger.shard.kv.named);
-        assert_eq!(restored.shard.kv.shares, self.ledger.shard.kv.shares);
+        assert_eq!(restored.shard.kv.blob_refs, self.ledger.shard.kv.blob_refs);
+        assert_eq!(restored.shard.kv.quotas, self.ledger.shard.kv.quotas);
         restored
     }
 
@@ -107,12 +107,12 @@ fn put(key: &str, value: &str, lease: Option<LeaseId>, expect: Option<Expect>) -
     Act::Op(Op::Put { key: key.to_owned(), value: value.into(), lease, expect })
 }
 
-fn seat(kind: SeatKind, name: &str, lease: LeaseId, act: SeatAct) -> Act {
+fn lock(kind: SeatKind, name: &str, lease: LeaseId, act: SeatAct) -> Act {
     Act::Seat { kind, name: name.to_owned(), lease, act }
 }
 
 fn acquire(name: &str, lease: LeaseId) -> Act {
-    seat(SeatKind::Lock, name, lease, SeatAct::Acquire { value: "".into() })
+    lock(SeatKind::Lock, name, lease, SeatAct::Acquire { value: "".into() })
 }
 
 fn nonce(client: u128, seq: u64, below: u64) -> Option<Nonce> {

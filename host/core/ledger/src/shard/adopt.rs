@@ -3,12 +3,12 @@
 
 use quorate_types::{AgentId, EventKind, Incarnation, Index, PolicyEpoch, TaskId, Token};
 
-use super::{Adopted, AdoptedPolicy, Shard};
+use super::{AdoptedAgent, AdoptedPolicy, Shard};
 use crate::command::{AgentAdoption, PolicyAdoption, SLOT_BALANCER, Standing};
-use crate::entry::Moment;
+use crate::entry::ApplyAt;
 use crate::limits::{LEAP, clip};
-use crate::outcome::Outcome;
-use crate::set_hash::Mark;
+use crate::outcome::{Events, Outcome};
+use crate::set_hash::RecordHash;
 
 impl Shard {
     /// The agent's incarnation that may hold leases in this shard.
@@ -21,9 +21,9 @@ impl Shard {
         self.agents.get(&agent).map_or(0, |adopted| adopted.given)
     }
 
-    pub(super) fn count_given(&mut self, agent: AgentId) {
+    pub(super) fn count_grant(&mut self, agent: AgentId) {
         if let Some(adopted) = self.agents.get(&agent).copied() {
-            self.store_agent(Adopted { given: adopted.given + 1, ..adopted });
+            self.store_agent(AdoptedAgent { given: adopted.given + 1, ..adopted });
         }
     }
 
@@ -45,10 +45,10 @@ impl Shard {
 
     pub(super) fn adopt_agents(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         from: Index,
         adoptions: Vec<AgentAdoption>,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) -> Outcome {
         let (mut requeued, mut dead) = (0, 0);
         if from < self.counters.adopted_from {
@@ -56,7 +56,7 @@ impl Shard {
         }
         self.counters.adopted_from = from;
         for adoption in adoptions {
-            if self.is_past(&adoption) {
+            if self.is_stale(&adoption) {
                 continue;
             }
             self.record(&adoption);
@@ -74,7 +74,7 @@ impl Shard {
 
     /// Returns whether the shard has already moved past this adoption, which can be a duplicate or
     /// come from a deposed leader. A retired incarnation never becomes live again.
-    fn is_past(&self, adoption: &AgentAdoption) -> bool {
+    fn is_stale(&self, adoption: &AgentAdoption) -> bool {
         self.agents.get(&adoption.agent).is_some_and(|recorded| {
             recorded.incarnation > adoption.incarnation
                 || recorded.incarnation == adoption.incarnation
@@ -87,13 +87,15 @@ impl Shard {
         let (agent, incarnation) = (adoption.agent, adoption.incarnation);
         let given = self.given(agent);
         match adoption.standing {
-            Standing::Live => self.store_agent(Adopted { agent, incarnation, live: true, given }),
+            Standing::Live => {
+                self.store_agent(AdoptedAgent { agent, incarnation, live: true, given })
+            }
             Standing::Retired => {
-                self.store_agent(Adopted { agent, incarnation, live: false, given });
+                self.store_agent(AdoptedAgent { agent, incarnation, live: false, given });
             }
             Standing::Forgotten => {
                 if let Some(before) = self.agents.remove(&agent) {
-                    self.sum.remove(Mark::of("adopted-agent", &before));
+                    self.sum.remove(RecordHash::of("adopted-agent", &before));
                 }
             }
         }
@@ -102,7 +104,7 @@ impl Shard {
     /// The agent's leases that do not belong to its live incarnation.
     fn fenced_leases(&self, agent: AgentId) -> Vec<(TaskId, Token)> {
         let covered = self.assignable(agent);
-        let held = self.places.leases.get(&agent).into_iter().flatten();
+        let held = self.indexes.leases.get(&agent).into_iter().flatten();
         let leases = held.filter_map(|id| self.task(*id)?.lease().map(|lease| (*id, lease)));
         leases
             .filter(|(_id, lease)| covered != Some(lease.incarnation))
@@ -111,7 +113,7 @@ impl Shard {
     }
 
     pub(crate) fn held_leases(&self) -> Vec<(TaskId, Token)> {
-        let held = self.places.leases.values().flatten();
+        let held = self.indexes.leases.values().flatten();
         held.filter_map(|id| Some((*id, self.task(*id)?.lease()?.token))).collect()
     }
 
@@ -119,15 +121,15 @@ impl Shard {
     pub(crate) fn retire_recorded(&mut self) {
         for adopted in self.agents.clone().values() {
             let incarnation = Incarnation(adopted.incarnation.0 + LEAP);
-            self.store_agent(Adopted { incarnation, live: false, ..*adopted });
+            self.store_agent(AdoptedAgent { incarnation, live: false, ..*adopted });
         }
     }
 
     pub(super) fn adopt_policy(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         PolicyAdoption { slot, epoch, name }: PolicyAdoption,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) -> Outcome {
         if epoch > self.adopted_epoch(&slot) {
             self.store_policy(AdoptedPolicy { slot: slot.clone(), epoch, index: at.index });
@@ -142,10 +144,10 @@ impl Shard {
         Outcome::Done
     }
 
-    pub(super) fn drop_oldest_decided(&mut self) {
+    pub(super) fn evict_epoch_count(&mut self) {
         let oldest = self.decided.get_min().map(|(epoch, _decided)| *epoch);
         if let Some(before) = oldest.and_then(|epoch| self.decided.remove(&epoch)) {
-            self.sum.remove(Mark::of("decided", &before));
+            self.sum.remove(RecordHash::of("decided", &before));
         }
     }
 }

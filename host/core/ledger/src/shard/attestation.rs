@@ -10,22 +10,22 @@
 
 use quorate_proof::finding::is_signed;
 use quorate_types::finding::{Failure, Finding, Found};
-use quorate_types::{Digest, EventKind, NodeId, Payload, Refusal, TaskId, Token};
+use quorate_types::{Digest, NodeId, Payload, Refusal, TaskId, Token};
 
 use super::Shard;
-use super::task::{Lease, Setback, Stage, Task};
-use crate::entry::Moment;
+use super::task::{NodeFailures, Phase, Task, TaskLease};
+use crate::entry::ApplyAt;
 use crate::limits::check_payload;
-use crate::outcome::{CommandResult, Outcome};
+use crate::outcome::{Events, Outcome, StepResult};
 
 /// Failed or lost attempts allowed per node.
-const TRIES: u32 = 3;
+const NODE_TRIES_MAX: u32 = 3;
 
 impl Task {
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.
-    pub(crate) fn finding(&self, lease: &Lease, found: &Found) -> Option<Finding> {
+    pub(crate) fn attestation(&self, lease: &TaskLease, found: &Found) -> Option<Finding> {
         Some(Finding {
-            witness: lease.witness?,
+            witness: lease.attester?,
             agent: lease.agent,
             token: lease.token,
             spec: self.body,
@@ -40,57 +40,60 @@ impl Task {
     }
 
     /// The nodes that have used up their attempts.
-    pub(crate) fn failed_at(&self) -> impl Iterator<Item = NodeId> {
-        self.setbacks.iter().filter(|setback| setback.times >= TRIES).map(|setback| setback.node)
+    pub(crate) fn exhausted_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.node_failures
+            .iter()
+            .filter(|entry| entry.times >= NODE_TRIES_MAX)
+            .map(|entry| entry.node)
     }
 
     /// Counts a failed or lost attempt. Returns whether the task may run again on some node.
-    pub(super) fn set_back(&mut self, lease: &Lease, for_good: bool) -> bool {
-        let Some(witness) = lease.witness else { return true };
-        let times = if for_good { TRIES } else { 1 };
-        match self.setbacks.iter_mut().find(|setback| setback.node == witness.node) {
-            Some(setback) => setback.times = setback.times.saturating_add(times),
-            None => self.setbacks.push(Setback { node: witness.node, times }),
+    pub(super) fn count_failure(&mut self, lease: &TaskLease, fatal: bool) -> bool {
+        let Some(attester) = lease.attester else { return true };
+        let times = if fatal { NODE_TRIES_MAX } else { 1 };
+        match self.node_failures.iter_mut().find(|entry| entry.node == attester.node) {
+            Some(entry) => entry.times = entry.times.saturating_add(times),
+            None => self.node_failures.push(NodeFailures { node: attester.node, times }),
         }
-        self.failed_at().count() <= usize::from(self.spec.liars_max)
+        self.exhausted_nodes().count() <= usize::from(self.spec.liars_max)
     }
 
     /// Describes the results that differ from `expected`. The text is stored in the task's error.
-    fn others(&self, than: Digest) -> Option<String> {
-        let others = self.found.iter().filter(|finding| finding.result != than);
-        let told = |finding: &Finding| {
-            format!("{} found {}", finding.witness.node, finding.result.short())
+    fn dissent(&self, expected: Digest) -> Option<String> {
+        let others = self.attestations.iter().filter(|attestation| attestation.result != expected);
+        let describe = |attestation: &Finding| {
+            format!("{} found {}", attestation.witness.node, attestation.result.short())
         };
-        let told: Vec<String> = others.map(told).collect();
-        (!told.is_empty()).then(|| told.join(", "))
+        let parts: Vec<String> = others.map(describe).collect();
+        (!parts.is_empty()).then(|| parts.join(", "))
     }
 }
 
 impl Shard {
     /// Records a node's signed result or failure.
-    pub(super) fn vouch(
+    pub(super) fn attest(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         id: TaskId,
         token: Token,
         (found, signature): (Found, [Digest; 2]),
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+        events: &mut Events,
+    ) -> StepResult {
         let task = self.find(id)?;
-        let is_said = task.found.iter().any(|finding| finding.token == token);
-        if is_said || task.failed == Some(token) {
+        let is_duplicate = task.attestations.iter().any(|attestation| attestation.token == token);
+        if is_duplicate || task.failed == Some(token) {
             return Ok(Outcome::Done);
         }
         if let Ok(result) = &found {
             check_payload("the result", result)?;
         }
-        let lease = self.held(&task, token)?.clone();
-        let Some(finding) = task.finding(&lease, &found) else {
+        let lease = self.check_token(&task, token)?.clone();
+        let Some(attestation) = task.attestation(&lease, &found) else {
             return Err(Refusal::Conflict(format!("the results of task {id} are not compared")));
         };
-        let finding = Finding { signature, ..finding };
-        if !is_signed(id, &finding, found.is_err()) {
-            let node = finding.witness.node;
+        let attestation = Finding { signature, ..attestation };
+        if !is_signed(id, &attestation, found.is_err()) {
+            let node = attestation.witness.node;
             return Err(Refusal::Conflict(format!(
                 "task {id} compares results, so this report must be signed by {node}, the agent's \
                  node; send it to that node"
@@ -98,40 +101,41 @@ impl Shard {
         }
         let task = Task::clone(&task);
         match found {
-            Ok(result) => self.found(at, task, &lease, (finding, result), events),
+            Ok(result) => self.record_result(at, task, &lease, (attestation, result), events),
             Err(failure) => self.failed(at, task, &lease, (token, failure), events),
         }
         Ok(Outcome::Done)
     }
 
-    fn found(
+    fn record_result(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         mut task: Task,
-        lease: &Lease,
-        (finding, result): (Finding, Payload),
-        events: &mut Vec<EventKind>,
+        lease: &TaskLease,
+        (attestation, result): (Finding, Payload),
+        events: &mut Events,
     ) {
-        task.found.push(finding);
-        let alike = task.found.iter().filter(|other| other.result == finding.result).count();
+        task.attestations.push(attestation);
+        let matching =
+            task.attestations.iter().filter(|other| other.result == attestation.result).count();
         let wanted = usize::from(task.spec.liars_max) + 1;
-        if alike >= wanted {
-            let others = task.others(finding.result);
+        if matching >= wanted {
+            let others = task.dissent(attestation.result);
             return self.completed(at, task, lease, (lease.token, result, others), events);
         }
         // A later matching result may refer to a blob that only this node has stored.
         if let Payload::Blob { digest, .. } = result {
             task.blobs.push(digest);
         }
-        let short = finding.result.short();
-        let reason = format!("{alike} of {wanted} nodes that must agree have found {short}");
+        let short = attestation.result.short();
+        let reason = format!("{matching} of {wanted} nodes that must agree have found {short}");
         task.attempt_ended(lease.token, reason.clone());
-        if task.found.len() < 2 * wanted - 1 {
-            return self.left(task, lease, (Stage::Queued, reason), events);
+        if task.attestations.len() < 2 * wanted - 1 {
+            return self.release(task, lease, (Phase::Queued, reason), events);
         }
-        let found = task.others(Digest::default()).unwrap_or_default();
+        let found = task.dissent(Digest::default()).unwrap_or_default();
         let reason = format!("no {wanted} nodes have found the same: {found}");
         task.error = Some(reason.clone());
-        self.left(task, lease, (Stage::DeadLetter { at: at.now }, reason), events);
+        self.release(task, lease, (Phase::DeadLetter { at: at.now }, reason), events);
     }
 }

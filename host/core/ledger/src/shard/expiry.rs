@@ -2,51 +2,51 @@
 //! finished tasks after their retention, or sooner if there are too many. The leader proposes the
 //! sweep, and ledger time decides what is due.
 
-use quorate_types::{EventKind, TaskId, Time};
+use quorate_types::{TaskId, Time};
 
 use super::Shard;
-use super::task::Stage;
-use crate::entry::Moment;
+use super::task::Phase;
+use crate::entry::ApplyAt;
 use crate::limits::SWEEP_MAX;
-use crate::outcome::Outcome;
+use crate::outcome::{Events, Outcome};
 
 impl Shard {
-    pub(super) fn sweep(&mut self, at: Moment, events: &mut Vec<EventKind>) -> Outcome {
+    pub(super) fn sweep(&mut self, at: ApplyAt, events: &mut Events) -> Outcome {
         let (mut dead, mut forgotten) = (0, 0);
         for _bounded in 0..SWEEP_MAX {
             if let Some(id) = self.overdue(at.now) {
-                self.give_up(at, id, events);
+                self.time_out(at, id, events);
                 dead += 1;
-            } else if let Some(id) = self.forgettable(at.now) {
-                self.forget(id);
+            } else if let Some(id) = self.purgeable(at.now) {
+                self.purge(id);
                 forgotten += 1;
             } else {
                 break;
             }
         }
-        let more = self.overdue(at.now).or_else(|| self.forgettable(at.now)).is_some();
+        let more = self.overdue(at.now).or_else(|| self.purgeable(at.now)).is_some();
         Outcome::Swept { dead, forgotten, more }
     }
 
     /// The earliest time at which a sweep has work to do.
     pub(crate) fn next_due(&self, now: Time) -> Option<Time> {
-        let due = self.places.due.get_min().map(|(due, _id)| *due);
-        let expires = self.places.expires.get_min().map(|(expires, _id)| *expires);
-        let crowded = self.is_crowded().then_some(now);
-        [due, expires, crowded].into_iter().flatten().min()
+        let due = self.indexes.due.get_min().map(|(due, _id)| *due);
+        let expires = self.indexes.expires.get_min().map(|(expires, _id)| *expires);
+        let over_limit = self.is_over_limit().then_some(now);
+        [due, expires, over_limit].into_iter().flatten().min()
     }
 
     fn overdue(&self, now: Time) -> Option<TaskId> {
-        self.places.due.get_min().filter(|(due, _id)| *due <= now).map(|(_due, id)| *id)
+        self.indexes.due.get_min().filter(|(due, _id)| *due <= now).map(|(_due, id)| *id)
     }
 
     /// The next task to purge. Over the limit, the task whose retention ends first goes early.
-    fn forgettable(&self, now: Time) -> Option<TaskId> {
-        let (expires, id) = self.places.expires.get_min()?;
-        (*expires <= now || self.is_crowded()).then_some(*id)
+    fn purgeable(&self, now: Time) -> Option<TaskId> {
+        let (expires, id) = self.indexes.expires.get_min()?;
+        (*expires <= now || self.is_over_limit()).then_some(*id)
     }
 
-    fn give_up(&mut self, at: Moment, id: TaskId, events: &mut Vec<EventKind>) {
+    fn time_out(&mut self, at: ApplyAt, id: TaskId, events: &mut Events) {
         let task = self.task(id).cloned();
         let Some(task) = task else { unreachable!("{id} is indexed but has no record") };
         let passed = task.spec.deadline.is_some_and(|deadline| deadline <= at.now);
@@ -55,6 +55,6 @@ impl Shard {
         } else {
             "no agent took it within its queue timeout"
         };
-        self.end(at, &task, Stage::DeadLetter { at: at.now }, reason, events);
+        self.end(at, &task, Phase::DeadLetter { at: at.now }, reason, events);
     }
 }

@@ -10,7 +10,7 @@ use imbl::{OrdMap, OrdSet};
 
 use quorate_types::{AgentId, Digest, Payload, TaskId, TaskState, Time, Wanted};
 
-use super::task::{Nonce, Task};
+use super::task::{SubmitNonce, Task};
 
 /// The waiting tasks that have the same requirements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,9 +44,9 @@ impl Queue {
 
 /// The tasks of one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Census([OrdSet<TaskId>; TaskState::ALL.len()]);
+pub(crate) struct TasksByState([OrdSet<TaskId>; TaskState::ALL.len()]);
 
-impl Census {
+impl TasksByState {
     pub(crate) fn of(&self, state: TaskState) -> &OrdSet<TaskId> {
         let [queued, leased, retrying, completed, dead, cancelled] = &self.0;
         match state {
@@ -73,9 +73,9 @@ impl Census {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Places {
+pub(crate) struct TaskIndex {
     /// Tasks that are ready at this time or earlier are in `ready`, and others in `waiting`.
-    followed: Time,
+    now: Time,
     /// One queue per set of requirements, ordered by namespace first. Tasks that need different
     /// agents never share a queue. Empty queues are removed.
     pub(crate) queues: OrdMap<Arc<Wanted>, Queue>,
@@ -88,10 +88,10 @@ pub(crate) struct Places {
     /// Leased tasks, by agent.
     pub(crate) leases: OrdMap<AgentId, OrdSet<TaskId>>,
     /// Tasks by namespace and state.
-    pub(crate) census: OrdMap<Arc<str>, Census>,
+    pub(crate) by_state: OrdMap<Arc<str>, TasksByState>,
     /// Tasks by namespace and idempotency key.
     pub(super) keys: OrdMap<Arc<(String, String)>, TaskId>,
-    pub(super) nonces: OrdMap<Nonce, TaskId>,
+    pub(super) nonces: OrdMap<SubmitNonce, TaskId>,
     /// Reference counts of blobs.
     pub(crate) blobs: OrdMap<Digest, u64>,
     /// Inline bytes of unfinished tasks.
@@ -101,7 +101,7 @@ pub(crate) struct Places {
 }
 
 /// The index keys of a task that change with its state.
-struct Place {
+struct IndexKeys {
     ready_from: Option<Time>,
     due: Option<Time>,
     expires: Option<Time>,
@@ -109,7 +109,7 @@ struct Place {
     state: TaskState,
 }
 
-impl Place {
+impl IndexKeys {
     fn of(task: &Task) -> Self {
         Self {
             ready_from: task.ready_from(),
@@ -121,37 +121,37 @@ impl Place {
     }
 }
 
-impl Places {
-    pub(super) fn enter(&mut self, task: &Task) {
+impl TaskIndex {
+    pub(super) fn insert(&mut self, task: &Task) {
         if let Some(key) = key(task) {
             self.keys.insert(Arc::new(key), task.id);
         }
         if let Some(nonce) = task.nonce {
             self.nonces.insert(nonce, task.id);
         }
-        self.refer(&task.spec.input);
-        self.put(task, &Place::of(task));
+        self.add_ref(&task.spec.input);
+        self.put(task, &IndexKeys::of(task));
     }
 
     /// Injected bug: drops the index of idempotency keys.
-    pub(super) fn forget_keys(&mut self) {
+    pub(super) fn clear_keys(&mut self) {
         self.keys.clear();
     }
 
-    pub(super) fn leave(&mut self, task: &Task) {
+    pub(super) fn remove(&mut self, task: &Task) {
         if let Some(key) = key(task) {
             self.keys.remove(&key);
         }
         if let Some(nonce) = task.nonce {
             self.nonces.remove(&nonce);
         }
-        self.unrefer(&task.spec.input);
-        self.take(task, &Place::of(task));
+        self.drop_ref(&task.spec.input);
+        self.take(task, &IndexKeys::of(task));
     }
 
     /// Reindexes a task after a state change. A task's specification never changes.
-    pub(super) fn relocate(&mut self, before: &Task, after: &Task) {
-        let (mut old, mut new) = (Place::of(before), Place::of(after));
+    pub(super) fn update(&mut self, before: &Task, after: &Task) {
+        let (mut old, mut new) = (IndexKeys::of(before), IndexKeys::of(after));
         assert!(old.state != new.state, "{} was stored without a state change", after.id);
         if old.due == new.due {
             (old.due, new.due) = (None, None);
@@ -162,10 +162,10 @@ impl Places {
     }
 
     /// Moves delayed tasks that are due by `now` to their ready queues.
-    pub(super) fn follow(&mut self, now: Time, find: impl Fn(TaskId) -> Option<Arc<Task>>) {
+    pub(super) fn advance(&mut self, now: Time, find: impl Fn(TaskId) -> Option<Arc<Task>>) {
         let until = (now, TaskId(u64::MAX));
         let woken: Vec<_> = self.wakes.range(..=until).copied().collect();
-        self.followed = now;
+        self.now = now;
         for (from, id) in woken {
             self.wakes.remove(&(from, id));
             let Some(task) = find(id) else { continue };
@@ -192,8 +192,8 @@ impl Places {
     ) -> impl Iterator<Item = TaskId> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let states = TaskState::ALL.into_iter().filter(move |one| state.is_none_or(|s| s == *one));
-        let sets = self.census.get(namespace).into_iter();
-        let sets = sets.flat_map(move |census| states.clone().map(|one| census.of(one)));
+        let sets = self.by_state.get(namespace).into_iter();
+        let sets = sets.flat_map(move |by_state| states.clone().map(|one| by_state.of(one)));
         let mut heads: Vec<_> =
             sets.map(|set| set.range((from, Bound::Unbounded)).copied().peekable()).collect();
         std::iter::from_fn(move || {
@@ -206,46 +206,46 @@ impl Places {
         u64::try_from(set.len()).unwrap_or(u64::MAX)
     }
 
-    fn put(&mut self, task: &Task, place: &Place) {
-        if let Some(from) = place.ready_from {
+    fn put(&mut self, task: &Task, keys: &IndexKeys) {
+        if let Some(from) = keys.ready_from {
             let priority = Reverse(task.spec.priority);
             let queue = self.queues.entry(Arc::clone(&task.wanted)).or_default();
-            if from <= self.followed {
+            if from <= self.now {
                 queue.ready.insert((priority, task.id));
             } else {
                 queue.waiting.insert((from, priority, task.id));
                 self.wakes.insert((from, task.id));
             }
         }
-        if let Some(due) = place.due {
+        if let Some(due) = keys.due {
             self.due.insert((due, task.id));
         }
-        if let Some(expires) = place.expires {
+        if let Some(expires) = keys.expires {
             self.expires.insert((expires, task.id));
         }
-        if let Some(holder) = place.holder {
+        if let Some(holder) = keys.holder {
             self.leases.entry(holder).or_default().insert(task.id);
         }
         if let Some(result) = task.result() {
-            self.refer(result);
+            self.add_ref(result);
         }
-        for blob in found(task, place) {
+        for blob in pending_blobs(task, keys) {
             *self.blobs.entry(*blob).or_default() += 1;
         }
-        *self.bytes_of(place.state) += task.inline_bytes();
-        if !self.census.contains_key(task.spec.namespace.as_str()) {
-            self.census.insert(task.spec.namespace.as_str().into(), Census::default());
+        *self.bytes_of(keys.state) += task.inline_bytes();
+        if !self.by_state.contains_key(task.spec.namespace.as_str()) {
+            self.by_state.insert(task.spec.namespace.as_str().into(), TasksByState::default());
         }
-        if let Some(census) = self.census.get_mut(task.spec.namespace.as_str()) {
-            census.of_mut(place.state).insert(task.id);
+        if let Some(by_state) = self.by_state.get_mut(task.spec.namespace.as_str()) {
+            by_state.of_mut(keys.state).insert(task.id);
         }
     }
 
-    fn take(&mut self, task: &Task, place: &Place) {
-        if let Some(from) = place.ready_from {
+    fn take(&mut self, task: &Task, keys: &IndexKeys) {
+        if let Some(from) = keys.ready_from {
             let priority = Reverse(task.spec.priority);
             let emptied = self.queues.get_mut(&task.wanted).is_some_and(|queue| {
-                if from <= self.followed {
+                if from <= self.now {
                     queue.ready.remove(&(priority, task.id));
                 } else {
                     queue.waiting.remove(&(from, priority, task.id));
@@ -257,13 +257,13 @@ impl Places {
                 self.queues.remove(&task.wanted);
             }
         }
-        if let Some(due) = place.due {
+        if let Some(due) = keys.due {
             self.due.remove(&(due, task.id));
         }
-        if let Some(expires) = place.expires {
+        if let Some(expires) = keys.expires {
             self.expires.remove(&(expires, task.id));
         }
-        if let Some(holder) = place.holder {
+        if let Some(holder) = keys.holder {
             let emptied = self.leases.get_mut(&holder).is_some_and(|held| {
                 held.remove(&task.id);
                 held.is_empty()
@@ -273,17 +273,17 @@ impl Places {
             }
         }
         if let Some(result) = task.result() {
-            self.unrefer(result);
+            self.drop_ref(result);
         }
-        found(task, place).iter().for_each(|blob| self.drop_blob(blob));
-        let bytes = self.bytes_of(place.state);
+        pending_blobs(task, keys).iter().for_each(|blob| self.drop_blob(blob));
+        let bytes = self.bytes_of(keys.state);
         *bytes = bytes.saturating_sub(task.inline_bytes());
-        let emptied = self.census.get_mut(task.spec.namespace.as_str()).is_some_and(|census| {
-            census.of_mut(place.state).remove(&task.id);
-            TaskState::ALL.into_iter().all(|state| census.of(state).is_empty())
+        let emptied = self.by_state.get_mut(task.spec.namespace.as_str()).is_some_and(|by_state| {
+            by_state.of_mut(keys.state).remove(&task.id);
+            TaskState::ALL.into_iter().all(|state| by_state.of(state).is_empty())
         });
         if emptied {
-            self.census.remove(task.spec.namespace.as_str());
+            self.by_state.remove(task.spec.namespace.as_str());
         }
     }
 
@@ -291,13 +291,13 @@ impl Places {
         if state.is_final() { &mut self.finished_bytes } else { &mut self.open_bytes }
     }
 
-    fn refer(&mut self, payload: &Payload) {
+    fn add_ref(&mut self, payload: &Payload) {
         if let Payload::Blob { digest, .. } = payload {
             *self.blobs.entry(*digest).or_default() += 1;
         }
     }
 
-    fn unrefer(&mut self, payload: &Payload) {
+    fn drop_ref(&mut self, payload: &Payload) {
         if let Payload::Blob { digest, .. } = payload {
             self.drop_blob(digest);
         }
@@ -315,8 +315,8 @@ impl Places {
 }
 
 /// The attested blobs that may still become the task's result.
-fn found<'a>(task: &'a Task, place: &Place) -> &'a [Digest] {
-    if place.state.is_final() { &[] } else { &task.blobs }
+fn pending_blobs<'a>(task: &'a Task, keys: &IndexKeys) -> &'a [Digest] {
+    if keys.state.is_final() { &[] } else { &task.blobs }
 }
 
 /// A task's idempotency key, scoped to its namespace.

@@ -6,76 +6,76 @@ use std::time::Duration;
 use quorate_types::finding::{Failure, Witness};
 use quorate_types::rng::Rng;
 use quorate_types::view::Decision;
-use quorate_types::{EventKind, Payload, PolicyEpoch, Refusal, Retry, TaskId, TaskState, Token};
+use quorate_types::{Payload, PolicyEpoch, Refusal, Retry, TaskId, TaskState, Token};
 
-use super::task::{Lease, Stage, Task};
-use super::{Decided, Shard};
+use super::task::{Phase, Task, TaskLease};
+use super::{EpochCount, Shard};
 use crate::command::{Assignment, SLOT_BALANCER};
-use crate::entry::Moment;
+use crate::entry::ApplyAt;
 use crate::limits::{EPOCHS_MAX, LOST_MAX, check_payload, clip};
-use crate::outcome::{CommandResult, Outcome, Unassigned};
+use crate::outcome::{Events, Outcome, StepResult, Unassigned};
 
 impl Shard {
     pub(super) fn assign(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         assignments: Vec<Assignment>,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) -> Outcome {
-        let answers = assignments.into_iter().map(|one| self.assign_one(at, one, events));
-        Outcome::Assigned(answers.collect())
+        let responses = assignments.into_iter().map(|one| self.assign_one(at, one, events));
+        Outcome::Assigned(responses.collect())
     }
 
     fn assign_one(
         &mut self,
-        at: Moment,
-        chosen: Assignment,
-        events: &mut Vec<EventKind>,
+        at: ApplyAt,
+        assignment: Assignment,
+        events: &mut Events,
     ) -> Result<Token, Unassigned> {
-        let task = self.task(chosen.task).ok_or(Unassigned::NoTask)?;
+        let task = self.task(assignment.task).ok_or(Unassigned::NoTask)?;
         let from = task.ready_from().ok_or_else(|| Unassigned::NotWaiting(task.state()))?;
         if from > at.now {
             return Err(Unassigned::TooEarly(from));
         }
-        let recorded = self.assignable(chosen.agent);
-        if recorded != Some(chosen.incarnation) {
+        let recorded = self.assignable(assignment.agent);
+        if recorded != Some(assignment.incarnation) {
             return Err(Unassigned::Agent { recorded });
         }
-        if !self.assigns_under(chosen.policy_epoch) {
+        if !self.assigns_under(assignment.policy_epoch) {
             let recorded = self.adopted_epoch(SLOT_BALANCER);
             return Err(Unassigned::Policy { recorded });
         }
-        if chosen.term_ms == 0 {
+        if assignment.term_ms == 0 {
             return Err(Unassigned::Term);
         }
-        let witness = chosen.witness.filter(|_witness| task.spec.liars_max > 0);
+        let attester = assignment.witness.filter(|_node| task.spec.liars_max > 0);
         let is_new = |one: &Witness| !task.wanted.elsewhere.contains(&one.node);
-        if task.spec.liars_max > 0 && !witness.as_ref().is_some_and(is_new) {
+        if task.spec.liars_max > 0 && !attester.as_ref().is_some_and(is_new) {
             return Err(Unassigned::Witness);
         }
         let mut task = Task::clone(task);
         let step = u64::from(!self.faults.token_reused || self.counters.token == Token(0));
         let token = Token(self.counters.token.0 + step);
         self.counters.token = token;
-        self.count_decision(chosen.policy_epoch);
-        self.count_given(chosen.agent);
-        let lease = Lease {
-            agent: chosen.agent,
-            incarnation: chosen.incarnation,
+        self.count_decision(assignment.policy_epoch);
+        self.count_grant(assignment.agent);
+        let lease = TaskLease {
+            agent: assignment.agent,
+            incarnation: assignment.incarnation,
             token,
-            policy_epoch: chosen.policy_epoch,
-            term_ms: chosen.term_ms,
-            witness,
+            policy_epoch: assignment.policy_epoch,
+            term_ms: assignment.term_ms,
+            attester,
         };
         task.attempts = task.attempts.saturating_add(1);
-        task.stage = Stage::Leased(lease.clone());
+        task.stage = Phase::Leased(lease.clone());
         task.decided(Decision {
-            agent: chosen.agent,
-            policy_epoch: chosen.policy_epoch,
-            policy: chosen.policy,
-            fallback: chosen.fallback,
-            candidates: chosen.candidates,
-            reading: chosen.reading,
+            agent: assignment.agent,
+            policy_epoch: assignment.policy_epoch,
+            policy: assignment.policy,
+            fallback: assignment.fallback,
+            candidates: assignment.candidates,
+            reading: assignment.reading,
             token,
             at: at.now,
             ended: None,
@@ -87,27 +87,27 @@ impl Shard {
 
     fn count_decision(&mut self, epoch: PolicyEpoch) {
         let count = self.decided.get(&epoch).map_or(0, |decided| decided.count);
-        self.store_decided(Decided { epoch, count: count + 1 });
+        self.store_epoch_count(EpochCount { epoch, count: count + 1 });
         if self.decided.len() > EPOCHS_MAX {
-            self.drop_oldest_decided();
+            self.evict_epoch_count();
         }
     }
 
     pub(super) fn complete(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         id: TaskId,
         token: Token,
         result: Payload,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+        events: &mut Events,
+    ) -> StepResult {
         let task = self.find(id)?;
-        if matches!(task.stage, Stage::Completed { token: ended, .. } if ended == token) {
+        if matches!(task.stage, Phase::Completed { token: ended, .. } if ended == token) {
             return Ok(Outcome::Done);
         }
         check_payload("the result", &result)?;
-        let lease = self.held(&task, token)?.clone();
-        unsigned(&lease, id)?;
+        let lease = self.check_token(&task, token)?.clone();
+        reject_unsigned(&lease, id)?;
         self.completed(at, Task::clone(&task), &lease, (token, result, None), events);
         Ok(Outcome::Done)
     }
@@ -115,17 +115,17 @@ impl Shard {
     /// Stores the task as completed and emits its event.
     pub(super) fn completed(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         mut task: Task,
-        lease: &Lease,
+        lease: &TaskLease,
         (token, result, reason): (Token, Payload, Option<String>),
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) {
         self.counters.completions += 1;
         let nth = Some(self.counters.completions);
         let forgotten = nth == self.faults.completion_dropped;
         let result = if forgotten { Payload::default() } else { result };
-        task.stage = Stage::Completed { at: at.now, token, result };
+        task.stage = Phase::Completed { at: at.now, token, result };
         task.attempt_ended(token, "completed".to_owned());
         let event = task.event(Some(lease), reason);
         self.store(task);
@@ -137,19 +137,19 @@ impl Shard {
 
     pub(super) fn fail(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         id: TaskId,
         token: Token,
         error: String,
         retry: bool,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+        events: &mut Events,
+    ) -> StepResult {
         let task = self.find(id)?;
         if task.failed == Some(token) {
             return Ok(Outcome::Done);
         }
-        let lease = self.held(&task, token)?.clone();
-        unsigned(&lease, id)?;
+        let lease = self.check_token(&task, token)?.clone();
+        reject_unsigned(&lease, id)?;
         self.failed(at, Task::clone(&task), &lease, (token, Failure { error, retry }), events);
         Ok(Outcome::Done)
     }
@@ -157,41 +157,41 @@ impl Shard {
     /// Records a failed attempt, then schedules a retry or dead-letters the task.
     pub(super) fn failed(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         mut task: Task,
-        lease: &Lease,
+        lease: &TaskLease,
         (token, Failure { error, retry }): (Token, Failure),
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) {
         let error = clip(error);
         task.failures = task.failures.saturating_add(1);
         task.failed = Some(token);
         task.attempt_ended(token, format!("failed: {error}"));
         task.error = Some(error.clone());
-        let again = if lease.witness.is_some() {
-            task.set_back(lease, !retry)
+        let again = if lease.attester.is_some() {
+            task.count_failure(lease, !retry)
         } else {
             retry && task.failures < task.spec.retry.attempts_max
         };
         let stage = if again {
-            Stage::Retrying { at: at.now + backoff(&task.spec.retry, task.id, task.failures) }
+            Phase::Retrying { at: at.now + backoff(&task.spec.retry, task.id, task.failures) }
         } else {
-            Stage::DeadLetter { at: at.now }
+            Phase::DeadLetter { at: at.now }
         };
-        self.left(task, lease, (stage, error), events);
+        self.release(task, lease, (stage, error), events);
     }
 
     /// Ends a lease without a result. If results are compared, updates the excluded nodes.
-    pub(super) fn left(
+    pub(super) fn release(
         &mut self,
         mut task: Task,
-        lease: &Lease,
-        (stage, reason): (Stage, String),
-        events: &mut Vec<EventKind>,
+        lease: &TaskLease,
+        (stage, reason): (Phase, String),
+        events: &mut Events,
     ) {
         task.stage = stage;
-        if lease.witness.is_some() {
-            task.wanted = self.places.shared(task.wants());
+        if lease.attester.is_some() {
+            task.wanted = self.indexes.shared(task.requirements());
         }
         events.push(task.event(Some(lease), Some(reason)));
         self.store(task);
@@ -199,10 +199,10 @@ impl Shard {
 
     pub(super) fn expire(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         leases: Vec<(TaskId, Token)>,
         reason: String,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) -> Outcome {
         let reason = clip(reason);
         let (mut requeued, mut dead) = (0, 0);
@@ -220,11 +220,11 @@ impl Shard {
     /// the lease had already ended.
     pub(crate) fn lose(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         id: TaskId,
         token: Token,
         reason: &str,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) -> Option<bool> {
         let task = self.task(id)?;
         if self.faults.requeue_lost {
@@ -234,38 +234,32 @@ impl Shard {
         let mut task = Task::clone(task);
         task.lost = task.lost.saturating_add(1);
         task.attempt_ended(token, format!("lost: {reason}"));
-        let again = task.set_back(&lease, false) && task.lost < LOST_MAX;
+        let again = task.count_failure(&lease, false) && task.lost < LOST_MAX;
         let end = if again {
-            (Stage::Queued, reason.to_owned())
+            (Phase::Queued, reason.to_owned())
         } else {
             let reason =
                 format!("{} attempts were lost with their agents; last: {reason}", task.lost);
             task.error = Some(reason.clone());
-            (Stage::DeadLetter { at: at.now }, reason)
+            (Phase::DeadLetter { at: at.now }, reason)
         };
-        self.left(task, &lease, end, events);
+        self.release(task, &lease, end, events);
         Some(again)
     }
 
     /// Returns the task's lease if `token` is its fencing token.
-    pub(super) fn held<'a>(&self, task: &'a Task, token: Token) -> Result<&'a Lease, Refusal> {
-        match &task.stage {
-            Stage::Leased(lease) if self.faults.fence_ignored => Ok(lease),
-            Stage::Leased(_)
-            | Stage::Queued
-            | Stage::Retrying { .. }
-            | Stage::Completed { .. }
-            | Stage::DeadLetter { .. }
-            | Stage::Cancelled { .. } => held(task, token, self.counters.token),
+    pub(super) fn check_token<'a>(
+        &self,
+        task: &'a Task,
+        token: Token,
+    ) -> Result<&'a TaskLease, Refusal> {
+        match task.lease() {
+            Some(lease) if self.faults.fence_ignored => Ok(lease),
+            Some(_) | None => check_token(task, token, self.counters.token),
         }
     }
 
-    pub(super) fn cancel(
-        &mut self,
-        at: Moment,
-        id: TaskId,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+    pub(super) fn cancel(&mut self, at: ApplyAt, id: TaskId, events: &mut Events) -> StepResult {
         let task = self.find(id)?;
         match task.state() {
             TaskState::Queued | TaskState::Leased | TaskState::Retrying
@@ -282,18 +276,18 @@ impl Shard {
                 )));
             }
         }
-        self.end(at, &task, Stage::Cancelled { at: at.now }, "cancelled by its owner", events);
+        self.end(at, &task, Phase::Cancelled { at: at.now }, "cancelled by its owner", events);
         Ok(Outcome::Done)
     }
 
     /// Finishes a task without its agent, ending its lease if it has one.
     pub(super) fn end(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         task: &Task,
-        stage: Stage,
+        stage: Phase,
         reason: &str,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) {
         assert!(task.finished().is_none(), "{} ended again at index {}", task.id, at.index);
         let lease = task.lease().cloned();
@@ -311,24 +305,24 @@ impl Shard {
 }
 
 /// Rejects an unsigned completion or failure of a task whose results are compared.
-fn unsigned(lease: &Lease, id: TaskId) -> Result<(), Refusal> {
-    let Some(witness) = lease.witness else { return Ok(()) };
+fn reject_unsigned(lease: &TaskLease, id: TaskId) -> Result<(), Refusal> {
+    let Some(attester) = lease.attester else { return Ok(()) };
     Err(Refusal::Conflict(format!(
         "task {id} compares results, so this report must be signed by {}, the agent's node",
-        witness.node
+        attester.node
     )))
 }
 
 /// Returns the task's lease if `token` matches, or an error that explains the mismatch.
-fn held(task: &Task, token: Token, newest: Token) -> Result<&Lease, Refusal> {
+fn check_token(task: &Task, token: Token, newest: Token) -> Result<&TaskLease, Refusal> {
     let now = match &task.stage {
-        Stage::Leased(lease) if lease.token == token => return Ok(lease),
-        Stage::Leased(lease) => format!("the task is leased under token {}", lease.token),
-        Stage::Completed { token, .. } => format!("the task was completed under token {token}"),
-        Stage::Queued
-        | Stage::Retrying { .. }
-        | Stage::DeadLetter { .. }
-        | Stage::Cancelled { .. } => {
+        Phase::Leased(lease) if lease.token == token => return Ok(lease),
+        Phase::Leased(lease) => format!("the task is leased under token {}", lease.token),
+        Phase::Completed { token, .. } => format!("the task was completed under token {token}"),
+        Phase::Queued
+        | Phase::Retrying { .. }
+        | Phase::DeadLetter { .. }
+        | Phase::Cancelled { .. } => {
             format!("its lease has ended and the task is {}", task.state())
         }
     };
@@ -348,8 +342,8 @@ fn backoff(retry: &Retry, id: TaskId, failures: u32) -> Duration {
     let share = u64::try_from(share).unwrap_or(u64::MAX).min(wait_us);
     let mut rng = Rng::new(id.0);
     let mut rng = Rng::new(rng.next_u64() ^ u64::from(failures));
-    let drawn = rng.below(share.saturating_add(1));
-    Duration::from_micros(wait_us - drawn)
+    let jitter = rng.below(share.saturating_add(1));
+    Duration::from_micros(wait_us - jitter)
 }
 
 #[cfg(test)]
@@ -357,15 +351,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_failure_doubles_the_wait_and_every_task_draws_its_own() {
+    fn backoff_doubles_and_jitter_differs_per_task() {
         let exact =
             Retry { backoff_ms: 100, backoff_max_ms: 1_000, jitter_ppm: 0, ..Retry::default() };
         let wait = |retry: &Retry, id, failures| backoff(retry, TaskId(id), failures).as_micros();
         let waits = [1, 2, 3, 4, 5, 99].map(|failures| wait(&exact, 7, failures) / 1_000);
         assert_eq!(waits, [100, 200, 400, 800, 1_000, 1_000]);
         let half = Retry { jitter_ppm: 500_000, ..exact };
-        let drawn: Vec<u128> = (0..1_000).map(|id| wait(&half, id, 1)).collect();
-        let (least, most) = (drawn.iter().min().copied(), drawn.iter().max().copied());
+        let jitter: Vec<u128> = (0..1_000).map(|id| wait(&half, id, 1)).collect();
+        let (least, most) = (jitter.iter().min().copied(), jitter.iter().max().copied());
         assert!(least.is_some_and(|least| (50_000..55_000).contains(&least)), "{least:?}");
         assert!(most.is_some_and(|most| (95_000..=100_000).contains(&most)), "{most:?}");
         let again = (0..100).filter(|id| wait(&half, *id, 8) == wait(&half, *id, 9)).count();

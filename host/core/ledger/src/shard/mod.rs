@@ -1,6 +1,6 @@
 //! The shard state machine: tasks, from submission until they are purged.
 //!
-//! A task is in one stage at a time. Each transition is a method in this folder, called from one
+//! A task is in one phase at a time. Each transition is a method in this folder, called from one
 //! arm of [`Shard::apply`]. Every transition goes through [`Shard::store`], which keeps the record,
 //! the digest and the indexes consistent.
 //!
@@ -23,24 +23,23 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::{
-    AgentId, EventKind, Faults, GroupId, Incarnation, Index, PolicyEpoch, Refusal, TaskId, Time,
-    Token,
+    AgentId, Faults, GroupId, Incarnation, Index, PolicyEpoch, Refusal, TaskId, Time, Token,
 };
 
 use self::task::Task;
 use crate::command::ShardCommand;
-use crate::entry::Moment;
+use crate::entry::ApplyAt;
 use crate::kv::Kv;
-use crate::limits::Bounds;
-use crate::outcome::{CommandResult, Outcome};
-use crate::set_hash::{Mark, SetHash, canonical};
+use crate::limits::Limits;
+use crate::outcome::{Events, Outcome};
+use crate::set_hash::{RecordHash, SetHash, canonical};
 
-pub(crate) use index::Places;
+pub(crate) use index::TaskIndex;
 
 /// An agent's latest incarnation, as adopted by the shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Adopted {
+pub(crate) struct AdoptedAgent {
     pub(crate) agent: AgentId,
     pub(crate) incarnation: Incarnation,
     /// Whether the incarnation may hold leases.
@@ -62,14 +61,14 @@ pub(crate) struct AdoptedPolicy {
 /// The number of assignments made under one balancer epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Decided {
+pub(crate) struct EpochCount {
     pub(crate) epoch: PolicyEpoch,
     pub(crate) count: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Counters {
+pub(crate) struct ShardCounters {
     /// The next task sequence number.
     pub(crate) tasks: u64,
     /// The last fencing token granted, or 0 before the first.
@@ -79,16 +78,16 @@ pub(crate) struct Counters {
     pub(crate) adopted_from: Index,
 }
 
-canonical!(Adopted { agent, incarnation, live, given });
+canonical!(AdoptedAgent { agent, incarnation, live, given });
 canonical!(AdoptedPolicy { slot, epoch, index });
-canonical!(Decided { epoch, count });
-canonical!(Counters { tasks, token, completions, adopted_from });
+canonical!(EpochCount { epoch, count });
+canonical!(ShardCounters { tasks, token, completions, adopted_from });
 
 /// A task's record with its cached hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct TaskEntry {
     pub(crate) task: Arc<Task>,
-    mark: Mark,
+    hash: RecordHash,
 }
 
 #[derive(Clone, Debug)]
@@ -96,50 +95,50 @@ pub(crate) struct Shard {
     pub(crate) group: GroupId,
     /// The shard number in this shard's task ids.
     pub(crate) number: u16,
-    pub(crate) counters: Counters,
-    pub(crate) tasks: OrdMap<TaskId, Kept>,
-    pub(crate) agents: OrdMap<AgentId, Adopted>,
+    pub(crate) counters: ShardCounters,
+    pub(crate) tasks: OrdMap<TaskId, TaskEntry>,
+    pub(crate) agents: OrdMap<AgentId, AdoptedAgent>,
     pub(crate) policies: OrdMap<String, AdoptedPolicy>,
-    pub(crate) decided: OrdMap<PolicyEpoch, Decided>,
+    pub(crate) decided: OrdMap<PolicyEpoch, EpochCount>,
     pub(crate) kv: Kv,
     /// Derived from `tasks`.
-    pub(crate) places: Places,
+    pub(crate) indexes: TaskIndex,
     /// Derived from all records.
     sum: SetHash,
-    bounds: Bounds,
+    limits: Limits,
     faults: Faults,
 }
 
 impl Shard {
-    pub(crate) fn new(group: GroupId, faults: &Faults, bounds: Bounds) -> Self {
+    pub(crate) fn new(group: GroupId, faults: &Faults, limits: Limits) -> Self {
         let number = u16::try_from(group.0).unwrap_or(u16::MAX);
         Self {
             group,
             number,
-            counters: Counters::default(),
+            counters: ShardCounters::default(),
             tasks: OrdMap::new(),
             agents: OrdMap::new(),
             policies: OrdMap::new(),
             decided: OrdMap::new(),
             kv: Kv::of(number, faults),
-            places: Places::default(),
+            indexes: TaskIndex::default(),
             sum: SetHash::default(),
-            bounds,
+            limits,
             faults: faults.clone(),
         }
     }
 
     /// Advances the indexes to ledger time `now`.
-    pub(crate) fn follow(&mut self, now: Time) {
+    pub(crate) fn advance(&mut self, now: Time) {
         let tasks = &self.tasks;
-        self.places.follow(now, |id| tasks.get(&id).map(|kept| Arc::clone(&kept.task)));
+        self.indexes.advance(now, |id| tasks.get(&id).map(|entry| Arc::clone(&entry.task)));
     }
 
     pub(crate) fn apply(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         command: ShardCommand,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) -> Outcome {
         let step = match command {
             ShardCommand::Submit(submissions) => Ok(self.submit(at, submissions, events)),
@@ -148,7 +147,7 @@ impl Shard {
                 self.complete(at, task, token, result, events)
             }
             ShardCommand::Vouch { task, token, found, signature } => {
-                self.vouch(at, task, token, (found, signature), events)
+                self.attest(at, task, token, (found, signature), events)
             }
             ShardCommand::Fail { task, token, error, retry } => {
                 self.fail(at, task, token, error, retry, events)
@@ -167,91 +166,93 @@ impl Shard {
     }
 
     pub(crate) fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
-        self.tasks.get(&id).map(|kept| &kept.task)
+        self.tasks.get(&id).map(|entry| &entry.task)
     }
 
     /// Returns whether this shard has allocated the id.
-    pub(crate) fn numbered(&self, id: TaskId) -> bool {
+    pub(crate) fn allocated(&self, id: TaskId) -> bool {
         id.shard() == self.number && id.sequence() < self.counters.tasks
     }
 
     /// Returns whether the finished tasks exceed their count or size limit.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.places.expires.len() > self.bounds.finished_max
-            || self.places.finished_bytes > self.bounds.finished_bytes_max
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.indexes.expires.len() > self.limits.finished_max
+            || self.indexes.finished_bytes > self.limits.finished_bytes_max
     }
 
     fn open_count(&self) -> usize {
-        self.tasks.len() - self.places.expires.len()
+        self.tasks.len() - self.indexes.expires.len()
     }
 
     fn find(&self, id: TaskId) -> Result<Arc<Task>, Refusal> {
         self.task(id).cloned().ok_or_else(|| {
-            let kept = if self.numbered(id) { " (finished and purged)" } else { "" };
-            Refusal::NotFound(format!("task {id}{kept}"))
+            let note = if self.allocated(id) { " (finished and purged)" } else { "" };
+            Refusal::NotFound(format!("task {id}{note}"))
         })
     }
 
     /// Inserts or replaces a task.
     fn store(&mut self, task: Task) {
-        let kept = Kept { mark: task.mark(), task: Arc::new(task) };
-        self.sum.add(kept.mark);
-        let (id, after) = (kept.task.id, Arc::clone(&kept.task));
-        if let Some(before) = self.tasks.insert(id, kept) {
+        let entry = TaskEntry { hash: task.hash(), task: Arc::new(task) };
+        self.sum.add(entry.hash);
+        let (id, after) = (entry.task.id, Arc::clone(&entry.task));
+        if let Some(before) = self.tasks.insert(id, entry) {
             if !self.faults.digest_stale {
-                self.sum.remove(before.mark);
+                self.sum.remove(before.hash);
             }
-            self.places.relocate(&before.task, &after);
+            self.indexes.update(&before.task, &after);
         } else {
-            self.places.enter(&after);
+            self.indexes.insert(&after);
         }
     }
 
-    fn forget(&mut self, id: TaskId) {
-        if let Some(kept) = self.tasks.remove(&id) {
-            self.sum.remove(kept.mark);
-            self.places.leave(&kept.task);
+    fn purge(&mut self, id: TaskId) {
+        if let Some(entry) = self.tasks.remove(&id) {
+            self.sum.remove(entry.hash);
+            self.indexes.remove(&entry.task);
         }
     }
 
-    pub(crate) fn store_agent(&mut self, adopted: Adopted) {
-        self.sum.add(Mark::of("adopted-agent", &adopted));
+    pub(crate) fn store_agent(&mut self, adopted: AdoptedAgent) {
+        self.sum.add(RecordHash::of("adopted-agent", &adopted));
         if let Some(before) = self.agents.insert(adopted.agent, adopted) {
-            self.sum.remove(Mark::of("adopted-agent", &before));
+            self.sum.remove(RecordHash::of("adopted-agent", &before));
         }
     }
 
     pub(crate) fn store_policy(&mut self, adopted: AdoptedPolicy) {
-        self.sum.add(Mark::of("adopted-policy", &adopted));
+        self.sum.add(RecordHash::of("adopted-policy", &adopted));
         if let Some(before) = self.policies.insert(adopted.slot.clone(), adopted) {
-            self.sum.remove(Mark::of("adopted-policy", &before));
+            self.sum.remove(RecordHash::of("adopted-policy", &before));
         }
     }
 
-    pub(crate) fn store_decided(&mut self, decided: Decided) {
-        self.sum.add(Mark::of("decided", &decided));
+    pub(crate) fn store_epoch_count(&mut self, decided: EpochCount) {
+        self.sum.add(RecordHash::of("decided", &decided));
         if let Some(before) = self.decided.insert(decided.epoch, decided) {
-            self.sum.remove(Mark::of("decided", &before));
+            self.sum.remove(RecordHash::of("decided", &before));
         }
     }
 
     /// The set hash of this state machine.
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
-        sum.add(Mark::of("shard", &self.counters));
-        sum.join(self.kv.sum());
+        sum.add(RecordHash::of("shard", &self.counters));
+        sum.merge(self.kv.sum());
         sum
     }
 
     /// Computes the set hash from scratch.
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
-        sum.add(Mark::of("shard", &self.counters));
-        sum.join(self.kv.recompute_sum());
-        self.tasks.values().for_each(|kept| sum.add(kept.task.mark()));
-        self.agents.values().for_each(|adopted| sum.add(Mark::of("adopted-agent", adopted)));
-        self.policies.values().for_each(|adopted| sum.add(Mark::of("adopted-policy", adopted)));
-        self.decided.values().for_each(|decided| sum.add(Mark::of("decided", decided)));
+        sum.add(RecordHash::of("shard", &self.counters));
+        sum.merge(self.kv.recompute_sum());
+        self.tasks.values().for_each(|entry| sum.add(entry.task.hash()));
+        self.agents.values().for_each(|adopted| sum.add(RecordHash::of("adopted-agent", adopted)));
+        self.policies
+            .values()
+            .for_each(|adopted| sum.add(RecordHash::of("adopted-policy", adopted)));
+        self.decided.values().for_each(|decided| sum.add(RecordHash::of("decided", decided)));
         sum
     }
 
@@ -260,11 +261,11 @@ impl Shard {
         if self.tasks.contains_key(&task.id) {
             return false;
         }
-        task.wanted = self.places.shared(task.wants());
+        task.wanted = self.indexes.shared(task.requirements());
         task.body = submit::body_digest(&task.spec);
         self.store(task);
         if self.faults.keys_not_restored {
-            self.places.forget_keys();
+            self.indexes.clear_keys();
         }
         true
     }

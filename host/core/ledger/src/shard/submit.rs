@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use quorate_types::view::Submitted;
-use quorate_types::{Digest, EventKind, Refusal, Submission, TaskId, TaskSpec, Time};
+use quorate_types::{Digest, Refusal, Submission, TaskId, TaskSpec, Time};
 
 use super::Shard;
-use super::task::{Nonce, Stage, Task};
-use crate::entry::Moment;
+use super::task::{Phase, SubmitNonce, Task};
+use crate::entry::ApplyAt;
 use crate::limits::{BUSY_RETRY_MS, check_task};
-use crate::outcome::Outcome;
+use crate::outcome::{Events, Outcome};
 use crate::set_hash::digest_of;
 
 /// The digest of a specification, which stands for it in the task's hash.
@@ -23,7 +23,7 @@ fn same_but_trace(one: &TaskSpec, other: &TaskSpec) -> bool {
 }
 
 /// An earlier submission of the same task.
-struct Known {
+struct Duplicate {
     id: TaskId,
     /// True if the idempotency key matched, and false if a node proposed the same nonce again.
     by_key: bool,
@@ -32,43 +32,43 @@ struct Known {
 impl Shard {
     pub(super) fn submit(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         submissions: Vec<Submission>,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) -> Outcome {
-        let answers = submissions.into_iter().map(|one| self.submit_one(at, one, events));
-        Outcome::Submitted(answers.collect())
+        let responses = submissions.into_iter().map(|one| self.submit_one(at, one, events));
+        Outcome::Submitted(responses.collect())
     }
 
     fn submit_one(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         Submission { spec, nonce }: Submission,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) -> Result<Submitted, Refusal> {
         check_task(&spec)?;
         let body = body_digest(&spec);
-        if let Some(Known { id, by_key }) = self.known(&spec, nonce, body)? {
+        if let Some(Duplicate { id, by_key }) = self.prior(&spec, nonce, body)? {
             return Ok(Submitted { id, existed: by_key });
         }
         self.admit(&spec, at.now)?;
         let task = Task {
             id: TaskId::new(self.number, self.counters.tasks),
-            wanted: self.places.shared(spec.wanted()),
+            wanted: self.indexes.shared(spec.wanted()),
             nonce: spec.idempotency_key.is_none().then_some(nonce),
             spec: Arc::new(spec),
             body,
             created: at.now,
-            stage: Stage::Queued,
+            stage: Phase::Queued,
             attempts: 0,
             failures: 0,
             lost: 0,
             failed: None,
             error: None,
             decisions: Vec::new(),
-            found: Vec::new(),
+            attestations: Vec::new(),
             blobs: Vec::new(),
-            setbacks: Vec::new(),
+            node_failures: Vec::new(),
         };
         self.counters.tasks += 1;
         events.push(task.event(None, None));
@@ -77,13 +77,18 @@ impl Shard {
         Ok(Submitted { id, existed: false })
     }
 
-    fn known(&self, spec: &TaskSpec, nonce: Nonce, body: Digest) -> Result<Option<Known>, Refusal> {
+    fn prior(
+        &self,
+        spec: &TaskSpec,
+        nonce: SubmitNonce,
+        body: Digest,
+    ) -> Result<Option<Duplicate>, Refusal> {
         let Some(key) = &spec.idempotency_key else {
-            let known = self.places.nonces.get(&nonce);
-            return Ok(known.map(|id| Known { id: *id, by_key: false }));
+            let prior = self.indexes.nonces.get(&nonce);
+            return Ok(prior.map(|id| Duplicate { id: *id, by_key: false }));
         };
         let scoped = (spec.namespace.clone(), key.clone());
-        let Some(task) = self.places.keys.get(&scoped).and_then(|id| self.task(*id)) else {
+        let Some(task) = self.indexes.keys.get(&scoped).and_then(|id| self.task(*id)) else {
             return Ok(None);
         };
         if task.body != body && !same_but_trace(&task.spec, spec) {
@@ -93,7 +98,7 @@ impl Shard {
                 task.id
             )));
         }
-        Ok(Some(Known { id: task.id, by_key: true }))
+        Ok(Some(Duplicate { id: task.id, by_key: true }))
     }
 
     /// Checks that the deadline has not passed and that the queue has capacity.
@@ -105,10 +110,10 @@ impl Shard {
         }
         let full =
             |what: &str| Refusal::Busy { what: what.to_owned(), retry_after_ms: BUSY_RETRY_MS };
-        if self.open_count() >= self.bounds.open_max {
+        if self.open_count() >= self.limits.open_max {
             return Err(full("the queue"));
         }
-        if self.places.open_bytes >= self.bounds.open_bytes_max {
+        if self.indexes.open_bytes >= self.limits.open_bytes_max {
             return Err(full("the queue's inline content"));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! A task's record: its specification, current stage and attempt history. Every index key is
+//! A task's record: its specification, current phase and attempt history. Every index key is
 //! computed from this record.
 
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use quorate_types::{
 };
 
 use crate::limits::DECISIONS_MAX;
-use crate::set_hash::{Canon, Canonical, Mark, canonical};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
 
-/// A task's state, with the data specific to that state.
+/// A task's lifecycle state, with the data specific to that state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Stage {
+pub(crate) enum Phase {
     Queued,
     /// Waiting for the backoff to end at ledger time `at`, and then for an agent.
     Retrying {
         at: Time,
     },
-    Leased(Lease),
+    Leased(TaskLease),
     Completed {
         at: Time,
         token: Token,
@@ -40,7 +40,7 @@ pub(crate) enum Stage {
 /// An agent's exclusive right to run a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Lease {
+pub(crate) struct TaskLease {
     pub(crate) agent: AgentId,
     pub(crate) incarnation: Incarnation,
     pub(crate) token: Token,
@@ -48,8 +48,8 @@ pub(crate) struct Lease {
     pub(crate) policy_epoch: PolicyEpoch,
     pub(crate) term_ms: u64,
     /// The node that must sign the result, if results are compared.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) witness: Option<Witness>,
+    #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) attester: Option<Witness>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,9 +64,9 @@ pub(crate) struct Task {
     #[serde(skip)]
     pub(crate) wanted: Arc<Wanted>,
     /// The submitting node's nonce, if there is no idempotency key.
-    pub(crate) nonce: Option<Nonce>,
+    pub(crate) nonce: Option<SubmitNonce>,
     pub(crate) created: Time,
-    pub(crate) stage: Stage,
+    pub(crate) stage: Phase,
     /// Leases granted so far.
     pub(crate) attempts: u32,
     /// Failures reported by agents.
@@ -80,63 +80,63 @@ pub(crate) struct Task {
     /// The latest routing decisions, oldest first.
     pub(crate) decisions: Vec<Decision>,
     /// The signed results so far, if results are compared.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) found: Vec<Finding>,
+    #[serde(rename = "found", default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) attestations: Vec<Finding>,
     /// Attested blobs that may become the result, retained until the task finishes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) blobs: Vec<Digest>,
     /// Failed or lost attempts per node, if results are compared.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) setbacks: Vec<Setback>,
+    #[serde(rename = "setbacks", default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) node_failures: Vec<NodeFailures>,
 }
 
 /// The failed or lost attempts of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Setback {
+pub(crate) struct NodeFailures {
     pub(crate) node: NodeId,
     /// The number of attempts. A non-retryable failure counts as the node's whole allowance.
     pub(crate) times: u32,
 }
 
-canonical!(Setback { node, times });
+canonical!(NodeFailures { node, times });
 
 /// The (node, incarnation, sequence number) of a submission.
-pub(crate) type Nonce = (u64, u64, u64);
+pub(crate) type SubmitNonce = (u64, u64, u64);
 
-impl Canonical for Lease {
-    fn write(&self, canon: &mut Canon) {
-        let Self { agent, incarnation, token, policy_epoch, term_ms, witness } = self;
-        (*agent, *incarnation, *token).write(canon);
-        (*policy_epoch, *term_ms).write(canon);
+impl Canonical for TaskLease {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { agent, incarnation, token, policy_epoch, term_ms, attester } = self;
+        (*agent, *incarnation, *token).write(out);
+        (*policy_epoch, *term_ms).write(out);
         // An absent attester adds nothing, so the digest matches that of older feature levels.
-        if let Some(witness) = witness {
-            witness.write(canon);
+        if let Some(attester) = attester {
+            attester.write(out);
         }
     }
 }
 
-impl Canonical for Stage {
-    fn write(&self, canon: &mut Canon) {
+impl Canonical for Phase {
+    fn write(&self, out: &mut HashWriter) {
         match self {
-            Self::Queued => 0_u8.write(canon),
-            Self::Retrying { at } => (1_u8, *at).write(canon),
+            Self::Queued => 0_u8.write(out),
+            Self::Retrying { at } => (1_u8, *at).write(out),
             Self::Leased(lease) => {
-                2_u8.write(canon);
-                lease.write(canon);
+                2_u8.write(out);
+                lease.write(out);
             }
             Self::Completed { at, token, result } => {
-                (3_u8, *at, *token).write(canon);
-                result.write(canon);
+                (3_u8, *at, *token).write(out);
+                result.write(out);
             }
-            Self::DeadLetter { at } => (4_u8, *at).write(canon),
-            Self::Cancelled { at } => (5_u8, *at).write(canon),
+            Self::DeadLetter { at } => (4_u8, *at).write(out),
+            Self::Cancelled { at } => (5_u8, *at).write(out),
         }
     }
 }
 
 impl Canonical for Task {
-    fn write(&self, canon: &mut Canon) {
+    fn write(&self, out: &mut HashWriter) {
         let Self {
             id,
             spec: _,   // `body` stands for it,
@@ -151,35 +151,39 @@ impl Canonical for Task {
             failed,
             error,
             decisions,
-            found,
+            attestations,
             blobs,
-            setbacks,
+            node_failures,
         } = self;
-        (*id, *body, *nonce).write(canon);
-        created.write(canon);
-        stage.write(canon);
-        (*attempts, *failures, *lost).write(canon);
-        failed.write(canon);
-        error.write(canon);
-        decisions.write(canon);
+        (*id, *body, *nonce).write(out);
+        created.write(out);
+        stage.write(out);
+        (*attempts, *failures, *lost).write(out);
+        failed.write(out);
+        error.write(out);
+        decisions.write(out);
         // Empty lists add nothing, so the digest matches that of older feature levels.
-        if !(found.is_empty() && blobs.is_empty() && setbacks.is_empty()) {
-            found.write(canon);
-            blobs.write(canon);
-            setbacks.write(canon);
+        if !(attestations.is_empty() && blobs.is_empty() && node_failures.is_empty()) {
+            attestations.write(out);
+            blobs.write(out);
+            node_failures.write(out);
         }
     }
 }
 
 impl Task {
-    pub(crate) fn mark(&self) -> Mark {
-        Mark::of("task", self)
+    pub(crate) fn hash(&self) -> RecordHash {
+        RecordHash::of("task", self)
     }
 
     /// Computes the requirements on the next agent, excluding nodes that may not run it again.
-    pub(crate) fn wants(&self) -> Wanted {
-        let mut elsewhere: Vec<NodeId> =
-            self.found.iter().map(|finding| finding.witness.node).chain(self.failed_at()).collect();
+    pub(crate) fn requirements(&self) -> Wanted {
+        let mut elsewhere: Vec<NodeId> = self
+            .attestations
+            .iter()
+            .map(|signed| signed.witness.node)
+            .chain(self.exhausted_nodes())
+            .collect();
         elsewhere.sort_unstable();
         elsewhere.dedup();
         Wanted { elsewhere, ..self.spec.wanted() }
@@ -187,44 +191,37 @@ impl Task {
 
     pub(crate) const fn state(&self) -> TaskState {
         match self.stage {
-            Stage::Queued => TaskState::Queued,
-            Stage::Retrying { .. } => TaskState::Retrying,
-            Stage::Leased(_) => TaskState::Leased,
-            Stage::Completed { .. } => TaskState::Completed,
-            Stage::DeadLetter { .. } => TaskState::DeadLetter,
-            Stage::Cancelled { .. } => TaskState::Cancelled,
+            Phase::Queued => TaskState::Queued,
+            Phase::Retrying { .. } => TaskState::Retrying,
+            Phase::Leased(_) => TaskState::Leased,
+            Phase::Completed { .. } => TaskState::Completed,
+            Phase::DeadLetter { .. } => TaskState::DeadLetter,
+            Phase::Cancelled { .. } => TaskState::Cancelled,
         }
     }
 
-    pub(crate) const fn lease(&self) -> Option<&Lease> {
-        match &self.stage {
-            Stage::Leased(lease) => Some(lease),
-            Stage::Queued
-            | Stage::Retrying { .. }
-            | Stage::Completed { .. }
-            | Stage::DeadLetter { .. }
-            | Stage::Cancelled { .. } => None,
-        }
+    pub(crate) const fn lease(&self) -> Option<&TaskLease> {
+        if let Phase::Leased(lease) = &self.stage { Some(lease) } else { None }
     }
 
     pub(crate) const fn finished(&self) -> Option<Time> {
         match self.stage {
-            Stage::Completed { at, .. } | Stage::DeadLetter { at } | Stage::Cancelled { at } => {
+            Phase::Completed { at, .. } | Phase::DeadLetter { at } | Phase::Cancelled { at } => {
                 Some(at)
             }
-            Stage::Queued | Stage::Retrying { .. } | Stage::Leased(_) => None,
+            Phase::Queued | Phase::Retrying { .. } | Phase::Leased(_) => None,
         }
     }
 
     /// The earliest time at which the task may be leased, if it is waiting.
     pub(crate) fn ready_from(&self) -> Option<Time> {
         match self.stage {
-            Stage::Queued => Some(self.spec.not_before.unwrap_or(Time::ZERO)),
-            Stage::Retrying { at } => Some(at),
-            Stage::Leased(_)
-            | Stage::Completed { .. }
-            | Stage::DeadLetter { .. }
-            | Stage::Cancelled { .. } => None,
+            Phase::Queued => Some(self.spec.not_before.unwrap_or(Time::ZERO)),
+            Phase::Retrying { at } => Some(at),
+            Phase::Leased(_)
+            | Phase::Completed { .. }
+            | Phase::DeadLetter { .. }
+            | Phase::Cancelled { .. } => None,
         }
     }
 
@@ -246,14 +243,7 @@ impl Task {
     }
 
     pub(crate) const fn result(&self) -> Option<&Payload> {
-        match &self.stage {
-            Stage::Completed { result, .. } => Some(result),
-            Stage::Queued
-            | Stage::Retrying { .. }
-            | Stage::Leased(_)
-            | Stage::DeadLetter { .. }
-            | Stage::Cancelled { .. } => None,
-        }
+        if let Phase::Completed { result, .. } = &self.stage { Some(result) } else { None }
     }
 
     /// The size of the inline input and result.
@@ -293,7 +283,7 @@ impl Task {
             error: self.error.clone(),
             created: self.created,
             finished: self.finished(),
-            found: self.found.clone(),
+            found: self.attestations.clone(),
         }
     }
 
@@ -310,7 +300,7 @@ impl Task {
     }
 
     /// The event for the task's current state. `lease` is the one that just started or ended.
-    pub(crate) fn event(&self, lease: Option<&Lease>, reason: Option<String>) -> EventKind {
+    pub(crate) fn event(&self, lease: Option<&TaskLease>, reason: Option<String>) -> EventKind {
         EventKind::Task {
             task: self.id,
             namespace: self.spec.namespace.clone(),

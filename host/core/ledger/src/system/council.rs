@@ -9,65 +9,66 @@
 use quorate_proof::decision::Decision;
 use quorate_proof::members::{Genesis, Members};
 use quorate_types::council::{Followed, Heed};
-use quorate_types::{EventKind, PolicyEpoch, Refusal, cbor};
+use quorate_types::{PolicyEpoch, Refusal, cbor};
 
-use super::plugin_registry::{Item, Place};
+use super::plugin_registry::{Item, ItemKey};
 use super::{Policy, System};
 use crate::command::SLOT_BALANCER;
-use crate::entry::Moment;
-use crate::outcome::{CommandResult, Outcome};
+use crate::entry::ApplyAt;
+use crate::outcome::{Events, Outcome, StepResult};
 
 /// Builds a denial. The audit log stores the text, so it must be the same in every release.
-fn denied(why: &str) -> Refusal {
-    Refusal::Denied(format!("the council did not decide this: {why}"))
+fn denied(reason: &str) -> Refusal {
+    Refusal::Denied(format!("the council did not decide this: {reason}"))
 }
 
 impl System {
     /// Verifies a council decision and applies it.
-    pub(crate) fn heed(
+    pub(crate) fn apply_decision(
         &mut self,
-        at: Moment,
-        heed: &Heed,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
-        let decision = read(heed).ok_or_else(|| denied("it is no decision"))?;
+        at: ApplyAt,
+        proof: &Heed,
+        events: &mut Events,
+    ) -> StepResult {
+        let decision = decode_decision(proof).ok_or_else(|| denied("it is no decision"))?;
         let known = self.members().cloned();
-        let known =
-            known.or_else(|| begun(heed)).ok_or_else(|| denied("there is none like that"))?;
+        let known = known
+            .or_else(|| genesis_members(proof))
+            .ok_or_else(|| denied("there is none like that"))?;
         if decision.certificate.epoch < known.council().epoch {
             // The signers may no longer be members, and their keys may have leaked.
-            let why = "stale decision: the cluster already follows a later council epoch";
-            return Err(Refusal::Conflict(why.to_owned()));
+            let reason = "stale decision: the cluster already follows a later council epoch";
+            return Err(Refusal::Conflict(reason.to_owned()));
         }
         let members = known
             .after(&decision)
-            .map_err(|_bad| denied("its certificate does not hold for the members of now"))?;
+            .map_err(|_error| denied("its certificate does not hold for the members of now"))?;
         self.store_item(Item::Members(Box::new(members)));
-        self.withdraw_undecided(at, events);
+        self.withdraw_disallowed(at, events);
         Ok(Outcome::Done)
     }
 
     /// Checks that the council has not pinned the slot to another policy.
-    pub(crate) fn check_mandate(&self, policy: &Policy) -> Result<(), Refusal> {
+    pub(crate) fn check_pinned(&self, policy: &Policy) -> Result<(), Refusal> {
         let Policy { slot, name, digest, config, epoch, .. } = policy;
         if *epoch == PolicyEpoch(0) && slot == SLOT_BALANCER {
             // The native default is part of every binary, so it is always allowed.
             return Ok(());
         }
-        let mandate = self.members().and_then(|members| members.mandates().get(slot));
-        let Some(mandate) = mandate.filter(|mandate| !mandate.allows(*digest, config)) else {
+        let pin = self.members().and_then(|members| members.mandates().get(slot));
+        let Some(pin) = pin.filter(|pin| !pin.allows(*digest, config)) else {
             return Ok(());
         };
-        let wanted = mandate.component.unwrap_or_default().short();
+        let pinned = pin.component.unwrap_or_default().short();
         Err(Refusal::Denied(format!(
-            "slot `{slot}` takes what the council has decided, which is {wanted}, and not `{name}` ({}): \
+            "slot `{slot}` takes what the council has decided, which is {pinned}, and not `{name}` ({}): \
              `quorate bft slot` has it decide again",
             digest.short()
         )))
     }
 
     fn members(&self) -> Option<&Members> {
-        let item = self.library.get(&Place::Members)?.as_ref();
+        let item = self.registry.get(&ItemKey::Members)?.as_ref();
         if let Item::Members(members) = item { Some(members) } else { None }
     }
 
@@ -78,18 +79,18 @@ impl System {
     }
 }
 
-fn read(heed: &Heed) -> Option<Decision> {
-    cbor::decode(&heed.decision.0, usize::MAX).ok()
+fn decode_decision(proof: &Heed) -> Option<Decision> {
+    cbor::decode(&proof.decision.0, usize::MAX).ok()
 }
 
-fn begun(heed: &Heed) -> Option<Members> {
-    cbor::decode::<Genesis>(&heed.genesis.0, usize::MAX).ok()?.begin().ok()
+fn genesis_members(proof: &Heed) -> Option<Members> {
+    cbor::decode::<Genesis>(&proof.genesis.0, usize::MAX).ok()?.begin().ok()
 }
 
 /// Describes a decision for the audit log.
-pub(crate) fn told(heed: &Heed) -> String {
-    read(heed).map_or("which nobody can read".to_owned(), |decision| {
-        let proof = decision.certificate;
-        format!("of height {} in epoch {}", proof.height, proof.epoch)
+pub(crate) fn describe(proof: &Heed) -> String {
+    decode_decision(proof).map_or("which nobody can read".to_owned(), |decision| {
+        let certificate = decision.certificate;
+        format!("of height {} in epoch {}", certificate.height, certificate.epoch)
     })
 }

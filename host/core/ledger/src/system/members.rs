@@ -1,5 +1,4 @@
-//! The cluster's member list. The transport admits only members, and groups take their replicas
-//! from the list.
+//! The member list, which decides the peers that the transport admits and that groups can use.
 //!
 //! The first leader seeds the list from its config file, and after that the log is authoritative.
 //! Node ids only increase, so an id is never reused after its node is removed. This matters because
@@ -15,14 +14,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{EventKind, GroupId, NodeId, Refusal};
+use quorate_types::{GroupId, NodeId, Refusal};
 
 use super::{Node, System};
 use crate::command::{Reservation, RosterMember};
-use crate::entry::Moment;
-use crate::limits::check_member_text;
-use crate::outcome::{CommandResult, Outcome};
-use crate::set_hash::{Canon, Canonical, Mark, canonical};
+use crate::entry::ApplyAt;
+use crate::limits::check_name;
+use crate::outcome::{Events, Outcome, StepResult};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
 
 /// The maximum cluster size. Gossip lists all members in one frame, and no transport dials more.
 const MEMBERS_MAX: usize = 64;
@@ -30,6 +29,7 @@ const MEMBERS_MAX: usize = 64;
 /// The cluster's members and voter reservations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: MemberList
 pub struct Roster {
     members: BTreeMap<NodeId, RosterMember>,
     /// The highest id ever used, or 0 before the list is seeded.
@@ -44,23 +44,24 @@ canonical!(RosterMember { id, name, peer, address });
 
 /// Excludes the reservations, which are hashed separately.
 impl Canonical for Roster {
-    fn write(&self, canon: &mut Canon) {
+    fn write(&self, out: &mut HashWriter) {
         let Self { members, last_id, reserved: _ } = self;
-        members.write(canon);
-        last_id.write(canon);
+        members.write(out);
+        last_id.write(out);
     }
 }
 
 impl Roster {
     /// Creates a list in which ids up to `max_node_id` count as used.
-    pub(crate) fn of(members: Vec<RosterMember>, ids_given: NodeId) -> Self {
+    pub(crate) fn of(members: Vec<RosterMember>, max_node_id: NodeId) -> Self {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|member| (member.id, member)).collect();
-        let last_id = members.keys().copied().fold(ids_given, NodeId::max);
+        let last_id = members.keys().copied().fold(max_node_id, NodeId::max);
         Self { members, last_id, reserved: BTreeMap::new() }
     }
 
     /// Returns whether the list is seeded. Until then, the members in the config file apply.
+    // RENAME: is_seeded
     pub const fn begun(&self) -> bool {
         self.last_id.0 > 0
     }
@@ -97,14 +98,14 @@ impl Roster {
     }
 
     /// The list's contribution to the digest, which is empty until the list is seeded.
-    pub(crate) fn marks(&self) -> impl Iterator<Item = Mark> {
+    pub(crate) fn hashes(&self) -> impl Iterator<Item = RecordHash> {
         let reserved = self.reserved.iter().map(|(group, voters)| {
-            Mark::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))
+            RecordHash::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))
         });
-        self.begun().then(|| reserved.chain([Mark::of("roster", self)])).into_iter().flatten()
+        self.begun().then(|| reserved.chain([RecordHash::of("roster", self)])).into_iter().flatten()
     }
 
-    fn begin(&mut self, members: Vec<RosterMember>) -> Result<(), Refusal> {
+    fn seed(&mut self, members: Vec<RosterMember>) -> Result<(), Refusal> {
         for member in members {
             self.last_id = self.last_id.max(member.id);
             self.check(&member)?;
@@ -146,14 +147,14 @@ impl Roster {
     }
 
     fn check(&self, member: &RosterMember) -> Result<(), Refusal> {
-        check_member_text("name", &member.name)?;
-        check_member_text("peer", &member.peer)?;
-        check_member_text("address", &member.address)?;
+        check_name("name", &member.name)?;
+        check_name("peer", &member.peer)?;
+        check_name("address", &member.address)?;
         if member.id.0 == 0 || member.id.0 == u64::MAX {
             return Err(Refusal::Invalid(format!("invalid node id {}; ids start at 1", member.id)));
         }
         let others = self.members.values().filter(|other| other.id != member.id);
-        let doubled = others.filter_map(|other| {
+        let duplicates = others.filter_map(|other| {
             let what = match other {
                 other if other.peer == member.peer => "peer id",
                 other if other.address == member.address => "address",
@@ -161,7 +162,7 @@ impl Roster {
             };
             Some((what, other.id))
         });
-        match doubled.min_by_key(|(_what, id)| *id) {
+        match duplicates.min_by_key(|(_what, id)| *id) {
             None => Ok(()),
             Some((what, id)) => Err(Refusal::Conflict(format!(
                 "node {id} already has the {what} of node {}",
@@ -172,22 +173,22 @@ impl Roster {
 }
 
 impl System {
-    pub(crate) fn seed_members(&mut self, members: Vec<RosterMember>) -> CommandResult {
-        if self.roster.begun() {
+    pub(crate) fn seed_members(&mut self, members: Vec<RosterMember>) -> StepResult {
+        if self.member_list.begun() {
             return Ok(Outcome::Done);
         }
-        let mut roster = Roster::default();
-        roster.begin(members)?;
-        self.store_roster(roster);
+        let mut list = Roster::default();
+        list.seed(members)?;
+        self.store_member_list(list);
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn admit_member(&mut self, member: RosterMember) -> CommandResult {
-        self.expect_roster()?;
-        let mut roster = Roster::clone(&self.roster);
-        roster.admit(member)?;
-        if roster != *self.roster {
-            self.store_roster(roster);
+    pub(crate) fn admit_member(&mut self, member: RosterMember) -> StepResult {
+        self.check_seeded()?;
+        let mut list = Roster::clone(&self.member_list);
+        list.admit(member)?;
+        if list != *self.member_list {
+            self.store_member_list(list);
         }
         Ok(Outcome::Done)
     }
@@ -195,31 +196,31 @@ impl System {
     /// Removes a member and retires its agents. Removing it again has no effect.
     pub(crate) fn remove_member(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         id: NodeId,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
-        self.expect_roster()?;
-        if id > self.roster.last_id || id.0 == 0 {
+        events: &mut Events,
+    ) -> StepResult {
+        self.check_seeded()?;
+        if id > self.member_list.last_id || id.0 == 0 {
             return Err(Refusal::NotFound(format!("node {id}")));
         }
-        if self.roster.get(id).is_none() {
+        if self.member_list.get(id).is_none() {
             return Ok(Outcome::Done);
         }
-        if self.roster.members.len() == 1 {
+        if self.member_list.members.len() == 1 {
             return Err(Refusal::Conflict(format!(
                 "node {id} is the last member and cannot be removed"
             )));
         }
-        if let Some(group) = self.roster.reserved_in(id) {
+        if let Some(group) = self.member_list.reserved_in(id) {
             return Err(Refusal::Conflict(format!(
                 "node {id} votes in group {group}, or is about to; set the voters without it \
                  first"
             )));
         }
-        let mut roster = Roster::clone(&self.roster);
-        roster.members.remove(&id);
-        self.store_roster(roster);
+        let mut list = Roster::clone(&self.member_list);
+        list.members.remove(&id);
+        self.store_member_list(list);
         let up = self.nodes.get(&id).filter(|node| node.down.is_none()).cloned();
         if let Some(node) = up {
             let down = Some("it was removed from the cluster".to_owned());
@@ -230,41 +231,41 @@ impl System {
     }
 
     /// Replaces a group's reservation.
-    pub(crate) fn reserve_voters(&mut self, reservation: Reservation) -> CommandResult {
-        self.expect_roster()?;
+    pub(crate) fn reserve_voters(&mut self, reservation: Reservation) -> StepResult {
+        self.check_seeded()?;
         let Reservation { group, voters } = reservation;
-        if let Some(strange) = voters.iter().find(|voter| self.roster.get(**voter).is_none()) {
+        if let Some(unknown) = voters.iter().find(|voter| self.member_list.get(**voter).is_none()) {
             return Err(Refusal::Conflict(format!(
-                "{strange} is not a member of the cluster; add it first"
+                "{unknown} is not a member of the cluster; add it first"
             )));
         }
-        if self.roster.reserved(group) != Some(&voters) {
-            let mut roster = Roster::clone(&self.roster);
-            roster.reserved.insert(group, voters);
-            self.store_roster(roster);
+        if self.member_list.reserved(group) != Some(&voters) {
+            let mut list = Roster::clone(&self.member_list);
+            list.reserved.insert(group, voters);
+            self.store_member_list(list);
         }
         Ok(Outcome::Done)
     }
 
     /// Rejects a node that was removed or never admitted.
-    pub(crate) fn expect_member(&self, id: NodeId) -> Result<(), Refusal> {
-        if !self.roster.begun() || self.roster.get(id).is_some() {
+    pub(crate) fn check_member(&self, id: NodeId) -> Result<(), Refusal> {
+        if !self.member_list.begun() || self.member_list.get(id).is_some() {
             return Ok(());
         }
         Err(Refusal::Conflict(format!(
             "node {id} is not a member of the cluster; add it with id {}",
-            self.roster.next_id()
+            self.member_list.next_id()
         )))
     }
 
-    pub(crate) fn store_roster(&mut self, roster: Roster) {
-        self.roster.marks().for_each(|mark| self.sum.remove(mark));
-        roster.marks().for_each(|mark| self.sum.add(mark));
-        self.roster = Arc::new(roster);
+    pub(crate) fn store_member_list(&mut self, list: Roster) {
+        self.member_list.hashes().for_each(|hash| self.sum.remove(hash));
+        list.hashes().for_each(|hash| self.sum.add(hash));
+        self.member_list = Arc::new(list);
     }
 
-    fn expect_roster(&self) -> Result<(), Refusal> {
-        if self.roster.begun() {
+    fn check_seeded(&self) -> Result<(), Refusal> {
+        if self.member_list.begun() {
             return Ok(());
         }
         Err(Refusal::Conflict("the member list is not committed yet; try again".to_owned()))

@@ -22,16 +22,16 @@ use quorate_types::{
 };
 
 use self::members::Roster;
-use self::plugin_registry::{Item, Place, audited};
+use self::plugin_registry::{Item, ItemKey, audit_note};
 use self::rollout::Course;
 use crate::command::{Activate, AuditNote, Offer, SystemCommand};
-use crate::entry::Moment;
+use crate::entry::ApplyAt;
 use crate::feature_level::{
     FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FIRST, FEATURE_LEVEL_LIBRARY,
 };
-use crate::limits::{Bounds, check_policy, slots_max};
-use crate::outcome::{CommandResult, Outcome};
-use crate::set_hash::{Mark, SetHash, canonical};
+use crate::limits::{Limits, check_policy, slots_max};
+use crate::outcome::{Events, Outcome, StepResult};
+use crate::set_hash::{RecordHash, SetHash, canonical};
 
 /// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,7 +97,7 @@ pub struct Policy {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Counters {
+pub(crate) struct SystemCounters {
     pub(crate) feature_level: u32,
     /// The last agent id allocated. Ids start at 1.
     pub(crate) agents: u64,
@@ -109,19 +109,19 @@ canonical!(Node { id, incarnation, name, api, boot, down });
 canonical!(Retired { at, reason });
 canonical!(Agent { id, incarnation, spec, retired });
 canonical!(Policy { slot, name, digest, world, config, epoch, index });
-canonical!(Counters { feature_level, agents, shards });
+canonical!(SystemCounters { feature_level, agents, shards });
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct System {
-    pub(crate) counters: Counters,
+    pub(crate) counters: SystemCounters,
     pub(crate) nodes: OrdMap<NodeId, Arc<Node>>,
     pub(crate) agents: OrdMap<AgentId, Arc<Agent>>,
     pub(crate) policies: OrdMap<String, Arc<Policy>>,
     /// Only for slots that were offered a version, which requires feature level 3.
-    pub(crate) courses: OrdMap<String, Arc<Course>>,
+    pub(crate) rollouts: OrdMap<String, Arc<Course>>,
     /// Empty below feature level 4.
-    pub(crate) library: OrdMap<Place, Arc<Item>>,
-    pub(crate) roster: Arc<Roster>,
+    pub(crate) registry: OrdMap<ItemKey, Arc<Item>>,
+    pub(crate) member_list: Arc<Roster>,
     /// Derived: agents by namespace and name.
     pub(crate) names: OrdMap<Arc<(String, String)>, AgentId>,
     /// Derived: the live agents.
@@ -129,28 +129,28 @@ pub(crate) struct System {
     /// Derived: the retired agents, longest retired first.
     retired: OrdSet<(Time, AgentId)>,
     pub(crate) sum: SetHash,
-    bounds: Bounds,
+    limits: Limits,
 }
 
 impl System {
-    pub(crate) fn new(bounds: Bounds) -> Self {
-        let counters = Counters { feature_level: FEATURE_LEVEL_FIRST, agents: 0, shards: 0 };
-        Self { counters, bounds, ..Self::default() }
+    pub(crate) fn new(limits: Limits) -> Self {
+        let counters = SystemCounters { feature_level: FEATURE_LEVEL_FIRST, agents: 0, shards: 0 };
+        Self { counters, limits, ..Self::default() }
     }
 
     /// Applies a command, and audits it if it succeeded or was denied.
     pub(crate) fn apply(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         command: SystemCommand,
-        events: &mut Vec<EventKind>,
+        events: &mut Events,
     ) -> Outcome {
         // From the council's level on, only a proposer that bypasses rollouts uses
         // `ActivatePolicy`.
-        let is_late = matches!(command, SystemCommand::ActivatePolicy(_));
-        let noted_from = if is_late { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_LIBRARY };
-        let noted = audited(&command);
-        let step = match command {
+        let is_direct = matches!(command, SystemCommand::ActivatePolicy(_));
+        let audit_from = if is_direct { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_LIBRARY };
+        let entry = audit_note(&command);
+        let result = match command {
             SystemCommand::NodeUp(up) => self.node_up(at, up, events),
             SystemCommand::NodeDown(down) => self.node_down(at, down, events),
             SystemCommand::RegisterAgent(spec) => self.register(spec, events),
@@ -164,35 +164,30 @@ impl System {
             SystemCommand::OfferPolicy(offer) => self.offer(at, offer, events),
             SystemCommand::AdvancePolicy(advance) => self.advance(at, advance, events),
             SystemCommand::RevertPolicy(revert) => self.revert(at, revert, events),
-            SystemCommand::ChangeLibrary(change) => self.change_library(at, change, events),
-            SystemCommand::Note(note) => self.note(at, note),
+            SystemCommand::ChangeLibrary(change) => self.change_registry(at, change, events),
+            SystemCommand::Note(note) => self.audit(at, note),
             SystemCommand::SetCapabilities(change) => self.set_capabilities(change, events),
         };
         // Use the level after the command, as the first releases with an audit log did.
-        let noted = noted.filter(|_note| self.counters.feature_level >= noted_from);
-        let step = match (step, noted) {
-            (Ok(outcome), Some(note)) => self.note(at, note).map(|_noted| outcome),
-            (Err(Refusal::Denied(why)), Some(note)) => {
-                let note = AuditNote { denied: Some(why.clone()), ..note };
-                self.note(at, note).and(Err(Refusal::Denied(why)))
+        let entry = entry.filter(|_note| self.counters.feature_level >= audit_from);
+        let result = match (result, entry) {
+            (Ok(outcome), Some(note)) => self.audit(at, note).map(|_entry| outcome),
+            (Err(Refusal::Denied(reason)), Some(note)) => {
+                let note = AuditNote { denied: Some(reason.clone()), ..note };
+                self.audit(at, note).and(Err(Refusal::Denied(reason)))
             }
-            (step, _) => step,
+            (result, _) => result,
         };
-        step.unwrap_or_else(Outcome::Refused)
+        result.unwrap_or_else(Outcome::Refused)
     }
 
-    fn activate(
-        &mut self,
-        at: Moment,
-        activate: Activate,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
-        if self.courses.contains_key(&activate.slot) {
+    fn activate(&mut self, at: ApplyAt, activate: Activate, events: &mut Events) -> StepResult {
+        if self.rollouts.contains_key(&activate.slot) {
             let plan = Plan { soak_ms: 0, ..Plan::default() };
             return self.offer(at, Offer { activate, plan, origin: None }, events);
         }
         let policy = self.next_version(at, activate)?;
-        if let Some(same) = self.in_slot(&policy) {
+        if let Some(same) = self.already_active(&policy) {
             return Ok(same);
         }
         events.push(EventKind::Policy {
@@ -208,31 +203,32 @@ impl System {
     }
 
     /// Validates a policy and gives it the slot's next epoch.
-    pub(crate) fn next_version(&self, at: Moment, activate: Activate) -> Result<Policy, Refusal> {
+    pub(crate) fn next_version(&self, at: ApplyAt, activate: Activate) -> Result<Policy, Refusal> {
         check_policy(&activate)?;
-        let most = slots_max(self.counters.feature_level);
-        if !self.policies.contains_key(&activate.slot) && self.policies.len() >= most {
-            return Err(Refusal::Invalid(format!("all {most} policy slots are in use")));
+        let limit = slots_max(self.counters.feature_level);
+        if !self.policies.contains_key(&activate.slot) && self.policies.len() >= limit {
+            return Err(Refusal::Invalid(format!("all {limit} policy slots are in use")));
         }
-        let epoch = PolicyEpoch(self.epoch_given(&activate.slot).0 + 1);
+        let epoch = PolicyEpoch(self.last_epoch(&activate.slot).0 + 1);
         let Activate { slot, name, digest, world, config } = activate;
         let policy = Policy { slot, name, digest, world, config, epoch, index: at.index };
-        self.check_mandate(&policy)?;
+        self.check_pinned(&policy)?;
         Ok(policy)
     }
 
     /// Returns the original outcome if the same policy is already active.
-    pub(crate) fn in_slot(&self, policy: &Policy) -> Option<Outcome> {
-        let now = self.policies.get(&policy.slot)?;
-        let same = **now == Policy { epoch: now.epoch, index: now.index, ..policy.clone() };
-        same.then_some(Outcome::Activated(now.epoch, now.index))
+    pub(crate) fn already_active(&self, policy: &Policy) -> Option<Outcome> {
+        let current = self.policies.get(&policy.slot)?;
+        let same =
+            **current == Policy { epoch: current.epoch, index: current.index, ..policy.clone() };
+        same.then_some(Outcome::Activated(current.epoch, current.index))
     }
 
-    fn raise(&mut self, level: u32) -> CommandResult {
-        let now = self.counters.feature_level;
-        if level < now {
+    fn raise(&mut self, level: u32) -> StepResult {
+        let current = self.counters.feature_level;
+        if level < current {
             return Err(Refusal::Conflict(format!(
-                "the feature level is {now} and is never lowered"
+                "the feature level is {current} and is never lowered"
             )));
         }
         self.counters.feature_level = level;
@@ -247,18 +243,18 @@ fn name_of(agent: &Agent) -> (String, String) {
 /// Writers that keep the records, their digest and their indexes consistent.
 impl System {
     pub(crate) fn store_node(&mut self, node: Node) {
-        self.sum.add(Mark::of("node", &node));
+        self.sum.add(RecordHash::of("node", &node));
         if let Some(before) = self.nodes.insert(node.id, Arc::new(node)) {
-            self.sum.remove(Mark::of("node", &*before));
+            self.sum.remove(RecordHash::of("node", &*before));
         }
     }
 
     pub(crate) fn store_agent(&mut self, agent: Agent) {
-        self.sum.add(Mark::of("agent", &agent));
+        self.sum.add(RecordHash::of("agent", &agent));
         let agent = Arc::new(agent);
         if let Some(before) = self.agents.insert(agent.id, Arc::clone(&agent)) {
-            self.sum.remove(Mark::of("agent", &*before));
-            self.unplace(&before);
+            self.sum.remove(RecordHash::of("agent", &*before));
+            self.unindex(&before);
         } else {
             self.names.insert(Arc::new(name_of(&agent)), agent.id);
         }
@@ -268,7 +264,7 @@ impl System {
         };
     }
 
-    fn unplace(&mut self, agent: &Agent) {
+    fn unindex(&mut self, agent: &Agent) {
         match &agent.retired {
             Some(retired) => self.retired.remove(&(retired.at, agent.id)).is_some(),
             None => self.live.remove(&agent.id).is_some(),
@@ -276,50 +272,50 @@ impl System {
     }
 
     pub(crate) fn store_policy(&mut self, policy: Policy) {
-        self.sum.add(Mark::of("policy", &policy));
+        self.sum.add(RecordHash::of("policy", &policy));
         if let Some(before) = self.policies.insert(policy.slot.clone(), Arc::new(policy)) {
-            self.sum.remove(Mark::of("policy", &*before));
+            self.sum.remove(RecordHash::of("policy", &*before));
         }
     }
 
-    pub(crate) fn store_course(&mut self, mut course: Course) {
-        course.trim(self.counters.feature_level >= FEATURE_LEVEL_CAPABILITIES);
-        self.sum.add(Mark::of("course", &course));
-        if let Some(before) = self.courses.insert(course.slot.clone(), Arc::new(course)) {
-            self.sum.remove(Mark::of("course", &*before));
+    pub(crate) fn store_history(&mut self, mut history: Course) {
+        history.trim(self.counters.feature_level >= FEATURE_LEVEL_CAPABILITIES);
+        self.sum.add(RecordHash::of("course", &history));
+        if let Some(before) = self.rollouts.insert(history.slot.clone(), Arc::new(history)) {
+            self.sum.remove(RecordHash::of("course", &*before));
         }
     }
 
     pub(crate) fn store_item(&mut self, item: Item) {
-        self.sum.add(Mark::of("library", &item));
-        if let Some(before) = self.library.insert(item.place(), Arc::new(item)) {
-            self.sum.remove(Mark::of("library", &*before));
+        self.sum.add(RecordHash::of("library", &item));
+        if let Some(before) = self.registry.insert(item.key(), Arc::new(item)) {
+            self.sum.remove(RecordHash::of("library", &*before));
         }
     }
 
-    pub(crate) fn forget_item(&mut self, place: &Place) -> Option<Arc<Item>> {
-        let item = self.library.remove(place)?;
-        self.sum.remove(Mark::of("library", &*item));
+    pub(crate) fn remove_item(&mut self, key: &ItemKey) -> Option<Arc<Item>> {
+        let item = self.registry.remove(key)?;
+        self.sum.remove(RecordHash::of("library", &*item));
         Some(item)
     }
 
     /// The set hash of this state machine.
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
-        sum.add(Mark::of("system", &self.counters));
+        sum.add(RecordHash::of("system", &self.counters));
         sum
     }
 
     /// Computes the set hash from scratch.
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
-        sum.add(Mark::of("system", &self.counters));
-        self.roster.marks().for_each(|mark| sum.add(mark));
-        self.nodes.values().for_each(|node| sum.add(Mark::of("node", &**node)));
-        self.agents.values().for_each(|agent| sum.add(Mark::of("agent", &**agent)));
-        self.policies.values().for_each(|policy| sum.add(Mark::of("policy", &**policy)));
-        self.courses.values().for_each(|course| sum.add(Mark::of("course", &**course)));
-        self.library.values().for_each(|item| sum.add(Mark::of("library", &**item)));
+        sum.add(RecordHash::of("system", &self.counters));
+        self.member_list.hashes().for_each(|hash| sum.add(hash));
+        self.nodes.values().for_each(|node| sum.add(RecordHash::of("node", &**node)));
+        self.agents.values().for_each(|agent| sum.add(RecordHash::of("agent", &**agent)));
+        self.policies.values().for_each(|policy| sum.add(RecordHash::of("policy", &**policy)));
+        self.rollouts.values().for_each(|history| sum.add(RecordHash::of("course", &**history)));
+        self.registry.values().for_each(|item| sum.add(RecordHash::of("library", &**item)));
         sum
     }
 }

@@ -15,15 +15,15 @@ use quorate_types::plugin::{
     AuditEntry, LibraryChange, PluginOrigin, Publisher, PublisherKey, Release, Trust, Version,
 };
 use quorate_types::text::printable;
-use quorate_types::{Digest, EventKind, Index, Refusal, cbor};
+use quorate_types::{Digest, Index, Refusal, cbor};
 
 use super::{System, council};
 use crate::command::{AuditNote, SystemCommand};
-use crate::entry::Moment;
+use crate::entry::ApplyAt;
 use crate::feature_level::FEATURE_LEVEL_CAPABILITIES;
-use crate::limits::{check_member_text, clip};
-use crate::outcome::{CommandResult, Outcome};
-use crate::set_hash::{Canon, Canonical, canonical};
+use crate::limits::{check_name, clip};
+use crate::outcome::{Events, Outcome, StepResult};
+use crate::set_hash::{Canonical, HashWriter, canonical};
 
 /// Trusted publishers: the people and teams whose plugins a cluster runs.
 const PUBLISHERS_MAX: usize = 64;
@@ -50,7 +50,7 @@ pub(crate) enum Item {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum ItemKey {
     Publisher(PublisherKey),
     Release(String, Version),
     Newest(PublisherKey, String),
@@ -59,20 +59,20 @@ pub(crate) enum Place {
 }
 
 impl Item {
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn key(&self) -> ItemKey {
         match self {
-            Self::Publisher(publisher) => Place::Publisher(publisher.key),
-            Self::Release(release) => Place::Release(release.name.clone(), release.version),
-            Self::Newest(origin) => Place::Newest(origin.publisher, origin.name.clone()),
-            Self::Audit(entry) => Place::Audit(entry.index),
-            Self::Members(_members) => Place::Members,
+            Self::Publisher(publisher) => ItemKey::Publisher(publisher.key),
+            Self::Release(release) => ItemKey::Release(release.name.clone(), release.version),
+            Self::Newest(origin) => ItemKey::Newest(origin.publisher, origin.name.clone()),
+            Self::Audit(entry) => ItemKey::Audit(entry.index),
+            Self::Members(_members) => ItemKey::Members,
         }
     }
 }
 
 impl Canonical for PublisherKey {
-    fn write(&self, canon: &mut Canon) {
-        Digest(*self.bytes()).write(canon);
+    fn write(&self, out: &mut HashWriter) {
+        Digest(*self.bytes()).write(out);
     }
 }
 
@@ -82,55 +82,52 @@ canonical!(PluginOrigin { publisher, name, version });
 canonical!(AuditEntry { index, at, act, subject, denied });
 
 impl Canonical for Item {
-    fn write(&self, canon: &mut Canon) {
+    fn write(&self, out: &mut HashWriter) {
         match self {
-            Self::Publisher(publisher) => (0_u8, publisher.clone()).write(canon),
-            Self::Release(release) => (1_u8, release.clone()).write(canon),
-            Self::Newest(origin) => (2_u8, origin.clone()).write(canon),
-            Self::Audit(entry) => (3_u8, entry.clone()).write(canon),
-            Self::Members(members) => (4_u8, Digest::of(&cbor::encode(members))).write(canon),
+            Self::Publisher(publisher) => (0_u8, publisher.clone()).write(out),
+            Self::Release(release) => (1_u8, release.clone()).write(out),
+            Self::Newest(origin) => (2_u8, origin.clone()).write(out),
+            Self::Audit(entry) => (3_u8, entry.clone()).write(out),
+            Self::Members(members) => (4_u8, Digest::of(&cbor::encode(members))).write(out),
         }
     }
 }
 
-const AUDIT: RangeInclusive<Place> = Place::Audit(Index(0))..=Place::Audit(Index(u64::MAX));
+const AUDIT: RangeInclusive<ItemKey> = ItemKey::Audit(Index(0))..=ItemKey::Audit(Index(u64::MAX));
 
 impl System {
-    pub(crate) fn change_library(
+    pub(crate) fn change_registry(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         change: LibraryChange,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+        events: &mut Events,
+    ) -> StepResult {
         match change {
             LibraryChange::Trust(publisher) => {
-                check_member_text("the publisher's name", &publisher.name)?;
+                check_name("the publisher's name", &publisher.name)?;
                 if publisher.grants.len() > GRANTS_MAX {
                     return Err(Refusal::Invalid(format!(
                         "too many grants; the limit is {GRANTS_MAX}"
                     )));
                 }
-                publisher
-                    .grants
-                    .iter()
-                    .try_for_each(|grant| check_member_text("a grant", grant))?;
-                self.keep(Item::Publisher(publisher), PUBLISHERS_MAX, "publishers")?;
+                publisher.grants.iter().try_for_each(|grant| check_name("a grant", grant))?;
+                self.insert_item(Item::Publisher(publisher), PUBLISHERS_MAX, "publishers")?;
             }
             LibraryChange::Distrust(key) => {
                 let what = || Refusal::NotFound(format!("publisher {key}"));
-                self.forget_item(&Place::Publisher(key)).ok_or_else(what)?;
+                self.remove_item(&ItemKey::Publisher(key)).ok_or_else(what)?;
             }
             LibraryChange::Add(release) => {
-                check_member_text("the plugin's name", &release.name)?;
+                check_name("the plugin's name", &release.name)?;
                 self.check_release(&release)?;
-                self.keep(Item::Release(release), RELEASES_MAX, "plugins")?;
+                self.insert_item(Item::Release(release), RELEASES_MAX, "plugins")?;
             }
             LibraryChange::Remove(name, version) => {
                 let what = format!("plugin `{name}` {version}");
-                let place = Place::Release(name, version);
-                self.forget_item(&place).ok_or(Refusal::NotFound(what))?;
+                let key = ItemKey::Release(name, version);
+                self.remove_item(&key).ok_or(Refusal::NotFound(what))?;
             }
-            LibraryChange::Heed(heed) => return self.heed(at, &heed, events),
+            LibraryChange::Heed(decision) => return self.apply_decision(at, &decision, events),
         }
         Ok(Outcome::Done)
     }
@@ -139,7 +136,7 @@ impl System {
         let Release { name, version, publisher, .. } = release;
         self.check_trusted(*publisher, name, *version)?;
         match self.release(name, *version) {
-            Some(held) if held != release => Err(Refusal::Conflict(format!(
+            Some(stored) if stored != release => Err(Refusal::Conflict(format!(
                 "`{name}` {version} is already registered with another component; versions are \
                  immutable, so use a new version"
             ))),
@@ -153,7 +150,7 @@ impl System {
         name: &str,
         version: Version,
     ) -> Result<(), Refusal> {
-        if self.library.contains_key(&Place::Publisher(publisher)) {
+        if self.registry.contains_key(&ItemKey::Publisher(publisher)) {
             return Ok(());
         }
         Err(Refusal::Denied(format!(
@@ -166,28 +163,24 @@ impl System {
     /// # Errors
     /// `Denied` if the publisher is not trusted, a newer version was in use, or this version is
     /// registered with another component.
-    pub(crate) fn check_offered(
-        &self,
-        origin: &PluginOrigin,
-        digest: Digest,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn check_offer(&self, origin: &PluginOrigin, digest: Digest) -> Result<(), Refusal> {
         let PluginOrigin { publisher, name, version } = origin;
         // The publisher may have lost trust while the members compiled the plugin.
         self.check_trusted(*publisher, name, *version)?;
         if let Some(newest) = self.trust().newer_than(origin) {
             // The audit log stores this text, so it must be the same in every release.
-            let why = format!(
+            let reason = format!(
                 "`{name}` {version} is older than {newest}, which was in use; `quorate policy rollback` \
                  goes back to the last one that was watched to its end"
             );
-            return Err(Refusal::Denied(why));
+            return Err(Refusal::Denied(reason));
         }
-        match self.release(name, *version).filter(|held| held.digest != digest) {
-            Some(held) if self.counters.feature_level >= FEATURE_LEVEL_CAPABILITIES => {
+        match self.release(name, *version).filter(|stored| stored.digest != digest) {
+            Some(stored) if self.counters.feature_level >= FEATURE_LEVEL_CAPABILITIES => {
                 Err(Refusal::Denied(format!(
                     "the cluster holds `{name}` {version}, which is another component ({}): sign this one \
                      with a new version",
-                    held.digest.short()
+                    stored.digest.short()
                 )))
             }
             Some(_) | None => Ok(()),
@@ -195,7 +188,7 @@ impl System {
     }
 
     fn release(&self, name: &str, version: Version) -> Option<&Release> {
-        as_release(self.library.get(&Place::Release(name.to_owned(), version))?)
+        as_release(self.registry.get(&ItemKey::Release(name.to_owned(), version))?)
     }
 
     /// Records an activated version, so that older versions are denied from now on.
@@ -207,54 +200,57 @@ impl System {
             // A newer version was activated in another slot during this version's canary.
             return Ok(());
         }
-        self.make_room_for_newest();
-        self.keep(Item::Newest(origin), ORIGINS_MAX, "plugins in use")
+        self.evict_distrusted();
+        self.insert_item(Item::Newest(origin), ORIGINS_MAX, "plugins in use")
     }
 
     /// Evicts a remembered version of a distrusted publisher, if the table is full.
-    fn make_room_for_newest(&mut self) {
+    fn evict_distrusted(&mut self) {
         let newest = |item: &Arc<Item>| {
             if let Item::Newest(origin) = item.as_ref() { Some(origin.publisher) } else { None }
         };
-        if self.library.values().filter_map(newest).count() < ORIGINS_MAX {
+        if self.registry.values().filter_map(newest).count() < ORIGINS_MAX {
             return;
         }
-        let fallen = |key: &PublisherKey| !self.library.contains_key(&Place::Publisher(*key));
-        let mut places = self.library.iter();
-        let old = places.find(|(_place, item)| newest(item).is_some_and(|key| fallen(&key)));
-        if let Some(place) = old.map(|(place, _item)| place.clone()) {
-            self.forget_item(&place);
+        let distrusted =
+            |key: &PublisherKey| !self.registry.contains_key(&ItemKey::Publisher(*key));
+        let mut items = self.registry.iter();
+        let old = items.find(|(_key, item)| newest(item).is_some_and(|key| distrusted(&key)));
+        if let Some(key) = old.map(|(key, _item)| key.clone()) {
+            self.remove_item(&key);
         }
     }
 
     /// Appends a completed or denied operation to the audit log.
-    pub(crate) fn note(&mut self, at: Moment, note: AuditNote) -> CommandResult {
+    pub(crate) fn audit(&mut self, at: ApplyAt, note: AuditNote) -> StepResult {
         let AuditNote { act, subject, denied } = note;
         let (index, at) = (at.index, at.now);
-        let line = |text: String| printable(&clip(text));
-        let (act, subject, denied) = (line(act), line(subject), denied.map(line));
+        let sanitize = |text: String| printable(&clip(text));
+        let (act, subject, denied) = (sanitize(act), sanitize(subject), denied.map(sanitize));
         let is_denial = |item: &Item| matches!(item, Item::Audit(entry) if entry.denied.is_some());
-        let denials = self.library.range(AUDIT).filter(|(_place, item)| is_denial(item));
+        let denials = self.registry.range(AUDIT).filter(|(_key, item)| is_denial(item));
         // Denials have their own limit, so a flood of them cannot evict all completed operations.
         let oldest = if denials.clone().count() >= DENIALS_MAX {
-            denials.map(|(place, _item)| place).next().cloned()
-        } else if self.library.range(AUDIT).count() >= AUDIT_MAX {
-            self.library.range(AUDIT).next().map(|(place, _item)| place.clone())
+            denials.map(|(key, _item)| key).next().cloned()
+        } else if self.registry.range(AUDIT).count() >= AUDIT_MAX {
+            self.registry.range(AUDIT).next().map(|(key, _item)| key.clone())
         } else {
             None
         };
         if let Some(oldest) = oldest {
-            self.forget_item(&oldest);
+            self.remove_item(&oldest);
         }
         self.store_item(Item::Audit(AuditEntry { index, at, act, subject, denied }));
         Ok(Outcome::Done)
     }
 
-    fn keep(&mut self, item: Item, most: usize, what: &str) -> Result<(), Refusal> {
-        let place = item.place();
-        let alike =
-            |other: &&Place| std::mem::discriminant(*other) == std::mem::discriminant(&place);
-        if !self.library.contains_key(&place) && self.library.keys().filter(alike).count() >= most {
+    fn insert_item(&mut self, item: Item, limit: usize, what: &str) -> Result<(), Refusal> {
+        let key = item.key();
+        let same_kind =
+            |other: &&ItemKey| std::mem::discriminant(*other) == std::mem::discriminant(&key);
+        if !self.registry.contains_key(&key)
+            && self.registry.keys().filter(same_kind).count() >= limit
+        {
             let what = format!("the cluster's list of {what}");
             let next = "remove a plugin or distrust a publisher first".to_owned();
             return Err(Refusal::Full { what, next });
@@ -265,28 +261,28 @@ impl System {
 
     pub(crate) fn trust(&self) -> Trust {
         let mut trust = Trust::default();
-        for item in self.library.values() {
+        for item in self.registry.values() {
             match item.as_ref() {
                 Item::Publisher(publisher) => trust.publishers.push(publisher.clone()),
                 Item::Newest(origin) => trust.newest.push(origin.clone()),
                 Item::Release(_) | Item::Audit(_) | Item::Members(_) => {}
             }
         }
-        let rollouts = self.courses.values().filter_map(|course| course.rollout.as_ref());
+        let rollouts = self.rollouts.values().filter_map(|history| history.rollout.as_ref());
         trust.on_trial = rollouts.filter_map(|rollout| rollout.origin.clone()).collect();
         trust
     }
 
-    pub(crate) fn audit_log(&self, most: usize) -> Vec<AuditEntry> {
-        let entries = self.library.range(AUDIT).rev().take(most);
+    pub(crate) fn audit_log(&self, limit: usize) -> Vec<AuditEntry> {
+        let entries = self.registry.range(AUDIT).rev().take(limit);
         let entry = |item: &Item| {
             if let Item::Audit(entry) = item { Some(entry.clone()) } else { None }
         };
-        entries.filter_map(|(_place, item)| entry(item)).collect()
+        entries.filter_map(|(_key, item)| entry(item)).collect()
     }
 
     pub(crate) fn releases(&self) -> impl Iterator<Item = &Release> {
-        self.library.values().filter_map(|item| as_release(item))
+        self.registry.values().filter_map(|item| as_release(item))
     }
 }
 
@@ -296,7 +292,7 @@ fn as_release(item: &Item) -> Option<&Release> {
 
 /// Returns the audit entry for a command that changes the cluster's configuration or plugins.
 /// Commands that nodes issue on their own produce events instead.
-pub(crate) fn audited(command: &SystemCommand) -> Option<AuditNote> {
+pub(crate) fn audit_note(command: &SystemCommand) -> Option<AuditNote> {
     let (act, subject) = match command {
         SystemCommand::OfferPolicy(offer) => {
             let policy = &offer.activate;
@@ -324,8 +320,8 @@ pub(crate) fn audited(command: &SystemCommand) -> Option<AuditNote> {
         SystemCommand::ChangeLibrary(LibraryChange::Remove(name, version)) => {
             ("remove plugin", format!("{name}@{version}"))
         }
-        SystemCommand::ChangeLibrary(LibraryChange::Heed(heed)) => {
-            ("follow decision", council::told(heed))
+        SystemCommand::ChangeLibrary(LibraryChange::Heed(decision)) => {
+            ("follow decision", council::describe(decision))
         }
         SystemCommand::AdmitMember(member) => {
             ("admit member", format!("{} ({}) at {}", member.id, member.name, member.address))

@@ -4,24 +4,19 @@ use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, Refusal}
 
 use super::{Agent, Node, Retired, System, name_of};
 use crate::command::{NodeDown, NodeUp, RetireAgent, SetCapabilities};
-use crate::entry::Moment;
+use crate::entry::ApplyAt;
 use crate::limits::{BUSY_RETRY_MS, check_agent, clip};
-use crate::outcome::{CommandResult, Outcome};
-use crate::set_hash::Mark;
+use crate::outcome::{Events, Outcome, StepResult};
+use crate::set_hash::RecordHash;
 
 impl System {
-    pub(super) fn node_up(
-        &mut self,
-        at: Moment,
-        up: NodeUp,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
-        self.expect_member(up.node)?;
-        let settled = self.counters.shards;
-        if settled != 0 && settled != up.shards {
+    pub(super) fn node_up(&mut self, at: ApplyAt, up: NodeUp, events: &mut Events) -> StepResult {
+        self.check_member(up.node)?;
+        let fixed = self.counters.shards;
+        if fixed != 0 && fixed != up.shards {
             return Err(Refusal::Conflict(format!(
-                "the cluster's shard count is fixed at {settled}, but node {} is configured with \
-                 {}; set `shards = {settled}` under [cluster] in its config file",
+                "the cluster's shard count is fixed at {fixed}, but node {} is configured with \
+                 {}; set `shards = {fixed}` under [cluster] in its config file",
                 up.node, up.shards
             )));
         }
@@ -39,10 +34,10 @@ impl System {
 
     pub(super) fn node_down(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         down: NodeDown,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+        events: &mut Events,
+    ) -> StepResult {
         let NodeDown { node: id, incarnation, reason } = down;
         let node = self.nodes.get(&id).ok_or_else(|| Refusal::NotFound(format!("node {id}")))?;
         if node.incarnation != incarnation {
@@ -61,19 +56,19 @@ impl System {
 
     pub(crate) fn retire_agents_of(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         node: NodeId,
-        why: &str,
-        events: &mut Vec<EventKind>,
+        reason: &str,
+        events: &mut Events,
     ) {
         let agents = self.live.iter().filter_map(|id| self.agents.get(id));
         let hosted: Vec<_> = agents.filter(|agent| agent.spec.node == node).cloned().collect();
         for agent in hosted {
-            self.retire(at, &agent, why.to_owned(), events);
+            self.retire(at, &agent, reason.to_owned(), events);
         }
     }
 
-    fn retire(&mut self, at: Moment, agent: &Agent, reason: String, events: &mut Vec<EventKind>) {
+    fn retire(&mut self, at: ApplyAt, agent: &Agent, reason: String, events: &mut Events) {
         let retired = Some(Retired { at: at.now, reason: reason.clone() });
         self.store_agent(Agent { retired, ..agent.clone() });
         events.push(EventKind::AgentDown {
@@ -83,13 +78,9 @@ impl System {
         });
     }
 
-    pub(super) fn register(
-        &mut self,
-        spec: AgentSpec,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+    pub(super) fn register(&mut self, spec: AgentSpec, events: &mut Events) -> StepResult {
         check_agent(&spec)?;
-        self.check_life(&spec)?;
+        self.check_node_is_up(&spec)?;
         let name = (spec.namespace.clone(), spec.name.clone());
         let before = self.names.get(&name).and_then(|id| self.agents.get(id)).cloned();
         let (id, incarnation) = if let Some(before) = before {
@@ -103,7 +94,7 @@ impl System {
             }
             (before.id, Incarnation(before.incarnation.0 + 1))
         } else {
-            self.make_room()?;
+            self.evict_if_full()?;
             self.counters.agents += 1;
             (AgentId(self.counters.agents), Incarnation(1))
         };
@@ -118,7 +109,7 @@ impl System {
     }
 
     /// Checks that the agent's node is up, in the incarnation that the specification names.
-    fn check_life(&self, spec: &AgentSpec) -> Result<(), Refusal> {
+    fn check_node_is_up(&self, spec: &AgentSpec) -> Result<(), Refusal> {
         let id = spec.node;
         let node = self.nodes.get(&id).ok_or_else(|| Refusal::NotFound(format!("node {id}")))?;
         if node.incarnation != spec.node_incarnation {
@@ -137,8 +128,8 @@ impl System {
     }
 
     /// Evicts the longest-retired agent if the table is full.
-    fn make_room(&mut self) -> Result<(), Refusal> {
-        if self.agents.len() < self.bounds.agents_max {
+    fn evict_if_full(&mut self) -> Result<(), Refusal> {
+        if self.agents.len() < self.limits.agents_max {
             return Ok(());
         }
         let Some((_at, oldest)) = self.retired.get_min().copied() else {
@@ -148,8 +139,8 @@ impl System {
             });
         };
         if let Some(agent) = self.agents.remove(&oldest) {
-            self.sum.remove(Mark::of("agent", &*agent));
-            self.unplace(&agent);
+            self.sum.remove(RecordHash::of("agent", &*agent));
+            self.unindex(&agent);
             self.names.remove(&name_of(&agent));
         }
         Ok(())
@@ -157,10 +148,10 @@ impl System {
 
     pub(super) fn retire_agent(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         retire: RetireAgent,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+        events: &mut Events,
+    ) -> StepResult {
         let RetireAgent { agent: id, incarnation, reason } = retire;
         let agent = self.agents.get(&id).cloned();
         let agent = agent.ok_or_else(|| Refusal::NotFound(format!("agent {id}")))?;
@@ -179,8 +170,8 @@ impl System {
     pub(super) fn set_capabilities(
         &mut self,
         change: SetCapabilities,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+        events: &mut Events,
+    ) -> StepResult {
         let SetCapabilities { agent: id, incarnation, capabilities } = change;
         let agent = self.agents.get(&id).ok_or_else(|| Refusal::NotFound(format!("agent {id}")))?;
         if agent.incarnation != incarnation || agent.retired.is_some() {

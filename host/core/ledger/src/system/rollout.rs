@@ -17,14 +17,14 @@ use quorate_types::{Digest, EventKind, GroupId, Index, PolicyEpoch, Refusal, Tim
 
 use super::{Policy, System};
 use crate::command::{Advance, AuditNote, Offer, Revert, SLOT_BALANCER};
-use crate::entry::Moment;
-use crate::feature_level::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_STAGES};
+use crate::entry::ApplyAt;
+use crate::feature_level::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_STAGE_AUDIT};
 use crate::limits::{check_plan, clip};
-use crate::outcome::{CommandResult, Outcome};
-use crate::set_hash::{Canon, Canonical, canonical};
+use crate::outcome::{Events, Outcome, StepResult};
+use crate::set_hash::{Canonical, HashWriter, canonical};
 
 /// Entries in a slot's history. The oldest are evicted first.
-const LINES_MAX: usize = 64;
+const HISTORY_MAX: usize = 64;
 
 /// A rollout in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,11 +46,13 @@ pub struct Rollout {
 
 impl Rollout {
     /// The current shadow or canary stage. `None` once the version is active.
+    // RENAME: current_stage
     pub fn trial(&self) -> Option<&Stage> {
         usize::try_from(self.stage).ok().and_then(|stage| self.plan.stages.get(stage))
     }
 
     /// The duration of the current stage or soak period, in milliseconds.
+    // RENAME: duration_ms
     pub fn span_ms(&self) -> u64 {
         self.trial().map_or(self.plan.soak_ms, |stage| stage.span_ms)
     }
@@ -59,10 +61,13 @@ impl Rollout {
 /// A slot's current rollout, rollback target and past rollout events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: SlotHistory
 pub struct Course {
     /// The slot.
     pub slot: String,
     /// The highest epoch allocated.
+    #[serde(rename = "given")]
+    // RENAME: last_epoch
     pub given: PolicyEpoch,
     /// The version that is in a canary stage or soaking.
     pub rollout: Option<Rollout>,
@@ -73,7 +78,7 @@ pub struct Course {
 }
 
 impl Canonical for Turn {
-    fn write(&self, canon: &mut Canon) {
+    fn write(&self, out: &mut HashWriter) {
         match self {
             Self::OnTrial => 0_u8,
             Self::Activated => 1,
@@ -81,7 +86,7 @@ impl Canonical for Turn {
             Self::RolledBack => 3,
             Self::Withdrawn => 4,
         }
-        .write(canon);
+        .write(out);
     }
 }
 
@@ -92,15 +97,15 @@ canonical!(Step { index, at, turn, name, digest, epoch, note });
 canonical!(Course { slot, given, rollout, before, steps });
 
 impl Canonical for Rollout {
-    fn write(&self, canon: &mut Canon) {
+    fn write(&self, out: &mut HashWriter) {
         let Self { policy, plan, stage, since, origin } = self;
-        policy.write(canon);
-        plan.write(canon);
-        stage.write(canon);
-        since.write(canon);
+        policy.write(out);
+        plan.write(out);
+        stage.write(out);
+        since.write(out);
         // An absent origin adds nothing, so the digest matches that of older feature levels.
         if let Some(origin) = origin {
-            origin.write(canon);
+            origin.write(out);
         }
     }
 }
@@ -120,7 +125,7 @@ impl Policy {
     }
 }
 
-const fn word(turn: Turn) -> &'static str {
+const fn step_name(turn: Turn) -> &'static str {
     match turn {
         Turn::OnTrial => "on-trial",
         Turn::Activated => "activated",
@@ -131,75 +136,70 @@ const fn word(turn: Turn) -> &'static str {
 }
 
 impl Course {
-    fn note(&mut self, at: Moment, turn: Turn, policy: &Policy, note: String) -> EventKind {
+    fn record(&mut self, at: ApplyAt, turn: Turn, policy: &Policy, note: String) -> EventKind {
         let Policy { slot, name, digest, epoch, .. } = policy.clone();
         let (index, at) = (at.index, at.now);
         self.steps.push(Step { index, at, turn, name: name.clone(), digest, epoch, note });
-        let step = word(turn).to_owned();
+        let step = step_name(turn).to_owned();
         EventKind::Policy { slot, name, epoch, step, group: GroupId::SYSTEM }
     }
 
     /// Evicts the oldest entries above the limit. Rollback entries identify versions that failed
     /// too often, so with `keep_rollbacks` they are evicted only once they fill the older half.
-    pub(crate) fn trim(&mut self, keeps_falls: bool) {
-        while self.steps.len() > LINES_MAX {
-            let mut older = self.steps.iter().take(LINES_MAX / 2);
-            let first = older.position(|step| keeps_falls && step.turn != Turn::RolledBack);
+    pub(crate) fn trim(&mut self, keep_rollbacks: bool) {
+        while self.steps.len() > HISTORY_MAX {
+            let mut older = self.steps.iter().take(HISTORY_MAX / 2);
+            let first = older.position(|step| keep_rollbacks && step.turn != Turn::RolledBack);
             self.steps.remove(first.unwrap_or(0));
         }
     }
 
     /// Starts the rollout's current stage. Returns `None` if no stage is left.
-    fn begin_stage(&mut self, at: Moment) -> Option<EventKind> {
+    fn start_stage(&mut self, at: ApplyAt) -> Option<EventKind> {
         let rollout = self.rollout.as_mut()?;
         rollout.since = at.now;
         let share = rollout.trial()?.share_ppm;
         let note = if share == 0 { "shadow".to_owned() } else { share_text(share) };
         let policy = rollout.policy.clone();
-        Some(self.note(at, Turn::OnTrial, &policy, note))
+        Some(self.record(at, Turn::OnTrial, &policy, note))
     }
 }
 
 impl System {
     /// Starts a rollout, or activates the version immediately if the plan has no stages.
-    pub(crate) fn offer(
-        &mut self,
-        at: Moment,
-        offer: Offer,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
+    pub(crate) fn offer(&mut self, at: ApplyAt, offer: Offer, events: &mut Events) -> StepResult {
         let Offer { activate, plan, origin } = offer;
         check_plan(&plan)?;
         let policy = self.next_version(at, activate)?;
-        let mut course = self.course_of(&policy.slot);
-        if let Some(rollout) = &course.rollout
+        let mut history = self.history_of(&policy.slot);
+        if let Some(rollout) = &history.rollout
             && rollout.trial().is_some()
         {
-            let now = &rollout.policy;
-            let same = Policy { epoch: now.epoch, index: now.index, ..policy.clone() };
-            if (now, &rollout.plan) == (&same, &plan) {
+            let current = &rollout.policy;
+            let same = Policy { epoch: current.epoch, index: current.index, ..policy.clone() };
+            if (current, &rollout.plan) == (&same, &plan) {
                 // This is a retry of the same offer.
-                return Ok(Outcome::Offered(now.epoch));
+                return Ok(Outcome::Offered(current.epoch));
             }
             return Err(Refusal::Conflict(format!(
                 "`{}` is on trial in slot `{}`; promote it or roll it back first",
-                now.name, course.slot
+                current.name, history.slot
             )));
         }
-        if let Some(same) = self.in_slot(&policy) {
+        if let Some(same) = self.already_active(&policy) {
             return Ok(same);
         }
-        if let Some(rollout) = &course.rollout
+        if let Some(rollout) = &history.rollout
             && !plan.stages.is_empty()
         {
             return Err(Refusal::Conflict(format!(
                 "`{}` is still soaking in slot `{}`; wait, or run: quorate policy promote",
-                rollout.policy.name, course.slot
+                rollout.policy.name, history.slot
             )));
         }
         let mut origin = origin.map(|origin| *origin);
         if let Some(origin) = &origin {
-            self.check_offered(origin, policy.digest)?;
+            self.check_offer(origin, policy.digest)?;
         }
         let on_trial =
             !plan.stages.is_empty() && self.counters.feature_level >= FEATURE_LEVEL_CAPABILITIES;
@@ -207,60 +207,62 @@ impl System {
             self.remember_newest(origin)?;
         }
         let epoch = policy.epoch;
-        course.given = epoch;
+        history.given = epoch;
         // A version that is still soaking is unproven, so the rollback target stays the same.
-        let sound = course.rollout.take().and(course.before.clone());
-        course.rollout = Some(Rollout { policy, plan, stage: 0, since: at.now, origin });
-        match course.begin_stage(at) {
+        let proven = history.rollout.take().and(history.before.clone());
+        history.rollout = Some(Rollout { policy, plan, stage: 0, since: at.now, origin });
+        match history.start_stage(at) {
             Some(event) => events.push(event),
-            None => self.enter(at, &mut course, events),
+            None => self.promote(at, &mut history, events),
         }
-        course.before = sound.or(course.before);
-        let outcome = match &course.rollout {
+        history.before = proven.or(history.before);
+        let outcome = match &history.rollout {
             Some(rollout) if rollout.trial().is_some() => Outcome::Offered(epoch),
             Some(_) | None => Outcome::Activated(epoch, at.index),
         };
-        self.store_course(course);
+        self.store_history(history);
         Ok(outcome)
     }
 
     /// Moves to the next stage, activates the version, or ends its soak. Ignores duplicates.
     pub(crate) fn advance(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         Advance { slot, epoch, stage }: Advance,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
-        let mut course = self.course_of(&slot);
-        let rollout = course.rollout.as_mut().filter(|rollout| rollout.policy.epoch == epoch);
-        let Some(rollout) = rollout else { return Err(over(&slot, epoch)) };
+        events: &mut Events,
+    ) -> StepResult {
+        let mut history = self.history_of(&slot);
+        let rollout = history.rollout.as_mut().filter(|rollout| rollout.policy.epoch == epoch);
+        let Some(rollout) = rollout else { return Err(stale_epoch(&slot, epoch)) };
         if stage <= rollout.stage {
             return Ok(Outcome::Done);
         }
         if rollout.trial().is_none() {
             let policy = rollout.policy.clone();
-            course.rollout = None;
-            events.push(course.note(at, Turn::Kept, &policy, String::new()));
+            history.rollout = None;
+            events.push(history.record(at, Turn::Kept, &policy, String::new()));
         } else {
             rollout.stage = stage;
-            let enters = rollout.trial().is_none();
-            if let Some(origin) = rollout.origin.take_if(|_origin| enters) {
+            let promotes = rollout.trial().is_none();
+            if let Some(origin) = rollout.origin.take_if(|_origin| promotes) {
                 self.remember_newest(origin)?;
             }
-            match course.begin_stage(at) {
+            match history.start_stage(at) {
                 Some(event) => events.push(event),
-                None => self.enter(at, &mut course, events),
+                None => self.promote(at, &mut history, events),
             }
         }
-        let came = course.steps.last().map(|Step { name, turn, note, .. }| {
-            format!("{name} ({epoch}) in slot {slot}: {} {note}", word(*turn)).trim_end().to_owned()
+        let subject = history.steps.last().map(|Step { name, turn, note, .. }| {
+            format!("{name} ({epoch}) in slot {slot}: {} {note}", step_name(*turn))
+                .trim_end()
+                .to_owned()
         });
-        self.store_course(course);
-        if let Some(subject) = came
-            && self.counters.feature_level >= FEATURE_LEVEL_STAGES
+        self.store_history(history);
+        if let Some(subject) = subject
+            && self.counters.feature_level >= FEATURE_LEVEL_STAGE_AUDIT
         {
             let act = "advance policy".to_owned();
-            self.note(at, AuditNote { act, subject, denied: None })?;
+            self.audit(at, AuditNote { act, subject, denied: None })?;
         }
         Ok(Outcome::Done)
     }
@@ -268,92 +270,95 @@ impl System {
     /// Aborts a canary, or replaces the active version with the previous one.
     pub(crate) fn revert(
         &mut self,
-        at: Moment,
+        at: ApplyAt,
         Revert { slot, epoch, reason, measured }: Revert,
-        events: &mut Vec<EventKind>,
-    ) -> CommandResult {
-        let mut course = self.course_of(&slot);
+        events: &mut Events,
+    ) -> StepResult {
+        let mut history = self.history_of(&slot);
         let turn = if measured { Turn::RolledBack } else { Turn::Withdrawn };
-        if let Some(rollout) = course.rollout.take()
+        if let Some(rollout) = history.rollout.take()
             && rollout.trial().is_some()
         {
             if rollout.policy.epoch != epoch {
-                return Err(over(&slot, epoch));
+                return Err(stale_epoch(&slot, epoch));
             }
-            events.push(course.note(at, turn, &rollout.policy, clip(reason)));
-            self.store_course(course);
+            events.push(history.record(at, turn, &rollout.policy, clip(reason)));
+            self.store_history(history);
             return Ok(Outcome::Done);
         }
-        let now = self.policies.get(&slot).filter(|policy| policy.epoch == epoch).cloned();
-        let now = now.ok_or_else(|| over(&slot, epoch))?;
-        let Some(before) = course.before.take() else {
-            let why = format!("slot `{slot}` has no previous policy to roll back to");
-            return Err(Refusal::Conflict(why));
+        let current = self.policies.get(&slot).filter(|policy| policy.epoch == epoch).cloned();
+        let current = current.ok_or_else(|| stale_epoch(&slot, epoch))?;
+        let Some(before) = history.before.take() else {
+            let reason = format!("slot `{slot}` has no previous policy to roll back to");
+            return Err(Refusal::Conflict(reason));
         };
-        let before = match self.check_mandate(&before) {
+        let before = match self.check_pinned(&before) {
             Ok(()) => before,
-            // A failing policy needs no council decision to go, but its replacement must be
-            // allowed.
-            Err(_undecided) if measured && slot == SLOT_BALANCER => Policy::native(&slot),
-            Err(undecided) => return Err(undecided),
+            // Removing a failing policy needs no decision, but its replacement must be allowed.
+            Err(_disallowed) if measured && slot == SLOT_BALANCER => Policy::native(&slot),
+            Err(disallowed) => return Err(disallowed),
         };
-        events.push(course.note(at, turn, &now, clip(reason)));
-        course.given = PolicyEpoch(course.given.0 + 1);
-        let back = Policy { epoch: course.given, index: at.index, ..before };
-        let note = format!("in the place of `{}`", now.name);
-        events.push(course.note(at, Turn::Activated, &back, note));
-        self.store_policy(back);
-        self.store_course(course);
+        events.push(history.record(at, turn, &current, clip(reason)));
+        history.given = PolicyEpoch(history.given.0 + 1);
+        let restored = Policy { epoch: history.given, index: at.index, ..before };
+        let note = format!("in the place of `{}`", current.name);
+        events.push(history.record(at, Turn::Activated, &restored, note));
+        self.store_policy(restored);
+        self.store_history(history);
         Ok(Outcome::Done)
     }
 
     /// Aborts the canaries that conflict with the council's pinned policies.
-    pub(crate) fn withdraw_undecided(&mut self, at: Moment, events: &mut Vec<EventKind>) {
+    pub(crate) fn withdraw_disallowed(&mut self, at: ApplyAt, events: &mut Events) {
         let on_trial = |rollout: &Rollout| {
-            rollout.trial().is_some() && self.check_mandate(&rollout.policy).is_err()
+            rollout.trial().is_some() && self.check_pinned(&rollout.policy).is_err()
         };
-        let undecided = |course: &&Arc<Course>| course.rollout.as_ref().is_some_and(on_trial);
-        let undecided: Vec<Course> =
-            self.courses.values().filter(undecided).map(|course| Course::clone(course)).collect();
-        for mut course in undecided {
-            let Some(rollout) = course.rollout.take() else { continue };
-            let why = "the council has decided otherwise".to_owned();
-            events.push(course.note(at, Turn::Withdrawn, &rollout.policy, why));
-            self.store_course(course);
+        let disallowed = |history: &&Arc<Course>| history.rollout.as_ref().is_some_and(on_trial);
+        let disallowed: Vec<Course> = self
+            .rollouts
+            .values()
+            .filter(disallowed)
+            .map(|history| Course::clone(history))
+            .collect();
+        for mut history in disallowed {
+            let Some(rollout) = history.rollout.take() else { continue };
+            let reason = "the council has decided otherwise".to_owned();
+            events.push(history.record(at, Turn::Withdrawn, &rollout.policy, reason));
+            self.store_history(history);
         }
     }
 
-    fn enter(&mut self, at: Moment, course: &mut Course, events: &mut Vec<EventKind>) {
-        let Some(mut rollout) = course.rollout.take() else { return };
+    fn promote(&mut self, at: ApplyAt, history: &mut Course, events: &mut Events) {
+        let Some(mut rollout) = history.rollout.take() else { return };
         rollout.policy.index = at.index;
         let trials = rollout.plan.stages.len();
         (rollout.stage, rollout.since) = (u32::try_from(trials).unwrap_or(u32::MAX), at.now);
         let policy = rollout.policy.clone();
-        let before = self.policies.get(&course.slot).map(|before| Policy::clone(before));
+        let before = self.policies.get(&history.slot).map(|before| Policy::clone(before));
         // The previous policy may still serve some calls or be restored, so it must be allowed too.
         let before = before
-            .filter(|before| course.slot != SLOT_BALANCER || self.check_mandate(before).is_ok());
-        course.before = Some(before.unwrap_or_else(|| Policy::native(&course.slot)));
-        course.rollout = (rollout.plan.soak_ms > 0).then_some(rollout);
-        events.push(course.note(at, Turn::Activated, &policy, String::new()));
+            .filter(|before| history.slot != SLOT_BALANCER || self.check_pinned(before).is_ok());
+        history.before = Some(before.unwrap_or_else(|| Policy::native(&history.slot)));
+        history.rollout = (rollout.plan.soak_ms > 0).then_some(rollout);
+        events.push(history.record(at, Turn::Activated, &policy, String::new()));
         self.store_policy(policy);
     }
 
     /// The highest epoch allocated for a slot.
-    pub(crate) fn epoch_given(&self, slot: &str) -> PolicyEpoch {
-        let now = self.policies.get(slot).map_or(PolicyEpoch(0), |policy| policy.epoch);
-        now.max(self.courses.get(slot).map_or(PolicyEpoch(0), |course| course.given))
+    pub(crate) fn last_epoch(&self, slot: &str) -> PolicyEpoch {
+        let current = self.policies.get(slot).map_or(PolicyEpoch(0), |policy| policy.epoch);
+        current.max(self.rollouts.get(slot).map_or(PolicyEpoch(0), |history| history.given))
     }
 
-    fn course_of(&self, slot: &str) -> Course {
-        let course = self.courses.get(slot).map(|course| Course::clone(course));
-        let course =
-            course.unwrap_or_else(|| Course { slot: slot.to_owned(), ..Course::default() });
-        Course { given: self.epoch_given(slot), ..course }
+    fn history_of(&self, slot: &str) -> Course {
+        let history = self.rollouts.get(slot).map(|history| Course::clone(history));
+        let history =
+            history.unwrap_or_else(|| Course { slot: slot.to_owned(), ..Course::default() });
+        Course { given: self.last_epoch(slot), ..history }
     }
 }
 
-fn over(slot: &str, epoch: PolicyEpoch) -> Refusal {
+fn stale_epoch(slot: &str, epoch: PolicyEpoch) -> Refusal {
     Refusal::Conflict(format!(
         "epoch {epoch} is not current in slot `{slot}`; see: quorate policy ls"
     ))

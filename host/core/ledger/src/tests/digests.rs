@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_types::finding::{Finding, Witness};
 use quorate_types::plugin::{AuditEntry, PluginOrigin, Publisher, PublisherKey, Release, Version};
-use quorate_types::rollout::{Plan, Stage as TrialStage, Step, Turn};
+use quorate_types::rollout::{Plan, Stage, Step, Turn};
 use quorate_types::view::Decision;
 use quorate_types::{
     AgentId, AgentSpec, Digest, GroupId, Incarnation, Index, LoadReading, NodeId, Payload,
@@ -14,12 +14,12 @@ use quorate_types::{
 
 use super::fixture::{N1, World, agent, member, text};
 use crate::set_hash::{Canonical, digest_of};
-use crate::shard::task::{Lease, Setback, Stage, Task};
+use crate::shard::task::{NodeFailures, Phase, Task, TaskLease};
 use crate::system::plugin_registry::Item;
 use crate::{Course, Policy, Rebirth, Reservation, Rollout, SystemCommand};
 
 /// Asserts that the record and each changed copy of it all have different hashes.
-pub(crate) fn assert_apart<T: Canonical + Clone>(record: &T, changes: &[&dyn Fn(&mut T)]) {
+pub(crate) fn assert_distinct<T: Canonical + Clone>(record: &T, changes: &[&dyn Fn(&mut T)]) {
     let changed = changes.iter().map(|change| {
         let mut record = record.clone();
         change(&mut record);
@@ -34,10 +34,10 @@ fn blob(content: &[u8], size: u64) -> Payload {
 }
 
 #[test]
-fn what_a_task_asks_for_is_in_its_digest() {
+fn task_spec_affects_digest() {
     let named = |names: &[&str]| -> Vec<String> { names.iter().map(ToString::to_string).collect() };
     let label = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    assert_apart::<TaskSpec>(
+    assert_distinct::<TaskSpec>(
         &TaskSpec::default(),
         &[
             &|spec| spec.namespace.push('x'),
@@ -64,7 +64,7 @@ fn what_a_task_asks_for_is_in_its_digest() {
 }
 
 #[test]
-fn where_a_task_stands_and_how_it_got_there_is_in_its_digest() {
+fn task_state_and_history_affect_digest() {
     let decision = Decision {
         agent: AgentId(1),
         policy_epoch: PolicyEpoch(1),
@@ -76,13 +76,13 @@ fn where_a_task_stands_and_how_it_got_there_is_in_its_digest() {
         at: Time(1),
         ended: None,
     };
-    let lease = Lease {
+    let lease = TaskLease {
         agent: AgentId(1),
         incarnation: Incarnation(1),
         token: Token(1),
         policy_epoch: PolicyEpoch(1),
         term_ms: 5,
-        witness: None,
+        attester: None,
     };
     let witness = Witness { node: N1, key: Digest::default() };
     let finding = Finding {
@@ -100,20 +100,20 @@ fn where_a_task_stands_and_how_it_got_there_is_in_its_digest() {
         wanted: Arc::new(Wanted::default()),
         nonce: None,
         created: Time(1),
-        stage: Stage::Queued,
+        stage: Phase::Queued,
         attempts: 0,
         failures: 0,
         lost: 0,
         failed: None,
         error: None,
         decisions: Vec::new(),
-        found: Vec::new(),
+        attestations: Vec::new(),
         blobs: Vec::new(),
-        setbacks: Vec::new(),
+        node_failures: Vec::new(),
     };
     let completed =
-        |token, result: &str| Stage::Completed { at: Time(7), token, result: text(result) };
-    assert_apart::<Task>(
+        |token, result: &str| Phase::Completed { at: Time(7), token, result: text(result) };
+    assert_distinct::<Task>(
         &task,
         &[
             &|task| task.id = TaskId::new(0, 2),
@@ -121,15 +121,15 @@ fn where_a_task_stands_and_how_it_got_there_is_in_its_digest() {
             &|task| task.nonce = Some((1, 1, 1)),
             &|task| task.nonce = Some((1, 1, 2)),
             &|task| task.created = Time(2),
-            &|task| task.stage = Stage::Retrying { at: Time(7) },
-            &|task| task.stage = Stage::Retrying { at: Time(8) },
-            &|task| task.stage = Stage::Leased(lease.clone()),
-            &|task| task.stage = Stage::Leased(Lease { token: Token(2), ..lease.clone() }),
+            &|task| task.stage = Phase::Retrying { at: Time(7) },
+            &|task| task.stage = Phase::Retrying { at: Time(8) },
+            &|task| task.stage = Phase::Leased(lease.clone()),
+            &|task| task.stage = Phase::Leased(TaskLease { token: Token(2), ..lease.clone() }),
             &|task| task.stage = completed(Token(1), "x"),
             &|task| task.stage = completed(Token(1), "y"),
             &|task| task.stage = completed(Token(2), "x"),
-            &|task| task.stage = Stage::DeadLetter { at: Time(7) },
-            &|task| task.stage = Stage::Cancelled { at: Time(7) },
+            &|task| task.stage = Phase::DeadLetter { at: Time(7) },
+            &|task| task.stage = Phase::Cancelled { at: Time(7) },
             &|task| task.attempts = 1,
             &|task| task.failures = 1,
             &|task| task.lost = 1,
@@ -142,21 +142,21 @@ fn where_a_task_stands_and_how_it_got_there_is_in_its_digest() {
             },
             &|task| task.decisions = vec![decision.clone(); 2],
             &|task| {
-                task.stage = Stage::Leased(Lease { witness: Some(witness), ..lease.clone() });
+                task.stage = Phase::Leased(TaskLease { attester: Some(witness), ..lease.clone() });
             },
-            &|task| task.found = vec![finding],
-            &|task| task.found = vec![Finding { result: Digest::of(b"x"), ..finding }],
-            &|task| task.found = vec![finding; 2],
+            &|task| task.attestations = vec![finding],
+            &|task| task.attestations = vec![Finding { result: Digest::of(b"x"), ..finding }],
+            &|task| task.attestations = vec![finding; 2],
             &|task| task.blobs = vec![Digest::of(b"x")],
-            &|task| task.setbacks = vec![Setback { node: N1, times: 1 }],
-            &|task| task.setbacks = vec![Setback { node: N1, times: 2 }],
+            &|task| task.node_failures = vec![NodeFailures { node: N1, times: 1 }],
+            &|task| task.node_failures = vec![NodeFailures { node: N1, times: 2 }],
         ],
     );
 }
 
 #[test]
-fn what_is_recorded_of_an_agent_is_in_its_digest() {
-    assert_apart::<AgentSpec>(
+fn agent_spec_affects_digest() {
+    assert_distinct::<AgentSpec>(
         &agent("a", N1, Incarnation(1), &["x"]),
         &[
             &|spec| spec.node = NodeId(2),
@@ -170,14 +170,14 @@ fn what_is_recorded_of_an_agent_is_in_its_digest() {
 
 /// The member list is replaced as a whole, so this test compares the system's set hashes.
 #[test]
-fn who_belongs_to_the_cluster_and_who_is_to_vote_is_in_the_digest() {
+fn members_and_reservations_affect_digest() {
     let seeded = |ids: &[u64]| {
         let mut world = World::new();
         let members = ids.iter().copied().map(member).collect();
         world.apply(SystemCommand::SeedMembers(members));
         world
     };
-    let reserving = |group: u32, voters: &[u64]| {
+    let with_reservation = |group: u32, voters: &[u64]| {
         let mut world = seeded(&[1, 2, 3]);
         world.apply(SystemCommand::RaiseFeatureLevel(2));
         let voters = voters.iter().copied().map(NodeId).collect();
@@ -190,12 +190,12 @@ fn who_belongs_to_the_cluster_and_who_is_to_vote_is_in_the_digest() {
         world.apply(SystemCommand::RemoveMember(NodeId(id)));
         world.ledger.system.sum()
     };
-    let reborn = |ids_given: u64| {
+    let after_reset = |ids_given: u64| {
         let world = seeded(&[1, 2]);
         let last = world.ledger.index();
         let members = vec![member(1), member(2)];
-        let rebirth = Rebirth { members, ids_given: NodeId(ids_given), reason: "x".to_owned() };
-        world.ledger.reborn(last, &rebirth).system.sum()
+        let reset = Rebirth { members, ids_given: NodeId(ids_given), reason: "x".to_owned() };
+        world.ledger.reborn(last, &reset).system.sum()
     };
     let sums = [
         World::new().ledger.system.sum(),
@@ -203,18 +203,18 @@ fn who_belongs_to_the_cluster_and_who_is_to_vote_is_in_the_digest() {
         seeded(&[1, 2, 3]).ledger.system.sum(),
         without(2),
         without(3),
-        reserving(0, &[1]),
-        reserving(0, &[1, 2]),
-        reserving(1, &[1]),
-        reborn(2),
-        reborn(9),
+        with_reservation(0, &[1]),
+        with_reservation(0, &[1, 2]),
+        with_reservation(1, &[1]),
+        after_reset(2),
+        after_reset(9),
     ];
     let digests: BTreeSet<Digest> = sums.iter().map(|sum| sum.digest()).collect();
     assert_eq!(digests.len(), sums.len());
 }
 
 #[test]
-fn whose_plugins_are_taken_and_what_was_done_with_them_is_in_the_digest() {
+fn plugin_registry_and_audit_log_affect_digest() {
     let [acme, bolt] = [1, 2].map(|byte| PublisherKey::new([byte; 32]));
     let [first, second] = [1, 2].map(|patch| Version([1, 0, patch]));
     let publisher = |key, name: &str, grants: &[&str]| {
@@ -254,7 +254,7 @@ fn whose_plugins_are_taken_and_what_was_done_with_them_is_in_the_digest() {
 }
 
 #[test]
-fn how_a_new_version_makes_its_way_is_in_the_digest() {
+fn rollout_history_affects_digest() {
     let policy = Policy {
         slot: "balancer".to_owned(),
         name: "fewest".to_owned(),
@@ -281,28 +281,28 @@ fn how_a_new_version_makes_its_way_is_in_the_digest() {
         epoch: PolicyEpoch(3),
         note: String::new(),
     };
-    let trial = TrialStage { share_ppm: 5, span_ms: 6 };
-    let on_its_way = |change: fn(&mut Rollout)| {
-        move |course: &mut Course| course.rollout.iter_mut().for_each(change)
+    let trial = Stage { share_ppm: 5, span_ms: 6 };
+    let with_rollout = |change: fn(&mut Rollout)| {
+        move |history: &mut Course| history.rollout.iter_mut().for_each(change)
     };
-    assert_apart::<Course>(
+    assert_distinct::<Course>(
         &Course { slot: "balancer".to_owned(), rollout: Some(rollout), ..Course::default() },
         &[
-            &|course| course.given = PolicyEpoch(3),
-            &|course| course.before = Some(policy.clone()),
-            &|course| course.rollout = None,
-            &on_its_way(|rollout| rollout.policy.epoch = PolicyEpoch(4)),
-            &on_its_way(|rollout| rollout.plan.soak_ms += 1),
-            &on_its_way(|rollout| rollout.plan.limits.traps = None),
-            &on_its_way(|rollout| rollout.stage = 1),
-            &on_its_way(|rollout| rollout.since = Time(9)),
-            &|course| course.rollout.iter_mut().for_each(|on| on.plan.stages = vec![trial]),
-            &|course| course.rollout.iter_mut().for_each(|on| on.origin = Some(origin.clone())),
-            &|course| course.steps = vec![step(Turn::OnTrial)],
-            &|course| course.steps = vec![step(Turn::Activated)],
-            &|course| course.steps = vec![step(Turn::Kept)],
-            &|course| course.steps = vec![step(Turn::RolledBack)],
-            &|course| course.steps = vec![step(Turn::Withdrawn)],
+            &|history| history.given = PolicyEpoch(3),
+            &|history| history.before = Some(policy.clone()),
+            &|history| history.rollout = None,
+            &with_rollout(|rollout| rollout.policy.epoch = PolicyEpoch(4)),
+            &with_rollout(|rollout| rollout.plan.soak_ms += 1),
+            &with_rollout(|rollout| rollout.plan.limits.traps = None),
+            &with_rollout(|rollout| rollout.stage = 1),
+            &with_rollout(|rollout| rollout.since = Time(9)),
+            &|history| history.rollout.iter_mut().for_each(|on| on.plan.stages = vec![trial]),
+            &|history| history.rollout.iter_mut().for_each(|on| on.origin = Some(origin.clone())),
+            &|history| history.steps = vec![step(Turn::OnTrial)],
+            &|history| history.steps = vec![step(Turn::Activated)],
+            &|history| history.steps = vec![step(Turn::Kept)],
+            &|history| history.steps = vec![step(Turn::RolledBack)],
+            &|history| history.steps = vec![step(Turn::Withdrawn)],
         ],
     );
 }

@@ -5,15 +5,15 @@ use std::time::Duration;
 use quorate_types::{Faults, Incarnation, NodeId, Refusal, TaskSpec, TaskState, Time, Timeouts};
 
 use super::fixture::{World, assignment, member, task};
-use crate::limits::Bounds;
+use crate::limits::Limits;
 use crate::set_hash::digest_of;
 use crate::{
     AgentAdoption, Outcome, RosterMember, ShardCommand, Standing, SystemCommand, Unassigned,
 };
 
 #[test]
-fn tasks_that_have_ended_leave_room_in_the_queue() {
-    let mut world = World::with(&Faults::none(), Bounds { open_max: 2, ..Bounds::default() });
+fn finished_tasks_free_queue_capacity() {
+    let mut world = World::with(&Faults::none(), Limits { open_max: 2, ..Limits::default() });
     for _ in 0..5 {
         let id = world.submit(task(&[]));
         world.apply(ShardCommand::Cancel(id));
@@ -24,12 +24,12 @@ fn tasks_that_have_ended_leave_room_in_the_queue() {
 }
 
 #[test]
-fn a_queue_timeout_runs_from_the_submission() {
+fn queue_timeout_starts_at_submission() {
     let mut world = World::new();
     let timeouts = Timeouts { queue_ms: Some(1000), ..Timeouts::default() };
     let id = world.submit(TaskSpec { timeouts, ..task(&[]) });
-    let begun = world.now;
-    assert_eq!(world.ledger.next_due(), Some(begun + Duration::from_secs(1)));
+    let start = world.now;
+    assert_eq!(world.ledger.next_due(), Some(start + Duration::from_secs(1)));
     world.wait(Duration::from_millis(999)).apply(ShardCommand::Sweep);
     assert_eq!(world.state(id), TaskState::Queued);
     world.wait(Duration::from_millis(1)).apply(ShardCommand::Sweep);
@@ -37,7 +37,7 @@ fn a_queue_timeout_runs_from_the_submission() {
 }
 
 #[test]
-fn a_task_that_may_not_start_yet_says_for_how_long() {
+fn delayed_task_reports_remaining_wait() {
     let mut world = World::new();
     world.apply(ShardCommand::Sweep);
     let not_before = Some(world.now + Duration::from_millis(700));
@@ -50,7 +50,7 @@ fn a_task_that_may_not_start_yet_says_for_how_long() {
 }
 
 #[test]
-fn an_id_is_forgotten_only_if_it_was_once_given() {
+fn only_allocated_ids_count_as_purged() {
     let mut world = World::new();
     let id = world.submit(TaskSpec { retention_ms: 0, ..task(&[]) });
     world.apply(ShardCommand::Cancel(id));
@@ -64,50 +64,50 @@ fn an_id_is_forgotten_only_if_it_was_once_given() {
 }
 
 #[test]
-fn a_life_that_has_ended_does_not_begin_again() {
+fn retired_incarnation_is_never_revived() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let tasks = [(); 2].map(|()| world.submit(task(&[])));
     for id in tasks {
-        world.assign(id, life);
+        world.assign(id, worker);
     }
-    assert_eq!(world.views().given(life.0), 2);
+    assert_eq!(world.views().given(worker.0), 2);
     let adopt = |world: &mut World, incarnation: u64, standing| {
         let from = world.ledger.index();
-        let reason = "told by an older leader".to_owned();
+        let reason = "from a deposed leader".to_owned();
         let incarnation = Incarnation(incarnation);
-        let agents = vec![AgentAdoption { agent: life.0, incarnation, standing, reason }];
+        let agents = vec![AgentAdoption { agent: worker.0, incarnation, standing, reason }];
         world.outcome(ShardCommand::AdoptAgents { from, agents })
     };
     let requeued = adopt(&mut world, 1, Standing::Retired);
     assert_eq!(requeued, Outcome::Requeued { requeued: 2, dead: 0 });
     adopt(&mut world, 1, Standing::Live);
-    assert_eq!(world.ledger.assignable(life.0), None);
+    assert_eq!(world.ledger.assignable(worker.0), None);
     let epoch = world.ledger.adopted_epoch(crate::SLOT_BALANCER);
-    let refused = world.try_assign(assignment(tasks[0], life, epoch));
-    assert_eq!(refused, Err(Unassigned::Agent { recorded: None }));
+    let rejected = world.try_assign(assignment(tasks[0], worker, epoch));
+    assert_eq!(rejected, Err(Unassigned::Agent { recorded: None }));
     adopt(&mut world, 3, Standing::Live);
     adopt(&mut world, 2, Standing::Retired);
-    assert_eq!(world.ledger.assignable(life.0), Some(Incarnation(3)), "older ones are ignored");
+    assert_eq!(world.ledger.assignable(worker.0), Some(Incarnation(3)), "older ones are ignored");
 }
 
 #[test]
-fn a_cluster_has_as_many_members_as_gossip_can_name() {
+fn member_count_and_ids_are_limited() {
     let mut world = World::new();
     world.apply(SystemCommand::SeedMembers((1..=64).map(member).collect()));
     let full = world.refusal(SystemCommand::AdmitMember(member(65)));
     assert!(matches!(full, Refusal::Invalid(_)), "{full}");
     world.apply(SystemCommand::RemoveMember(NodeId(9)));
     for none in [0, u64::MAX] {
-        let strange = RosterMember { id: NodeId(none), ..member(65) };
-        let refused = world.refusal(SystemCommand::AdmitMember(strange));
-        assert!(matches!(refused, Refusal::Invalid(_)), "{refused}");
+        let invalid = RosterMember { id: NodeId(none), ..member(65) };
+        let rejected = world.refusal(SystemCommand::AdmitMember(invalid));
+        assert!(matches!(rejected, Refusal::Invalid(_)), "{rejected}");
     }
     assert_eq!(world.outcome(SystemCommand::AdmitMember(member(65))), Outcome::Done);
 }
 
 #[test]
-fn a_text_that_looks_like_a_border_is_none() {
+fn text_cannot_imitate_length_prefix() {
     let names = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         digest_of("names", &names)
@@ -118,7 +118,7 @@ fn a_text_that_looks_like_a_border_is_none() {
 }
 
 #[test]
-fn an_entry_says_whom_it_lets_in() {
+fn admits_detects_admitted_nodes() {
     let entry = |command: SystemCommand| crate::Command::from(command).encode(Time(1));
     let admits = |entry: &[u8]| [1, 2, 3].map(|id| crate::Command::admits(entry, NodeId(id)));
     let seed = entry(SystemCommand::SeedMembers(vec![member(1), member(2)]));

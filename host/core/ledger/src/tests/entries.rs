@@ -95,7 +95,7 @@ fn one_of_each() -> Vec<Command> {
 }
 
 #[test]
-fn every_command_survives_the_log() {
+fn every_command_round_trips() {
     for command in one_of_each() {
         let entry = command.encode(Time(99));
         assert_eq!(Command::decode(&entry), Ok((command, Time(99))));
@@ -103,7 +103,7 @@ fn every_command_survives_the_log() {
 }
 
 #[test]
-fn an_unknown_kind_or_version_stops_the_node_and_changes_nothing() {
+fn unknown_kind_or_version_fails_without_changes() {
     let mut ledger = Ledger::new(&Faults::none());
     let before = ledger.digest();
     let entry = Command::from(ShardCommand::Sweep).encode(Time(1));
@@ -125,7 +125,7 @@ fn an_unknown_kind_or_version_stops_the_node_and_changes_nothing() {
 }
 
 #[test]
-fn an_entry_cut_short_is_refused_whatever_its_kind() {
+fn truncated_entry_is_rejected() {
     for command in one_of_each() {
         let entry = command.encode(Time(1));
         for end in 0..entry.len() {
@@ -136,15 +136,15 @@ fn an_entry_cut_short_is_refused_whatever_its_kind() {
     }
 }
 
-fn lived_in() -> World {
+fn populated() -> World {
     let mut world = World::new();
-    let life = world.with_agent(&["x"]);
+    let worker = world.with_agent(&["x"]);
     world.activate("round-robin");
     world.adopt();
     for n in 0..5 {
         let id = world.submit(task(&["x"]));
         if n > 0 {
-            let token = world.assign(id, life);
+            let token = world.assign(id, worker);
             match n {
                 1 => drop(world.apply(complete(id, token, "x"))),
                 2 => drop(world.apply(fail(id, token, true))),
@@ -163,13 +163,13 @@ fn restored(snapshot: &[u8]) -> Result<Ledger, RestoreError> {
 }
 
 #[test]
-fn a_restored_ledger_is_the_same_ledger() {
-    let world = lived_in();
+fn restored_ledger_equals_original() {
+    let world = populated();
     let snapshot = world.ledger.snapshot();
     let restored = restored(&snapshot).expect("a snapshot");
     assert_eq!(restored.digest(), world.ledger.digest());
     assert_eq!(restored.snapshot(), snapshot);
-    assert_eq!(restored.shard.places, world.ledger.shard.places);
+    assert_eq!(restored.shard.indexes, world.ledger.shard.indexes);
     assert_eq!(Ledger::adoptions(&restored, &restored), world.pending_adoptions());
     assert_eq!(world.pending_adoptions().len(), 1);
     let everything = AgentFilter::default();
@@ -180,13 +180,13 @@ fn a_restored_ledger_is_the_same_ledger() {
 }
 
 #[test]
-fn a_snapshot_with_any_byte_changed_is_refused_or_says_the_same() {
-    let world = lived_in();
+fn corrupt_snapshot_is_rejected_or_equivalent() {
+    let world = populated();
     let snapshot = world.ledger.snapshot();
     for at in 0..snapshot.len() {
-        let mut damaged = snapshot.to_vec();
-        damaged[at] ^= 0x40;
-        if let Ok(restored) = restored(&damaged) {
+        let mut corrupt = snapshot.to_vec();
+        corrupt[at] ^= 0x40;
+        if let Ok(restored) = restored(&corrupt) {
             assert_eq!(restored.snapshot(), snapshot, "byte {at} changed unseen");
         }
     }
@@ -197,7 +197,7 @@ fn a_snapshot_with_any_byte_changed_is_refused_or_says_the_same() {
 }
 
 #[test]
-fn a_group_takes_commands_of_its_own_machine_and_snapshots_of_its_own() {
+fn group_rejects_other_roles_commands_and_snapshots() {
     let layout = Layout::new(2).expect("a number of shards");
     let of = |group| Ledger::of(layout, GroupId(group), &Faults::none());
     // A new cluster rejects higher-level commands before it checks the group's role.
@@ -205,9 +205,9 @@ fn a_group_takes_commands_of_its_own_machine_and_snapshots_of_its_own() {
     for command in known {
         let entry = command.encode(Time(9));
         let system = matches!(command, Command::System(_));
-        let refused =
+        let rejected =
             |group| matches!(of(group).apply(Index(1), &entry), Err(ApplyError::Role { .. }));
-        assert_eq!((refused(0), refused(1)), (!system, system), "{command:?}");
+        assert_eq!((rejected(0), rejected(1)), (!system, system), "{command:?}");
     }
     let other = Ledger::restore(of(2), &of(1).snapshot());
     assert!(matches!(other, Err(RestoreError::Group { found: GroupId(1), wanted: GroupId(2) })));

@@ -9,7 +9,7 @@ use quorate_types::{
     NodeId, Payload, PolicyEpoch, Refusal, Submission, TaskId, TaskSpec, TaskState, Time, Token,
 };
 
-use crate::limits::Bounds;
+use crate::limits::Limits;
 use crate::{
     Activate, Applied, Assignment, Command, Ledger, NodeUp, Outcome, RosterMember, SLOT_BALANCER,
     ShardCommand, SystemCommand, Unassigned, Views,
@@ -26,12 +26,12 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new() -> Self {
-        Self::with(&Faults::none(), Bounds::default())
+        Self::with(&Faults::none(), Limits::default())
     }
 
-    pub(super) fn with(faults: &Faults, bounds: Bounds) -> Self {
+    pub(super) fn with(faults: &Faults, limits: Limits) -> Self {
         Self {
-            ledger: Ledger::with_bounds(GroupId::SYSTEM, faults, bounds),
+            ledger: Ledger::with_limits(GroupId::SYSTEM, faults, limits),
             now: Time(1_000_000),
             index: Index(0),
             nonce: 0,
@@ -39,12 +39,12 @@ impl World {
     }
 
     /// Continues the log after `index`.
-    pub(super) fn leap(&mut self, index: Index) {
+    pub(super) fn skip_to(&mut self, index: Index) {
         self.index = index;
     }
 
-    pub(super) fn wait(&mut self, span: Duration) -> &mut Self {
-        self.now += span;
+    pub(super) fn wait(&mut self, duration: Duration) -> &mut Self {
+        self.now += duration;
         self
     }
 
@@ -65,7 +65,7 @@ impl World {
         let mut before = self.ledger.clone();
         // A rejected entry advances time too.
         before.advance(self.now);
-        let Applied { outcome: Outcome::Refused(refusal), events } = self.apply(command) else {
+        let Applied { outcome: Outcome::Refused(error), events } = self.apply(command) else {
             panic!("the command was not rejected");
         };
         assert!(events.is_empty(), "a rejection emits no events");
@@ -74,7 +74,7 @@ impl World {
             (before.system.sum(), before.shard.sum()),
             "a rejection changes nothing"
         );
-        refusal
+        error
     }
 
     /// Registers a node's start.
@@ -114,9 +114,9 @@ impl World {
     /// Starts node 1, then registers and adopts an agent with these capabilities.
     pub(super) fn with_agent(&mut self, capabilities: &[&str]) -> (AgentId, Incarnation) {
         let node_incarnation = self.start(N1, 1);
-        let life = self.register(agent("worker", N1, node_incarnation, capabilities));
+        let worker = self.register(agent("worker", N1, node_incarnation, capabilities));
         self.adopt();
-        life
+        worker
     }
 
     pub(super) fn submit_with_nonce(
@@ -126,8 +126,8 @@ impl World {
     ) -> Result<Submitted, Refusal> {
         let submission = Submission { spec, nonce: (1, 1, nonce) };
         let outcome = self.outcome(ShardCommand::Submit(vec![submission]));
-        let Outcome::Submitted(mut answers) = outcome else { panic!("{outcome:?}") };
-        answers.remove(0)
+        let Outcome::Submitted(mut responses) = outcome else { panic!("{outcome:?}") };
+        responses.remove(0)
     }
 
     pub(super) fn submit(&mut self, spec: TaskSpec) -> TaskId {
@@ -137,14 +137,14 @@ impl World {
 
     pub(super) fn try_assign(&mut self, assignment: Assignment) -> Result<Token, Unassigned> {
         let outcome = self.outcome(ShardCommand::Assign(vec![assignment]));
-        let Outcome::Assigned(mut answers) = outcome else { panic!("{outcome:?}") };
-        answers.remove(0)
+        let Outcome::Assigned(mut responses) = outcome else { panic!("{outcome:?}") };
+        responses.remove(0)
     }
 
     /// Leases a task to an agent incarnation under the adopted balancer epoch.
-    pub(super) fn assign(&mut self, task: TaskId, life: (AgentId, Incarnation)) -> Token {
+    pub(super) fn assign(&mut self, task: TaskId, worker: (AgentId, Incarnation)) -> Token {
         let epoch = self.ledger.adopted_epoch(SLOT_BALANCER);
-        self.try_assign(assignment(task, life, epoch)).expect("a lease")
+        self.try_assign(assignment(task, worker, epoch)).expect("a lease")
     }
 
     pub(super) fn activate(&mut self, name: &str) -> PolicyEpoch {

@@ -10,7 +10,7 @@ use crate::generation_reset::Rebirth;
 use crate::limits::LEAP;
 use crate::{Command, Ledger, Outcome, ShardCommand, SystemCommand};
 
-fn rebirth(ids: &[u64], ids_given: u64) -> Rebirth {
+fn reset(ids: &[u64], ids_given: u64) -> Rebirth {
     let members = ids.iter().copied().map(member).collect();
     Rebirth { members, ids_given: NodeId(ids_given), reason: "restored".to_owned() }
 }
@@ -20,59 +20,59 @@ fn keys(acts: Vec<Act>) -> ShardCommand {
 }
 
 /// An active cluster with a leased task, a completed task, keys and a lock.
-struct Before {
+struct Running {
     world: World,
     held: (quorate_types::TaskId, Token),
     done: quorate_types::TaskId,
-    life: (quorate_types::AgentId, quorate_types::Incarnation),
+    worker: (quorate_types::AgentId, quorate_types::Incarnation),
     lock: Token,
 }
 
-fn before() -> Before {
+fn before() -> Running {
     let mut world = World::new();
     world.apply(SystemCommand::SeedMembers([1, 2, 3].map(member).into()));
-    let life = world.with_agent(&["echo"]);
+    let worker = world.with_agent(&["echo"]);
     let (one, done) = (world.submit(task(&["echo"])), world.submit(task(&["echo"])));
-    let held = (one, world.assign(one, life));
-    let token = world.assign(done, life);
+    let held = (one, world.assign(one, worker));
+    let token = world.assign(done, worker);
     world.apply(complete(done, token, "result"));
     let grant = Act::Grant { segment: "app".to_owned(), ttl_ms: 5_000 };
     let put =
         |key: &str, lease| Op::Put { key: key.to_owned(), value: "x".into(), lease, expect: None };
     world.apply(keys(vec![grant, Act::Op(put("app/kept", None))]));
     let (lease, _ttl) = world.ledger.kv_leases_from(LeaseId(0)).next().expect("granted");
-    let seat = Act::Seat {
+    let acquire = Act::Seat {
         kind: SeatKind::Lock,
         name: "app/lock".to_owned(),
         lease,
         act: SeatAct::Acquire { value: "".into() },
     };
-    world.apply(keys(vec![Act::Op(put("app/bound", Some(lease))), seat]));
+    world.apply(keys(vec![Act::Op(put("app/bound", Some(lease))), acquire]));
     let lock = world.ledger.shard.kv.counters.token;
-    Before { world, held, done, life, lock }
+    Running { world, held, done, worker, lock }
 }
 
 #[test]
-fn nothing_is_held_and_no_number_comes_again() {
-    let Before { mut world, held: (id, old), done, life, lock } = before();
+fn reset_ends_leases_and_reuses_no_number() {
+    let Running { mut world, held: (id, old), done, worker, lock } = before();
     let last = Index(world.ledger.index().0 + 3);
     let nodes_before = world.ledger.node(N1).expect("registered").incarnation;
-    world.ledger = world.ledger.clone().reborn(last, &rebirth(&[1], 3));
+    world.ledger = world.ledger.clone().reborn(last, &reset(&[1], 3));
     assert_eq!(world.ledger.digest(), world.ledger.recompute_digest());
     assert_eq!(world.ledger.index(), Index(last.0 + LEAP));
-    world.leap(world.ledger.index());
+    world.skip_to(world.ledger.index());
 
     assert_eq!((world.state(id), world.state(done)), (TaskState::Queued, TaskState::Completed));
     let late = world.refusal(complete(id, old, "late"));
     assert!(matches!(late, Refusal::Conflict(_)), "{late}");
     assert_eq!(world.pending_adoptions(), [], "the shard has retired its agents too");
-    let early = world.try_assign(super::fixture::assignment(id, life, Default::default()));
+    let early = world.try_assign(super::fixture::assignment(id, worker, Default::default()));
     assert!(early.is_err(), "its agent is retired: {early:?}");
 
     let incarnation = world.start(N1, 2);
     assert!(incarnation.0 > nodes_before.0 + LEAP);
     let (same, again) = world.register(agent("worker", N1, incarnation, &["echo"]));
-    assert!(same == life.0 && again.0 > life.1.0 + LEAP, "same agent, new incarnation");
+    assert!(same == worker.0 && again.0 > worker.1.0 + LEAP, "same agent, new incarnation");
     let (other, _) = world.register(agent("other", N1, incarnation, &["echo"]));
     assert!(other.0 > LEAP);
     world.adopt();
@@ -82,20 +82,20 @@ fn nothing_is_held_and_no_number_comes_again() {
     assert!(world.submit(task(&[])).sequence() >= LEAP);
 
     let kv = &world.ledger.shard.kv;
-    assert!(kv.kept("default", "app/kept").is_some() && kv.kept("default", "app/bound").is_none());
+    assert!(kv.get("default", "app/kept").is_some() && kv.get("default", "app/bound").is_none());
     assert!(
         kv.leases.is_empty() && kv.counters.leases > LEAP && kv.counters.token.0 >= lock.0 + LEAP
     );
 }
 
 #[test]
-fn a_watch_of_the_era_before_is_told_to_list_again() {
-    let Before { mut world, .. } = before();
+fn watch_from_previous_generation_is_compacted() {
+    let Running { mut world, .. } = before();
     let last = world.ledger.index();
     // A revision that the old cluster reached after the backup.
     let future = Revision { index: Index(last.0 + 1_000), ordinal: 0 };
-    world.ledger = world.ledger.clone().reborn(last, &rebirth(&[1], 0));
-    world.leap(world.ledger.index());
+    world.ledger = world.ledger.clone().reborn(last, &reset(&[1], 0));
+    world.skip_to(world.ledger.index());
     let watch = |after| KvWatch {
         namespace: "default".to_owned(),
         subject: Subject::Prefix("app/".to_owned()),
@@ -112,27 +112,27 @@ fn a_watch_of_the_era_before_is_told_to_list_again() {
 }
 
 #[test]
-fn the_list_begins_anew_and_ids_are_given_as_told() {
-    let Before { world, .. } = before();
+fn reset_replaces_member_list() {
+    let Running { world, .. } = before();
     let last = world.ledger.index();
-    let survivor = world.ledger.clone().reborn(last, &rebirth(&[2], 3));
+    let survivor = world.ledger.clone().reborn(last, &reset(&[2], 3));
     let ids = |ledger: &Ledger| ledger.roster().members().map(|one| one.id.0).collect::<Vec<_>>();
     assert_eq!((ids(&survivor), survivor.roster().next_id()), (vec![2], NodeId(4)));
-    let restored = world.ledger.clone().reborn(last, &rebirth(&[1, 5], 0));
+    let restored = world.ledger.clone().reborn(last, &reset(&[1, 5], 0));
     assert_eq!((ids(&restored), restored.roster().next_id()), (vec![1, 5], NodeId(6)));
 }
 
 #[test]
-fn all_who_begin_from_one_backup_have_one_state() {
-    let Before { world, .. } = before();
+fn resets_from_same_backup_agree() {
+    let Running { world, .. } = before();
     let last = world.ledger.index();
     let snapshot = world.ledger.snapshot();
-    let begin = || {
+    let start = || {
         let ledger =
             Ledger::restore(Ledger::new(&Faults::none()), &snapshot).expect("a valid snapshot");
-        ledger.reborn(last, &rebirth(&[1, 2, 3], 0))
+        ledger.reborn(last, &reset(&[1, 2, 3], 0))
     };
-    let (mut one, mut other) = (begin(), begin());
+    let (mut one, mut other) = (start(), start());
     assert_eq!(one.digest(), other.digest());
     let again =
         Ledger::restore(Ledger::new(&Faults::none()), &one.snapshot()).expect("a valid snapshot");

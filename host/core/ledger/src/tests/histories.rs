@@ -12,13 +12,13 @@ use quorate_types::{
 
 use super::fixture::{activation, agent, assignment, complete, fail, task, text};
 use super::oracle::Oracle;
-use crate::limits::Bounds;
+use crate::limits::Limits;
 use crate::{
     Command, Ledger, NodeDown, NodeUp, RetireAgent, SLOT_BALANCER, ShardCommand, SystemCommand,
 };
 
 /// Small limits, so that short histories reach them.
-const BOUNDS: Bounds = Bounds {
+const LIMITS: Limits = Limits {
     agents_max: 3,
     open_max: 10,
     open_bytes_max: 400,
@@ -29,8 +29,8 @@ const CAPABILITIES: [&[&str]; 3] = [&[], &["index"], &["index", "rust"]];
 
 /// One step of a history. Numbers select among existing items, and `lag` selects a stale version.
 #[derive(Clone, Debug)]
-enum Move {
-    Submit { kind: usize, key: Option<u8>, body: u8, hasty: bool },
+enum Action {
+    Submit { kind: usize, key: Option<u8>, body: u8, has_timeouts: bool },
     NodeUp { node: u64, boot: u64 },
     NodeDown { node: u64, lag: u64 },
     Register { node: u64, name: u8, lag: u64 },
@@ -38,7 +38,7 @@ enum Move {
     Activate { policy: u8 },
     Adopt,
     AdoptAgain { nth: usize },
-    Assign { task: u64, agent: u64, life_lag: u64, epoch_lag: u64 },
+    Assign { task: u64, agent: u64, agent_lag: u64, epoch_lag: u64 },
     Complete { task: u64, lag: u64 },
     Fail { task: u64, lag: u64, retry: bool },
     Expire { tasks: Vec<u64>, lag: u64 },
@@ -53,38 +53,38 @@ fn lag() -> impl Strategy<Value = u64> {
     prop_oneof![6 => Just(0_u64), 1 => Just(1_u64), 1 => Just(2_u64)]
 }
 
-fn moves() -> impl Strategy<Value = Move> {
+fn actions() -> impl Strategy<Value = Action> {
     let (node, task, agent) = (1..3_u64, 0..12_u64, 0..8_u64);
     prop_oneof![
         9 => (0..3_usize, proptest::option::of(0..4_u8), 0..2_u8, any::<bool>())
-            .prop_map(|(kind, key, body, hasty)| Move::Submit { kind, key, body, hasty }),
-        1 => (node.clone(), 0..2_u64).prop_map(|(node, boot)| Move::NodeUp { node, boot }),
-        1 => (node.clone(), lag()).prop_map(|(node, lag)| Move::NodeDown { node, lag }),
-        5 => (node, 0..4_u8, lag()).prop_map(|(node, name, lag)| Move::Register { node, name, lag }),
-        1 => (agent.clone(), lag()).prop_map(|(agent, lag)| Move::Retire { agent, lag }),
-        1 => (0..3_u8).prop_map(|policy| Move::Activate { policy }),
-        9 => Just(Move::Adopt),
-        1 => any::<usize>().prop_map(|nth| Move::AdoptAgain { nth }),
-        24 => (task.clone(), agent, lag(), lag()).prop_map(|(task, agent, life_lag, epoch_lag)| {
-            Move::Assign { task, agent, life_lag, epoch_lag }
+            .prop_map(|(kind, key, body, has_timeouts)| Action::Submit { kind, key, body, has_timeouts }),
+        1 => (node.clone(), 0..2_u64).prop_map(|(node, boot)| Action::NodeUp { node, boot }),
+        1 => (node.clone(), lag()).prop_map(|(node, lag)| Action::NodeDown { node, lag }),
+        5 => (node, 0..4_u8, lag()).prop_map(|(node, name, lag)| Action::Register { node, name, lag }),
+        1 => (agent.clone(), lag()).prop_map(|(agent, lag)| Action::Retire { agent, lag }),
+        1 => (0..3_u8).prop_map(|policy| Action::Activate { policy }),
+        9 => Just(Action::Adopt),
+        1 => any::<usize>().prop_map(|nth| Action::AdoptAgain { nth }),
+        24 => (task.clone(), agent, lag(), lag()).prop_map(|(task, agent, agent_lag, epoch_lag)| {
+            Action::Assign { task, agent, agent_lag, epoch_lag }
         }),
-        8 => (task.clone(), lag()).prop_map(|(task, lag)| Move::Complete { task, lag }),
+        8 => (task.clone(), lag()).prop_map(|(task, lag)| Action::Complete { task, lag }),
         6 => (task.clone(), lag(), any::<bool>())
-            .prop_map(|(task, lag, retry)| Move::Fail { task, lag, retry }),
+            .prop_map(|(task, lag, retry)| Action::Fail { task, lag, retry }),
         2 => (proptest::collection::vec(task.clone(), 1..4), lag())
-            .prop_map(|(tasks, lag)| Move::Expire { tasks, lag }),
-        1 => task.prop_map(|task| Move::Cancel { task }),
-        2 => Just(Move::Sweep),
+            .prop_map(|(tasks, lag)| Action::Expire { tasks, lag }),
+        1 => task.prop_map(|task| Action::Cancel { task }),
+        2 => Just(Action::Sweep),
         9 => (0..900_u64, proptest::bool::weighted(0.1))
-            .prop_map(|(ms, back)| Move::Clock { ms, back }),
-        1 => Just(Move::Restore),
+            .prop_map(|(ms, back)| Action::Clock { ms, back }),
+        1 => Just(Action::Restore),
     ]
 }
 
 const WAITING: [TaskState; 2] = [TaskState::Queued, TaskState::Retrying];
 
-fn one_of<T: Copy>(all: &[T], drawn: u64) -> Option<T> {
-    let nth = usize::try_from(drawn).ok()?.checked_rem(all.len())?;
+fn one_of<T: Copy>(all: &[T], random: u64) -> Option<T> {
+    let nth = usize::try_from(random).ok()?.checked_rem(all.len())?;
     all.get(nth).copied()
 }
 
@@ -100,7 +100,7 @@ struct History {
 
 impl History {
     fn new() -> Self {
-        let empty = Ledger::with_bounds(GroupId::SYSTEM, &Faults::none(), BOUNDS);
+        let empty = Ledger::with_limits(GroupId::SYSTEM, &Faults::none(), LIMITS);
         let mut history = Self {
             one: empty.clone(),
             other: empty,
@@ -112,9 +112,9 @@ impl History {
         };
         // Without a node and an agent, most actions would have no effect.
         for setup in [
-            Move::NodeUp { node: 1, boot: 0 },
-            Move::Register { node: 1, name: 0, lag: 0 },
-            Move::Adopt,
+            Action::NodeUp { node: 1, boot: 0 },
+            Action::Register { node: 1, name: 0, lag: 0 },
+            Action::Adopt,
         ] {
             history.play(&setup);
         }
@@ -134,117 +134,119 @@ impl History {
             Command::Shard(command) => Some(command),
             Command::System(_) => None,
         };
-        self.oracle.saw(shard, &applied.outcome, &applied.events);
+        self.oracle.observe(shard, &applied.outcome, &applied.events);
         self.oracle.check(&self.one);
     }
 
     /// Usually picks a task in one of `states`, and otherwise counts back from the newest task.
-    fn task(&self, drawn: u64, states: &[TaskState]) -> TaskId {
+    fn task(&self, random: u64, states: &[TaskState]) -> TaskId {
         let newest = self.one.shard.counters.tasks;
-        let any = TaskId::new(0, newest.saturating_sub(drawn + 1));
-        let fit = self.one.shard.tasks.values().map(|kept| &kept.task);
+        let any = TaskId::new(0, newest.saturating_sub(random + 1));
+        let fit = self.one.shard.tasks.values().map(|entry| &entry.task);
         let fit = fit.filter(|task| states.contains(&task.state())).map(|task| task.id);
-        one_of(&fit.collect::<Vec<_>>(), drawn).filter(|_id| drawn < 10).unwrap_or(any)
+        one_of(&fit.collect::<Vec<_>>(), random).filter(|_id| random < 10).unwrap_or(any)
     }
 
     /// Picks a task and its latest lease token, minus `lag`.
-    fn lease(&self, drawn: u64, lag: u64) -> (TaskId, Token) {
-        let id = self.task(drawn, &[TaskState::Leased]);
-        let kept = self.one.shard.tasks.get(&id);
-        let newest = kept.and_then(|kept| kept.task.decisions.last().map(|last| last.token.0));
+    fn lease(&self, random: u64, lag: u64) -> (TaskId, Token) {
+        let id = self.task(random, &[TaskState::Leased]);
+        let entry = self.one.shard.tasks.get(&id);
+        let newest = entry.and_then(|entry| entry.task.decisions.last().map(|last| last.token.0));
         (id, Token(newest.unwrap_or(0).saturating_sub(lag)))
     }
 
-    fn life_of_node(&self, node: u64, lag: u64) -> (NodeId, Incarnation) {
+    fn node_incarnation(&self, node: u64, lag: u64) -> (NodeId, Incarnation) {
         let recorded = self.one.node(NodeId(node)).map_or(0, |node| node.incarnation.0);
         (NodeId(node), Incarnation(recorded.saturating_sub(lag)))
     }
 
     /// Usually picks a live agent, and otherwise any agent.
-    fn life_of_agent(&self, drawn: u64, lag: u64) -> (AgentId, Incarnation) {
-        let any = AgentId(1 + drawn % self.one.system.counters.agents.max(1));
+    fn agent_incarnation(&self, random: u64, lag: u64) -> (AgentId, Incarnation) {
+        let any = AgentId(1 + random % self.one.system.counters.agents.max(1));
         let live: Vec<_> = self.one.agents().map(|agent| agent.id).collect();
-        let id = one_of(&live, drawn).filter(|_id| drawn < 6).unwrap_or(any);
+        let id = one_of(&live, random).filter(|_id| random < 6).unwrap_or(any);
         let recorded = self.one.agent(id).map_or(0, |agent| agent.incarnation.0);
         (id, Incarnation(recorded.saturating_sub(lag)))
     }
 
-    fn play(&mut self, choice: &Move) {
-        let reason = "it was drawn".to_owned();
+    fn play(&mut self, choice: &Action) {
+        let reason = "generated".to_owned();
         match *choice {
-            Move::Submit { kind, key, body, hasty } => self.submit(kind, key, body, hasty),
-            Move::NodeUp { node, boot } => {
+            Action::Submit { kind, key, body, has_timeouts } => {
+                self.submit(kind, key, body, has_timeouts)
+            }
+            Action::NodeUp { node, boot } => {
                 let node = NodeId(node);
                 let up = NodeUp { node, name: node.to_string(), api: None, shards: 1, boot };
                 self.apply(SystemCommand::NodeUp(up));
             }
-            Move::NodeDown { node, lag } => {
-                let (node, incarnation) = self.life_of_node(node, lag);
+            Action::NodeDown { node, lag } => {
+                let (node, incarnation) = self.node_incarnation(node, lag);
                 self.apply(SystemCommand::NodeDown(NodeDown { node, incarnation, reason }));
             }
-            Move::Register { node, name, lag } => {
-                let (node, incarnation) = self.life_of_node(node, lag);
+            Action::Register { node, name, lag } => {
+                let (node, incarnation) = self.node_incarnation(node, lag);
                 let spec = agent(&format!("agent-{name}"), node, incarnation, CAPABILITIES[2]);
                 self.apply(SystemCommand::RegisterAgent(spec));
             }
-            Move::Retire { agent, lag } => {
-                let (agent, incarnation) = self.life_of_agent(agent, lag);
+            Action::Retire { agent, lag } => {
+                let (agent, incarnation) = self.agent_incarnation(agent, lag);
                 self.apply(SystemCommand::RetireAgent(RetireAgent { agent, incarnation, reason }));
             }
-            Move::Activate { policy } => self.apply(activation(&format!("policy-{policy}"))),
-            Move::Adopt => {
+            Action::Activate { policy } => self.apply(activation(&format!("policy-{policy}"))),
+            Action::Adopt => {
                 for command in Ledger::adoptions(&self.one, &self.one) {
                     self.adoptions.push(command.clone());
                     self.apply(command);
                 }
             }
-            Move::AdoptAgain { nth } => {
+            Action::AdoptAgain { nth } => {
                 let again = nth.checked_rem(self.adoptions.len());
                 if let Some(command) = again.map(|nth| self.adoptions[nth].clone()) {
                     self.apply(command);
                 }
             }
-            Move::Assign { task, agent, life_lag, epoch_lag } => {
+            Action::Assign { task, agent, agent_lag, epoch_lag } => {
                 let epoch = self.one.policy(SLOT_BALANCER).map_or(0, |policy| policy.epoch.0);
                 let epoch = PolicyEpoch(epoch.saturating_sub(epoch_lag));
-                let life = self.life_of_agent(agent, life_lag);
-                let chosen = assignment(self.task(task, &WAITING), life, epoch);
+                let worker = self.agent_incarnation(agent, agent_lag);
+                let chosen = assignment(self.task(task, &WAITING), worker, epoch);
                 self.apply(ShardCommand::Assign(vec![chosen.clone(), chosen]));
             }
-            Move::Complete { task, lag } => {
+            Action::Complete { task, lag } => {
                 let (id, token) = self.lease(task, lag);
                 self.apply(complete(id, token, "a result"));
             }
-            Move::Fail { task, lag, retry } => {
+            Action::Fail { task, lag, retry } => {
                 let (id, token) = self.lease(task, lag);
                 self.apply(fail(id, token, retry));
             }
-            Move::Expire { ref tasks, lag } => {
-                let leases = tasks.iter().map(|drawn| self.lease(*drawn, lag)).collect();
+            Action::Expire { ref tasks, lag } => {
+                let leases = tasks.iter().map(|random| self.lease(*random, lag)).collect();
                 self.apply(ShardCommand::Expire { leases, reason });
             }
-            Move::Cancel { task } => {
+            Action::Cancel { task } => {
                 self.apply(ShardCommand::Cancel(self.task(task, &[])));
             }
-            Move::Sweep => self.apply(ShardCommand::Sweep),
-            Move::Clock { ms, back } => {
-                let span = Duration::from_millis(ms);
-                self.now = if back { self.now - span } else { self.now + span };
+            Action::Sweep => self.apply(ShardCommand::Sweep),
+            Action::Clock { ms, back } => {
+                let duration = Duration::from_millis(ms);
+                self.now = if back { self.now - duration } else { self.now + duration };
             }
-            Move::Restore => self.restore(),
+            Action::Restore => self.restore(),
         }
     }
 
-    fn submit(&mut self, kind: usize, key: Option<u8>, body: u8, hasty: bool) {
-        self.nonce += u64::from(!hasty);
-        let timeouts = Timeouts { queue_ms: hasty.then_some(700), ..Timeouts::default() };
+    fn submit(&mut self, kind: usize, key: Option<u8>, body: u8, has_timeouts: bool) {
+        self.nonce += u64::from(!has_timeouts);
+        let timeouts = Timeouts { queue_ms: has_timeouts.then_some(700), ..Timeouts::default() };
         let spec = TaskSpec {
             namespace: format!("team-{}", kind % 2),
             input: text(&"x".repeat(40 + usize::from(body))),
             idempotency_key: key.map(|key| key.to_string()),
             priority: u8::try_from(kind).expect("small"),
             not_before: (body == 1 && kind == 2).then(|| self.now + Duration::from_millis(300)),
-            deadline: hasty.then(|| self.now + Duration::from_secs(2)),
+            deadline: has_timeouts.then(|| self.now + Duration::from_secs(2)),
             retention_ms: 1500,
             timeouts,
             ..task(CAPABILITIES[kind])
@@ -256,11 +258,11 @@ impl History {
     /// Replaces one replica with its restored snapshot.
     fn restore(&mut self) {
         let snapshot = self.other.snapshot();
-        let empty = Ledger::with_bounds(GroupId::SYSTEM, &Faults::none(), BOUNDS);
+        let empty = Ledger::with_limits(GroupId::SYSTEM, &Faults::none(), LIMITS);
         let restored = Ledger::restore(empty, &snapshot).expect("a valid snapshot");
         assert_eq!(restored.digest(), self.one.digest());
         assert_eq!(
-            restored.shard.places, self.one.shard.places,
+            restored.shard.indexes, self.one.shard.indexes,
             "indexes are rebuilt from the records"
         );
         assert_eq!(
@@ -280,8 +282,8 @@ proptest! {
     })]
 
     #[test]
-    fn no_history_diverges_loses_repeats_or_passes_a_fence(
-        choices in proptest::collection::vec(moves(), 1..160),
+    fn random_histories_satisfy_invariants(
+        choices in proptest::collection::vec(actions(), 1..160),
         held_at in 0..160_usize,
     ) {
         let mut history = History::new();
@@ -292,7 +294,7 @@ proptest! {
             }
             history.play(choice);
         }
-        history.play(&Move::Restore);
+        history.play(&Action::Restore);
         if let Some((view, digest)) = held {
             prop_assert_eq!(view.recompute_digest(), digest, "a view does not change");
         }

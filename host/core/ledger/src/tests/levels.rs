@@ -7,7 +7,7 @@ use quorate_types::{Faults, GroupId, Index, NodeId, Refusal, Time};
 
 use super::fixture::{World, activation, member, task};
 use crate::feature_level::FEATURE_LEVEL_KNOWN;
-use crate::limits::Bounds;
+use crate::limits::Limits;
 use crate::{
     ApplyError, Command, Ledger, Outcome, Reservation, RestoreError, ShardCommand, SystemCommand,
 };
@@ -60,7 +60,7 @@ fn raise(level: u32) -> Command {
 }
 
 #[test]
-fn two_programs_have_one_state_before_the_raise_and_one_of_them_after_it() {
+fn old_and_new_binaries_agree_until_level_is_raised() {
     let (mut older, mut newer) = (at(1), at(2));
     let before = apply(&mut older, &history());
     assert_eq!(before, apply(&mut newer, &history()));
@@ -71,8 +71,8 @@ fn two_programs_have_one_state_before_the_raise_and_one_of_them_after_it() {
 
     let stopped = older.digest();
     let index = Index(older.index().0 + 1);
-    let refused = older.apply(index, &raise(2).encode(Time(8_000_000)));
-    assert_eq!(refused, Err(ApplyError::Level { raised: 2, known: 1 }));
+    let rejected = older.apply(index, &raise(2).encode(Time(8_000_000)));
+    assert_eq!(rejected, Err(ApplyError::Level { raised: 2, known: 1 }));
     assert_eq!(older.digest(), stopped, "an unsupported entry changes nothing");
 
     // An upgraded node continues exactly like one that always ran the newer binary.
@@ -85,7 +85,7 @@ fn two_programs_have_one_state_before_the_raise_and_one_of_them_after_it() {
 }
 
 #[test]
-fn a_program_applies_by_what_was_agreed_and_not_by_what_it_knows() {
+fn command_above_agreed_level_is_an_error() {
     let mut newer = at(2);
     apply(&mut newer, &history());
     let index = Index(newer.index().0 + 1);
@@ -96,8 +96,8 @@ fn a_program_applies_by_what_was_agreed_and_not_by_what_it_knows() {
 }
 
 #[test]
-fn whoever_is_reserved_is_not_removed_and_whoever_is_removed_is_not_reserved() {
-    let mut world = World::with(&Faults::none(), Bounds::default());
+fn reservation_and_removal_exclude_each_other() {
+    let mut world = World::with(&Faults::none(), Limits::default());
     world.apply(SystemCommand::SeedMembers([1, 2, 3, 4].map(member).into()));
     world.apply(raise(2));
     assert_eq!(world.outcome(reserve(1, &[1, 2, 4])), Outcome::Done);
@@ -109,10 +109,10 @@ fn whoever_is_reserved_is_not_removed_and_whoever_is_removed_is_not_reserved() {
     assert_eq!(world.outcome(SystemCommand::RemoveMember(NodeId(4))), Outcome::Done);
     let late = world.refusal(reserve(2, &[1, 2, 4]));
     assert!(matches!(&late, Refusal::Conflict(why) if why.contains("not a member")), "{late}");
-    let roster = world.ledger.roster();
-    assert_eq!(roster.reserved(GroupId(1)), Some(&BTreeSet::from([1, 2, 3].map(NodeId))));
+    let list = world.ledger.roster();
+    assert_eq!(list.reserved(GroupId(1)), Some(&BTreeSet::from([1, 2, 3].map(NodeId))));
     assert_eq!(
-        (roster.reserved_in(NodeId(3)), roster.reserved_in(NodeId(4))),
+        (list.reserved_in(NodeId(3)), list.reserved_in(NodeId(4))),
         (Some(GroupId(1)), None)
     );
     let again = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());

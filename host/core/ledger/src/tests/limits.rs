@@ -10,7 +10,7 @@ use crate::{Activate, Outcome, ShardCommand, SystemCommand, check_agent, check_t
 type Fill<T> = (&'static str, fn(&mut T, usize));
 
 /// Sets a field to an invalid value.
-type Spoil<T> = (&'static str, fn(&mut T));
+type Invalidate<T> = (&'static str, fn(&mut T));
 
 fn letters(count: usize) -> String {
     "x".repeat(count)
@@ -25,39 +25,35 @@ fn long(count: usize) -> u64 {
 }
 
 /// Asserts that each field is accepted at its limit and rejected one step beyond.
-fn assert_bounded<T: Clone>(
-    usual: &T,
-    fills: &[Fill<T>],
-    check: impl Fn(&T) -> Result<(), Refusal>,
-) {
+fn assert_limit<T: Clone>(valid: &T, fills: &[Fill<T>], check: impl Fn(&T) -> Result<(), Refusal>) {
     for (name, fill) in fills {
         let with = |beyond| {
-            let mut described = usual.clone();
-            fill(&mut described, beyond);
-            check(&described)
+            let mut value = valid.clone();
+            fill(&mut value, beyond);
+            check(&value)
         };
         assert_eq!(with(0), Ok(()), "{name} at its bound");
-        let refusal = with(1).expect_err(name).to_string();
-        assert!(refusal.contains(name), "{name}: {refusal}");
+        let error = with(1).expect_err(name).to_string();
+        assert!(error.contains(name), "{name}: {error}");
     }
 }
 
 /// Asserts that each invalid value is rejected with the field's name.
-fn assert_refused<T: Clone>(
-    usual: &T,
-    wrong: &[Spoil<T>],
+fn assert_rejected<T: Clone>(
+    valid: &T,
+    wrong: &[Invalidate<T>],
     check: impl Fn(&T) -> Result<(), Refusal>,
 ) {
-    for (name, spoil) in wrong {
-        let mut described = usual.clone();
-        spoil(&mut described);
-        let refusal = check(&described).expect_err(name).to_string();
-        assert!(refusal.contains(name), "{name}: {refusal}");
+    for (name, invalidate) in wrong {
+        let mut value = valid.clone();
+        invalidate(&mut value);
+        let error = check(&value).expect_err(name).to_string();
+        assert!(error.contains(name), "{name}: {error}");
     }
 }
 
 #[test]
-fn a_task_is_taken_up_to_its_bounds() {
+fn task_is_accepted_up_to_limits() {
     let fills: [Fill<TaskSpec>; 16] = [
         ("namespace", |spec, beyond| spec.namespace = letters(128 + beyond)),
         ("queue", |spec, beyond| spec.queue = letters(128 + beyond)),
@@ -91,8 +87,8 @@ fn a_task_is_taken_up_to_its_bounds() {
             spec.retry.attempts_max = u32::try_from(1 - beyond).expect("small");
         }),
     ];
-    assert_bounded(&task(&[]), &fills, check_task);
-    let empty: [Spoil<TaskSpec>; 6] = [
+    assert_limit(&task(&[]), &fills, check_task);
+    let empty: [Invalidate<TaskSpec>; 6] = [
         ("namespace", |spec| spec.namespace.clear()),
         ("queue", |spec| spec.queue.clear()),
         ("content_type", |spec| spec.content_type.clear()),
@@ -100,12 +96,12 @@ fn a_task_is_taken_up_to_its_bounds() {
         ("idempotency_key", |spec| spec.idempotency_key = Some(String::new())),
         ("a label", |spec| spec.labels = [(String::new(), letters(1))].into()),
     ];
-    assert_refused(&task(&[]), &empty, check_task);
+    assert_rejected(&task(&[]), &empty, check_task);
 }
 
 #[test]
-fn an_agent_is_taken_up_to_its_bounds() {
-    let usual = agent("a", N1, Incarnation(1), &["x"]);
+fn agent_is_accepted_up_to_limits() {
+    let valid = agent("a", N1, Incarnation(1), &["x"]);
     let fills: [Fill<AgentSpec>; 6] = [
         ("namespace", |spec, beyond| spec.namespace = letters(128 + beyond)),
         ("name", |spec, beyond| spec.name = letters(128 + beyond)),
@@ -114,12 +110,12 @@ fn an_agent_is_taken_up_to_its_bounds() {
         ("slots", |spec, beyond| spec.slots = u32::try_from(10_000 + beyond).expect("small")),
         ("slots", |spec, beyond| spec.slots = u32::try_from(1 - beyond).expect("small")),
     ];
-    assert_bounded(&usual, &fills, check_agent);
+    assert_limit(&valid, &fills, check_agent);
 }
 
 #[test]
-fn a_policy_is_taken_up_to_its_bounds() {
-    let SystemCommand::ActivatePolicy(usual) = activation("usual") else {
+fn policy_is_accepted_up_to_limits() {
+    let SystemCommand::ActivatePolicy(valid) = activation("usual") else {
         panic!("not an activation")
     };
     let fills: [Fill<Activate>; 4] = [
@@ -128,11 +124,11 @@ fn a_policy_is_taken_up_to_its_bounds() {
         ("world", |policy, beyond| policy.world = letters(256 + beyond)),
         ("config", |policy, beyond| policy.config = vec![0; (64 << 10) + beyond].into()),
     ];
-    assert_bounded(&usual, &fills, |policy| {
+    assert_limit(&valid, &fills, |policy| {
         let activate = SystemCommand::ActivatePolicy(policy.clone());
         let outcome = World::new().outcome(activate);
-        if let Outcome::Refused(refusal) = &outcome {
-            return Err(refusal.clone());
+        if let Outcome::Refused(error) = &outcome {
+            return Err(error.clone());
         }
         assert!(matches!(outcome, Outcome::Activated(..)), "{outcome:?}");
         Ok(())
@@ -140,11 +136,11 @@ fn a_policy_is_taken_up_to_its_bounds() {
 }
 
 #[test]
-fn a_reason_is_kept_as_far_as_there_is_room_for_it() {
+fn long_reason_is_truncated() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let id = world.submit(task(&[]));
-    let token = world.assign(id, life);
+    let token = world.assign(id, worker);
     let ShardCommand::Fail { task, token, retry, .. } = fail(id, token, false) else {
         panic!("not a failure")
     };

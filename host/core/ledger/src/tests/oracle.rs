@@ -1,5 +1,4 @@
-//! Invariants of every history, checked from the commands and events alone. The oracle shares no
-//! code with the ledger.
+//! Invariants of every history, checked from commands and events without using ledger code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +18,7 @@ pub(super) struct Oracle {
     newest_token: Token,
     newest_time: Time,
     /// Each agent's newest adopted incarnation and whether it ended, according to the commands.
-    lives: BTreeMap<AgentId, (Incarnation, bool)>,
+    incarnations: BTreeMap<AgentId, (Incarnation, bool)>,
     /// The highest system index from which agents were adopted.
     adopted_from: Index,
     /// The newest adopted epoch, according to the commands.
@@ -42,34 +41,34 @@ impl Oracle {
         if *state == Completed {
             assert!(self.completed.insert(*task), "{task} completed twice");
         }
-        let told = agent.zip(*token);
+        let reported = agent.zip(*token);
         if *state == Leased {
-            self.holders.extend(told.map(|held| (*task, held)));
+            self.holders.extend(reported.map(|held| (*task, held)));
         } else {
-            assert_eq!(self.holders.remove(task), told, "the previous holder of {task}");
+            assert_eq!(self.holders.remove(task), reported, "the previous holder of {task}");
         }
     }
 
     /// Observes an applied command, its outcome and its events.
-    pub(super) fn saw(
+    pub(super) fn observe(
         &mut self,
         command: Option<&ShardCommand>,
         outcome: &Outcome,
         events: &[EventKind],
     ) {
         match (command, outcome) {
-            (Some(ShardCommand::Assign(chosen)), Outcome::Assigned(answers)) => {
-                for (chosen, answer) in chosen.iter().zip(answers) {
-                    self.assigned(chosen, answer);
+            (Some(ShardCommand::Assign(chosen)), Outcome::Assigned(responses)) => {
+                for (chosen, response) in chosen.iter().zip(responses) {
+                    self.assigned(chosen, response);
                 }
             }
             (Some(ShardCommand::AdoptAgents { from, agents }), _) if *from >= self.adopted_from => {
                 self.adopted_from = *from;
                 for adoption in agents {
                     let ended = adoption.standing != Standing::Live;
-                    let life = (adoption.incarnation, ended);
-                    let newest = self.lives.entry(adoption.agent).or_default();
-                    *newest = (*newest).max(life);
+                    let incarnation = (adoption.incarnation, ended);
+                    let newest = self.incarnations.entry(adoption.agent).or_default();
+                    *newest = (*newest).max(incarnation);
                 }
             }
             (Some(ShardCommand::AdoptPolicy(adoption)), _) => {
@@ -78,19 +77,19 @@ impl Oracle {
             _other => {}
         }
         for event in events {
-            entitled(command, event);
+            check_token(command, event);
             self.step(event);
         }
     }
 
-    fn assigned(&mut self, chosen: &Assignment, answer: &Result<Token, Unassigned>) {
-        let Ok(token) = answer else { return };
+    fn assigned(&mut self, chosen: &Assignment, response: &Result<Token, Unassigned>) {
+        let Ok(token) = response else { return };
         assert!(*token > self.newest_token, "tokens grow");
         self.newest_token = *token;
-        let life = (chosen.incarnation, false);
+        let incarnation = (chosen.incarnation, false);
         assert_eq!(
-            self.lives.get(&chosen.agent),
-            Some(&life),
+            self.incarnations.get(&chosen.agent),
+            Some(&incarnation),
             "assigned to an incarnation that was not adopted"
         );
         assert_eq!(chosen.policy_epoch, self.epoch, "assigned under an epoch that was not adopted");
@@ -120,17 +119,16 @@ impl Oracle {
         assert_eq!(leases.collect::<BTreeMap<_, _>>(), self.holders);
         if Ledger::adoptions(ledger, ledger).is_empty() {
             for agent in ledger.system.agents.values() {
-                let life = agent.retired.is_none().then_some(agent.incarnation);
-                assert_eq!(ledger.assignable(agent.id), life, "nothing is left to adopt");
+                let incarnation = agent.retired.is_none().then_some(agent.incarnation);
+                assert_eq!(ledger.assignable(agent.id), incarnation, "nothing is left to adopt");
             }
         }
-        in_one_place_each(ledger);
+        check_indexes(ledger);
     }
 }
 
-/// Checks that the command that ended an attempt carried the event's token, which `step` compares
-/// with the lease's.
-fn entitled(command: Option<&ShardCommand>, event: &EventKind) {
+/// Checks that an attempt ends under the command's token. `step` compares that with the lease's.
+fn check_token(command: Option<&ShardCommand>, event: &EventKind) {
     let EventKind::Task { task: ended, token: Some(of), .. } = event else { return };
     match command {
         Some(
@@ -144,29 +142,29 @@ fn entitled(command: Option<&ShardCommand>, event: &EventKind) {
 }
 
 /// Checks that every task is in the index for its state and in no other.
-fn in_one_place_each(ledger: &Ledger) {
+fn check_indexes(ledger: &Ledger) {
     assert_eq!(ledger.system.names.len(), ledger.system.agents.len(), "one name per agent");
-    let places = &ledger.shard.places;
-    let ready = places.queues.values().flat_map(|queue| {
+    let indexes = &ledger.shard.indexes;
+    let ready = indexes.queues.values().flat_map(|queue| {
         let waiting = queue.waiting.iter().map(|(_from, _priority, id)| *id);
         queue.ready.iter().map(|(_priority, id)| *id).chain(waiting)
     });
     let ready: Vec<_> = ready.collect();
-    let leased: Vec<_> = places.leases.values().flatten().copied().collect();
-    let ended: Vec<_> = places.expires.iter().map(|(_at, id)| *id).collect();
-    let all = [&ready, &leased, &ended].map(|place| place.iter().copied());
+    let leased: Vec<_> = indexes.leases.values().flatten().copied().collect();
+    let ended: Vec<_> = indexes.expires.iter().map(|(_at, id)| *id).collect();
+    let all = [&ready, &leased, &ended].map(|index| index.iter().copied());
     let all: Vec<_> = all.into_iter().flatten().collect();
     let once: BTreeSet<_> = all.iter().copied().collect();
     assert_eq!(all.len(), once.len(), "a task is in two indexes");
     assert!(once.iter().eq(ledger.shard.tasks.keys()), "a task is in no index");
     let counted: u64 = ledger.namespaces().flat_map(|name| ledger.counts(name).into_values()).sum();
     assert_eq!(usize::try_from(counted), Ok(all.len()), "the counts by state");
-    for (place, wanted) in [
+    for (index, wanted) in [
         (&ready, [TaskState::Queued, TaskState::Retrying].as_slice()),
         (&leased, &[TaskState::Leased]),
         (&ended, &[TaskState::Completed, TaskState::DeadLetter, TaskState::Cancelled]),
     ] {
-        for id in place {
+        for id in index {
             let state = ledger.task(*id).map(|task| task.state);
             assert!(state.is_some_and(|state| wanted.contains(&state)), "{id} is {state:?}");
         }

@@ -34,7 +34,7 @@ impl Groups {
     }
 
     fn apply(&mut self, group: GroupId, command: impl Into<Command>) -> Outcome {
-        let ledger = self.ledgers.get_mut(&group).expect("one of three");
+        let ledger = self.ledgers.get_mut(&group).expect("a known group");
         let entry = command.into().encode(Time(1_000_000));
         let next = Index(ledger.index().0 + 1);
         ledger.apply(next, &entry).expect("an entry for this role").outcome
@@ -52,32 +52,33 @@ impl Groups {
         assert_eq!(self.apply(SYSTEM, SystemCommand::NodeUp(up)), Outcome::NodeUp(Incarnation(1)));
         let spec = agent("worker", N1, Incarnation(1), &["index"]);
         let registered = self.apply(SYSTEM, SystemCommand::RegisterAgent(spec));
-        let Outcome::Registered(agent, life) = registered else { panic!("{registered:?}") };
+        let Outcome::Registered(agent, incarnation) = registered else { panic!("{registered:?}") };
         self.adopt(ONE);
         self.adopt(TWO);
-        (agent, life)
+        (agent, incarnation)
     }
 
     fn submit(&mut self, shard: GroupId, spec: TaskSpec) -> TaskId {
         self.nonce += 1;
         let submission = Submission { spec, nonce: (1, 1, self.nonce) };
         let outcome = self.apply(shard, ShardCommand::Submit(vec![submission]));
-        let Outcome::Submitted(answers) = outcome else { panic!("{outcome:?}") };
-        answers[0].as_ref().expect("accepted").id
+        let Outcome::Submitted(responses) = outcome else { panic!("{outcome:?}") };
+        responses[0].as_ref().expect("accepted").id
     }
 
-    fn assign(&mut self, shard: GroupId, task: TaskId, life: (AgentId, Incarnation)) -> Token {
+    fn assign(&mut self, shard: GroupId, task: TaskId, worker: (AgentId, Incarnation)) -> Token {
         let epoch = self.ledgers[&shard].adopted_epoch(SLOT_BALANCER);
-        let outcome = self.apply(shard, ShardCommand::Assign(vec![assignment(task, life, epoch)]));
-        let Outcome::Assigned(answers) = outcome else { panic!("{outcome:?}") };
-        *answers[0].as_ref().expect("a lease")
+        let outcome =
+            self.apply(shard, ShardCommand::Assign(vec![assignment(task, worker, epoch)]));
+        let Outcome::Assigned(responses) = outcome else { panic!("{outcome:?}") };
+        *responses[0].as_ref().expect("a lease")
     }
 
     fn act(&mut self, shard: GroupId, act: Act) -> Done {
         let request = KvRequest { namespace: "default".to_owned(), nonce: None, acts: vec![act] };
         let outcome = self.apply(shard, ShardCommand::Kv(vec![request]));
-        let Outcome::Kv(mut answers) = outcome else { panic!("{outcome:?}") };
-        answers.remove(0).remove(0).expect("done")
+        let Outcome::Kv(mut responses) = outcome else { panic!("{outcome:?}") };
+        responses.remove(0).remove(0).expect("done")
     }
 
     /// Grants a lease and acquires a lock with it.
@@ -101,15 +102,15 @@ impl Groups {
 }
 
 #[test]
-fn a_task_is_known_by_its_id_wherever_it_is() {
+fn task_is_found_by_id_in_any_shard() {
     let mut groups = Groups::new();
-    let life = groups.with_agent();
+    let worker = groups.with_agent();
     let timeouts = Timeouts { heartbeat_ms: Some(700), ..Timeouts::default() };
     let spec = TaskSpec { timeouts, trace: TraceId(7), ..task(&["index"]) };
     let first = groups.submit(ONE, spec.clone());
     let second = groups.submit(TWO, spec.clone());
     let waiting = groups.submit(TWO, spec.clone());
-    let tokens = [(ONE, first), (TWO, second)].map(|(shard, id)| groups.assign(shard, id, life));
+    let tokens = [(ONE, first), (TWO, second)].map(|(shard, id)| groups.assign(shard, id, worker));
 
     let views = groups.views();
     assert_eq!(views.layout(), groups.layout);
@@ -126,19 +127,19 @@ fn a_task_is_known_by_its_id_wherever_it_is() {
     assert_eq!(views.task(of_another_cluster), None);
     assert!(!views.was_forgotten(of_another_cluster) && !views.was_forgotten(first));
 
-    let held: Vec<_> = views.leases_of(life.0).map(|lease| lease.task).collect();
+    let held: Vec<_> = views.leases_of(worker.0).map(|lease| lease.task).collect();
     assert_eq!(held, [first, second]);
-    assert_eq!((views.leases_count(life.0), views.given(life.0)), (2, 2));
+    assert_eq!((views.leases_count(worker.0), views.given(worker.0)), (2, 2));
     assert_eq!(views.leases_count(AgentId(99)), 0);
     let [shown] = views.agent_views(&AgentFilter::default()).try_into().expect("one agent");
-    assert_eq!((shown.id, shown.leases), (life.0, 2));
+    assert_eq!((shown.id, shown.leases), (worker.0, 2));
     let counts = [(TaskState::Queued, 1), (TaskState::Leased, 2)].into();
     assert_eq!(views.counts("default"), counts);
     assert_eq!(views.why(waiting).map(|why| (why.task, why.trace)), Some((waiting, TraceId(7))));
 }
 
 #[test]
-fn pages_go_through_all_shards() {
+fn pages_span_all_shards() {
     let mut groups = Groups::new();
     let mut wanted: Vec<_> =
         (0..9).map(|nth| groups.submit(if nth % 3 == 0 { ONE } else { TWO }, task(&[]))).collect();
@@ -158,9 +159,10 @@ fn pages_go_through_all_shards() {
 }
 
 #[test]
-fn a_blob_is_wanted_as_long_as_some_group_refers_to_it() {
+fn blob_references_span_all_groups() {
     let mut groups = Groups::new();
-    let [of_task, of_policy, of_nobody] = [b"task", b"poli", b"none"].map(|text| Digest::of(text));
+    let [of_task, of_policy, unreferenced] =
+        [b"task", b"poli", b"none"].map(|text| Digest::of(text));
     let input = Payload::Blob { digest: of_task, size: 4 };
     groups.submit(TWO, TaskSpec { input, retention_ms: 0, ..task(&[]) });
     let SystemCommand::ActivatePolicy(mut policy) = activation("round-robin") else {
@@ -169,7 +171,7 @@ fn a_blob_is_wanted_as_long_as_some_group_refers_to_it() {
     policy.digest = of_policy;
     groups.apply(SYSTEM, SystemCommand::ActivatePolicy(policy));
     let views = groups.views();
-    let wanted = [of_task, of_policy, of_nobody].map(|blob| views.refers_to(&blob));
+    let wanted = [of_task, of_policy, unreferenced].map(|blob| views.refers_to(&blob));
     assert_eq!(wanted, [true, true, false]);
     let listed = |group: GroupId| groups.ledgers[&group].blobs().collect::<Vec<_>>();
     assert_eq!(
@@ -179,18 +181,18 @@ fn a_blob_is_wanted_as_long_as_some_group_refers_to_it() {
 }
 
 #[test]
-fn a_policy_rules_once_every_shard_has_adopted_it() {
+fn adopted_epoch_is_minimum_over_shards() {
     let mut groups = Groups::new();
-    let life = groups.with_agent();
+    let worker = groups.with_agent();
     let ids = [ONE, TWO].map(|shard| groups.submit(shard, task(&[])));
-    groups.assign(ONE, ids[0], life);
+    groups.assign(ONE, ids[0], worker);
     groups.apply(SYSTEM, activation("round-robin"));
     groups.adopt(ONE);
-    assert_eq!(groups.views().adopted_epoch(SLOT_BALANCER), PolicyEpoch(0), "one shard has not");
-    groups.assign(TWO, ids[1], life);
+    assert_eq!(groups.views().adopted_epoch(SLOT_BALANCER), PolicyEpoch(0), "one shard lags");
+    groups.assign(TWO, ids[1], worker);
     groups.adopt(TWO);
     let third = groups.submit(TWO, task(&[]));
-    groups.assign(TWO, third, life);
+    groups.assign(TWO, third, worker);
     let views = groups.views();
     assert_eq!(views.adopted_epoch(SLOT_BALANCER), PolicyEpoch(1));
     assert_eq!(views.policy(SLOT_BALANCER).map(|policy| &*policy.name), Some("round-robin"));
@@ -201,21 +203,21 @@ fn a_policy_rules_once_every_shard_has_adopted_it() {
 }
 
 #[test]
-fn nodes_and_members_are_the_system_groups() {
+fn nodes_and_members_come_from_system_group() {
     let mut groups = Groups::new();
     groups.apply(SYSTEM, SystemCommand::SeedMembers(vec![member(1), member(2)]));
-    let life = groups.with_agent();
+    let worker = groups.with_agent();
     let views = groups.views();
     assert_eq!(views.nodes().map(|node| node.id).collect::<Vec<_>>(), [N1]);
     assert_eq!(views.node(N1).map(|node| node.name.as_str()), Some("one"));
-    assert_eq!(views.agent(life.0).map(|agent| agent.spec.node), Some(N1));
+    assert_eq!(views.agent(worker.0).map(|agent| agent.spec.node), Some(N1));
     assert_eq!(views.roster().members().count(), 2);
     assert_eq!(views.shards().map(|shard| shard.group()).collect::<Vec<_>>(), [ONE, TWO]);
     assert_eq!(views.group(GroupId(3)).map(|group| group.group()), None);
 }
 
 #[test]
-fn leases_and_locks_of_all_shards_are_listed_as_one() {
+fn lease_and_lock_lists_merge_all_shards() {
     let mut groups = Groups::new();
     let names = ["a", "b", "c", "d", "e"];
     let leases: Vec<_> = (0..)
@@ -243,7 +245,7 @@ fn leases_and_locks_of_all_shards_are_listed_as_one() {
         let found = views.kv_read(&KvRead::Seats { namespace, kind, cursor, limit });
         let Ok(KvFound::Seats(page)) = found else { panic!("{found:?}") };
         assert!(page.seats.len() <= 2);
-        seen.extend(page.seats.iter().map(|seat| seat.name.to_string()));
+        seen.extend(page.seats.iter().map(|lock| lock.name.to_string()));
         cursor = page.cursor;
         if cursor.is_none() {
             break;

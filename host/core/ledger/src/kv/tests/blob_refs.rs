@@ -5,7 +5,7 @@ use quorate_types::kv::{Act, Op, Txn};
 use quorate_types::limits::KV_VALUE_BYTES_MAX;
 
 use super::{SPACE, Store, put};
-use crate::kv::KvBounds;
+use crate::kv::KvLimits;
 
 fn blob(name: &str) -> Digest {
     Digest::of(name.as_bytes())
@@ -13,23 +13,23 @@ fn blob(name: &str) -> Digest {
 
 impl Store {
     /// Returns whether blobs `one` and `two` are referenced, checking a restored snapshot too.
-    fn needs(&self) -> [bool; 2] {
-        let needs =
+    fn referenced(&self) -> [bool; 2] {
+        let referenced =
             |ledger: &crate::Ledger| ["one", "two"].map(|name| ledger.refers_to(&blob(name)));
-        let found = needs(&self.ledger);
-        assert_eq!(needs(&self.restored()), found);
+        let found = referenced(&self.ledger);
+        assert_eq!(referenced(&self.restored()), found);
         found
     }
 }
 
 #[test]
-fn an_agent_fills_its_share_of_the_store_and_no_more() {
-    let mut store = Store::new(KvBounds::default());
+fn agent_cannot_exceed_quota() {
+    let mut store = Store::new(KvLimits::default());
     let value = "x".repeat(KV_VALUE_BYTES_MAX);
-    let may = |store: &Store, key: &str, bytes| {
-        let said = store.ledger.kv_check_share(SPACE, key, bytes);
-        assert_eq!(store.restored().kv_check_share(SPACE, key, bytes), said);
-        said.is_ok()
+    let fits = |store: &Store, key: &str, bytes| {
+        let result = store.ledger.kv_check_share(SPACE, key, bytes);
+        assert_eq!(store.restored().kv_check_share(SPACE, key, bytes), result);
+        result.is_ok()
     };
     // After 511 values with their keys, less than one more value fits.
     let keys: Vec<String> = (100..611).map(|nth| format!("agent.one/{nth}")).collect();
@@ -37,57 +37,57 @@ fn an_agent_fills_its_share_of_the_store_and_no_more() {
         assert!(store.ledger.kv_check_share(SPACE, &some[0], value.len()).is_ok());
         store.request(None, some.iter().map(|key| put(key, &value, None, None)).collect());
     }
-    assert!(!may(&store, "agent.one/new", value.len()), "over the quota");
-    assert!(may(&store, "agent.one/new", 100), "a small value fits");
-    assert!(may(&store, "agent.one/100", value.len()), "an overwrite fits");
-    assert!(may(&store, "agent.two/new", value.len()), "quotas are per agent");
+    assert!(!fits(&store, "agent.one/new", value.len()), "over the quota");
+    assert!(fits(&store, "agent.one/new", 100), "a small value fits");
+    assert!(fits(&store, "agent.one/100", value.len()), "an overwrite fits");
+    assert!(fits(&store, "agent.two/new", value.len()), "quotas are per agent");
     store.act(Act::Op(Op::DeleteRange { prefix: "agent.one/1".to_owned() })).expect("deleted");
-    assert!(may(&store, "agent.one/new", value.len()), "deletes free the quota");
+    assert!(fits(&store, "agent.one/new", value.len()), "deletes free the quota");
 }
 
 #[test]
-fn a_blob_is_needed_until_the_last_key_that_names_it_is_gone() {
-    let mut store = Store::new(KvBounds::default());
-    assert_eq!(store.needs(), [false, false]);
+fn blob_is_referenced_until_last_key_is_gone() {
+    let mut store = Store::new(KvLimits::default());
+    assert_eq!(store.referenced(), [false, false]);
     store.put("agent.index/a", &blob("one").to_string()).expect("put");
     store.put("agent.index/b", &blob("one").to_string()).expect("put");
-    assert_eq!(store.needs(), [true, false]);
+    assert_eq!(store.referenced(), [true, false]);
     store.put("agent.index/a", &blob("two").to_string()).expect("put");
-    assert_eq!(store.needs(), [true, true], "the other key still refers to it");
+    assert_eq!(store.referenced(), [true, true], "the other key still refers to it");
     store.act(Act::Op(Op::DeleteRange { prefix: "agent.index/b".to_owned() })).expect("deleted");
-    assert_eq!(store.needs(), [false, true]);
-    store.put("agent.index/a", &blob("two").to_string()).expect("the same again");
-    assert_eq!(store.needs(), [false, true]);
+    assert_eq!(store.referenced(), [false, true]);
+    store.put("agent.index/a", &blob("two").to_string()).expect("an identical put");
+    assert_eq!(store.referenced(), [false, true]);
     store.put("agent.index/a", "").expect("put");
-    assert_eq!(store.needs(), [false, false]);
+    assert_eq!(store.referenced(), [false, false]);
 }
 
 #[test]
-fn a_value_names_blobs_among_other_words() {
-    let mut store = Store::new(KvBounds::default());
+fn digests_are_found_within_text() {
+    let mut store = Store::new(KvLimits::default());
     let (one, two) = (blob("one"), blob("two"));
     let both = format!(r#"{{"parts":["{one}","{two}"],"bytes":5000000}}"#);
     store.put("agent.index/a", &both).expect("put");
-    assert_eq!(store.needs(), [true, true]);
+    assert_eq!(store.referenced(), [true, true]);
     store.put("agent.index/a", &format!("{one}{two}")).expect("put");
-    assert_eq!(store.needs(), [false, false], "a longer hex run is not a digest");
+    assert_eq!(store.referenced(), [false, false], "a longer hex run is not a digest");
     store.put("agent.index/a", &one.to_string()[1..]).expect("put");
-    assert_eq!(store.needs(), [false, false]);
+    assert_eq!(store.referenced(), [false, false]);
 }
 
 #[test]
-fn a_blob_is_named_wherever_it_stands() {
-    let mut store = Store::new(KvBounds::default());
+fn digest_is_found_at_any_offset() {
+    let mut store = Store::new(KvLimits::default());
     for (before, after) in (0..20).flat_map(|before| [0, 1, 9].map(|after| (before, after))) {
         let (before, after) = ("x".repeat(before), "x".repeat(after));
         store.put("agent.index/a", &format!("{before}{}{after}", blob("one"))).expect("put");
-        assert_eq!(store.needs(), [true, false], "{before} {after}");
+        assert_eq!(store.referenced(), [true, false], "{before} {after}");
     }
 }
 
 #[test]
-fn what_a_transaction_takes_back_names_nothing() {
-    let mut store = Store::new(KvBounds { keys_max: 1, ..KvBounds::default() });
+fn rolled_back_transaction_references_no_blob() {
+    let mut store = Store::new(KvLimits { keys_max: 1, ..KvLimits::default() });
     let ops = ["a", "b"].map(|key| {
         let Act::Op(op) = put(key, &blob("one").to_string(), None, None) else {
             panic!("a put is one operation")
@@ -96,15 +96,15 @@ fn what_a_transaction_takes_back_names_nothing() {
     });
     let txn = Txn { compare: Vec::new(), then: ops.to_vec(), otherwise: Vec::new() };
     store.act(Act::Txn(txn)).expect_err("only one key fits");
-    assert_eq!(store.needs(), [false, false]);
+    assert_eq!(store.referenced(), [false, false]);
 }
 
 #[test]
-fn a_key_that_ends_with_its_lease_needs_nothing_any_more() {
-    let mut store = Store::new(KvBounds::default());
+fn lease_end_drops_blob_references() {
+    let mut store = Store::new(KvLimits::default());
     let lease = store.grant("agent.index");
     store.act(put("agent.index/a", &blob("one").to_string(), Some(lease), None)).expect("put");
-    assert_eq!(store.needs(), [true, false]);
+    assert_eq!(store.referenced(), [true, false]);
     store.act(Act::Revoke(lease)).expect("revoked");
-    assert_eq!(store.needs(), [false, false]);
+    assert_eq!(store.referenced(), [false, false]);
 }

@@ -9,8 +9,8 @@ use quorate_types::kv::{
 use quorate_types::limits::{KV_ACTS_MAX, KV_OPEN_MAX, KV_VALUE_BYTES_MAX};
 
 use super::{SPACE, Store, nonce, put};
-use crate::kv::KvBounds;
-use crate::kv::dedup::{SILENT_MAX, STEP_MAX};
+use crate::kv::KvLimits;
+use crate::kv::dedup::{CLOCK_STEP_MAX, SESSION_TTL};
 use crate::{Outcome, ShardCommand};
 
 fn key(key: u128) -> Option<Nonce> {
@@ -26,23 +26,23 @@ fn get_of(key: &str) -> Act {
 }
 
 #[track_caller]
-fn conflict(answer: &KvAnswer) -> &str {
-    let [Err(Refusal::Conflict(why)), ..] = answer.as_slice() else { panic!("{answer:?}") };
-    why
+fn conflict(response: &KvAnswer) -> &str {
+    let [Err(Refusal::Conflict(reason)), ..] = response.as_slice() else { panic!("{response:?}") };
+    reason
 }
 
 /// The retry delay of a `Busy` response, in milliseconds.
 #[track_caller]
-fn wait(answer: &KvAnswer) -> u64 {
-    let [Err(Refusal::Busy { retry_after_ms, .. })] = answer.as_slice() else {
-        panic!("{answer:?}")
+fn wait(response: &KvAnswer) -> u64 {
+    let [Err(Refusal::Busy { retry_after_ms, .. })] = response.as_slice() else {
+        panic!("{response:?}")
     };
     *retry_after_ms
 }
 
 #[test]
-fn what_a_client_says_of_its_answers_counts_at_once() {
-    let mut store = Store::new(KvBounds { answers_max: 2, ..KvBounds::default() });
+fn acknowledgement_frees_capacity_immediately() {
+    let mut store = Store::new(KvLimits { responses_max: 2, ..KvLimits::default() });
     for seq in 1..=2 {
         assert!(store.request(nonce(1, seq, 1), put_of("app/a", "x"))[0].is_ok());
     }
@@ -54,7 +54,7 @@ fn what_a_client_says_of_its_answers_counts_at_once() {
 }
 
 #[test]
-fn whoever_numbers_as_clients_do_is_not_refused() {
+fn client_numbering_stays_within_session_limit() {
     const MANY: u64 = KV_OPEN_MAX + 500;
     let request = |nonce| KvRequest {
         namespace: SPACE.to_owned(),
@@ -62,34 +62,34 @@ fn whoever_numbers_as_clients_do_is_not_refused() {
         acts: put_of("app/a", "x"),
     };
     // First with no acknowledgements, then with immediate ones for all but one slow request.
-    for answered in [false, true] {
-        let mut store = Store::new(KvBounds::default());
+    for acknowledged in [false, true] {
+        let mut store = Store::new(KvLimits::default());
         let (mut others, mut numbers) = (2.., Numbers::new(ClientId(1)));
         let mut another = || ClientId(others.next().expect("endless"));
         let slow = numbers.next(&mut another);
         let nonces = (0..MANY).map(|_| {
             let nonce = numbers.next(&mut another);
-            if answered {
+            if acknowledged {
                 numbers.done(&nonce);
             }
             nonce
         });
         let requests = nonces.chain([slow]).map(request).collect();
-        let Outcome::Kv(answers) = store.apply(ShardCommand::Kv(requests)) else { panic!() };
-        let refused = answers.iter().find(|answer| answer[0].is_err());
-        assert_eq!(refused, None, "answered: {answered}");
+        let Outcome::Kv(responses) = store.apply(ShardCommand::Kv(requests)) else { panic!() };
+        let rejected = responses.iter().find(|response| response[0].is_err());
+        assert_eq!(rejected, None, "answered: {acknowledged}");
         assert_eq!(store.found("app/a"), Some(("x".to_owned(), MANY + 1)));
     }
 }
 
 #[test]
-fn a_key_belongs_to_one_request() {
-    let mut store = Store::new(KvBounds::default());
+fn idempotency_key_rejects_different_request() {
+    let mut store = Store::new(KvLimits::default());
     let first = store.request(key(7), put_of("app/a", "x"));
     assert!(first[0].is_ok());
     for other in [put_of("app/b", "x"), put_of("app/a", "y")] {
-        let why = store.request(key(7), other);
-        assert!(conflict(&why).contains("belongs to another request"), "{why:?}");
+        let reason = store.request(key(7), other);
+        assert!(conflict(&reason).contains("belongs to another request"), "{reason:?}");
     }
     assert_eq!((store.found("app/b"), store.found("app/a")), (None, Some(("x".to_owned(), 1))));
     store.ledger = store.restored();
@@ -98,30 +98,30 @@ fn a_key_belongs_to_one_request() {
 }
 
 #[test]
-fn what_found_no_room_is_done_under_the_same_key_once_there_is_some() {
-    let mut store = Store::new(KvBounds { keys_max: 1, ..KvBounds::default() });
+fn capacity_error_is_not_cached_under_idempotency_key() {
+    let mut store = Store::new(KvLimits { keys_max: 1, ..KvLimits::default() });
     store.put("app/a", "x").expect("put");
     let full = store.request(key(1), put_of("app/b", "x"));
     assert!(matches!(full[0], Err(Refusal::Full { .. })), "{full:?}");
     let guarded = || vec![put("app/a", "y", None, Some(Expect::Absent))];
-    let refused = store.request(key(2), guarded());
+    let rejected = store.request(key(2), guarded());
     store.act(Act::Op(Op::Delete { key: "app/a".to_owned(), expect: None })).expect("deleted");
-    assert_eq!(store.request(key(2), guarded()), refused, "a conflict is cached");
+    assert_eq!(store.request(key(2), guarded()), rejected, "a conflict is cached");
     assert!(store.request(key(1), put_of("app/b", "x"))[0].is_ok());
 }
 
 #[test]
-fn nobody_is_forgotten_early_and_keys_do_not_shut_out_others() {
-    let mut store = Store::new(KvBounds { clients_max: 8, ..KvBounds::default() });
-    let begun = store.now;
+fn full_session_table_evicts_nothing_and_reserves_capacity() {
+    let mut store = Store::new(KvLimits { sessions_max: 8, ..KvLimits::default() });
+    let start = store.now;
     let mut firsts = Vec::new();
     for one in 1..=7 {
         firsts.push(store.request(key(one), put_of(&format!("app/{one}"), "x")));
     }
-    store.pass(Duration::from_secs(60));
+    store.advance(Duration::from_secs(60));
     let left_ms = wait(&store.request(key(8), put_of("app/8", "x")));
     assert_eq!(store.found("app/8"), None, "nothing was written");
-    let gone = begun + SILENT_MAX + Duration::from_secs(1);
+    let gone = start + SESSION_TTL + Duration::from_secs(1);
     assert!(store.now + Duration::from_millis(left_ms) >= gone, "an earlier retry would fail");
     assert!(store.request(nonce(100, 1, 1), put_of("app/a", "x"))[0].is_ok(), "one is reserved");
     wait(&store.request(nonce(101, 1, 1), put_of("app/a", "x")));
@@ -129,29 +129,29 @@ fn nobody_is_forgotten_early_and_keys_do_not_shut_out_others() {
         let again = store.request(key(one), put_of(&format!("app/{one}"), "x"));
         assert_eq!(again, *first, "cached for the whole session TTL");
     }
-    store.pass(Duration::from_millis(left_ms));
+    store.advance(Duration::from_millis(left_ms));
     assert!(store.request(key(8), put_of("app/8", "x"))[0].is_ok());
 }
 
 #[test]
-fn answers_without_room_go_and_what_was_done_is_not_done_again() {
-    let bounds = KvBounds { answer_bytes_max: 2000, ..KvBounds::default() };
-    let mut store = Store::new(bounds);
+fn evicted_response_is_not_executed_again() {
+    let limits = KvLimits { response_bytes_max: 2000, ..KvLimits::default() };
+    let mut store = Store::new(limits);
     for seq in 1..=2 {
         store.request(nonce(100, seq, 1), put_of("app/a", "x"));
     }
     for other in 1..=9 {
-        store.pass(Duration::from_secs(1));
+        store.advance(Duration::from_secs(1));
         store.request(key(other), put_of("app/b", "x"));
     }
     let kv = &store.ledger.shard.kv;
-    assert!(kv.totals.answer_bytes <= 2000 && kv.clients.len() == 10, "{:?}", kv.totals);
+    assert!(kv.totals.response_bytes <= 2000 && kv.sessions.len() == 10, "{:?}", kv.totals);
     let keep = |store: &mut Store| {
         for seq in 1..=2 {
             conflict(&store.request(nonce(100, seq, 1), put_of("app/a", "y")));
         }
-        let why = store.request(key(1), put_of("app/b", "x"));
-        assert!(conflict(&why).contains("under this key"), "{why:?}");
+        let reason = store.request(key(1), put_of("app/b", "x"));
+        assert!(conflict(&reason).contains("under this key"), "{reason:?}");
         assert!(store.request(key(9), put_of("app/b", "x"))[0].is_ok(), "still cached");
         assert_eq!(store.found("app/a"), Some(("x".to_owned(), 2)));
         assert_eq!(store.found("app/b"), Some(("x".to_owned(), 9)));
@@ -167,27 +167,27 @@ fn answers_without_room_go_and_what_was_done_is_not_done_again() {
 }
 
 #[test]
-fn clocks_that_jump_make_nobody_forget() {
-    let mut store = Store::new(KvBounds::default());
+fn clock_jumps_do_not_expire_sessions() {
+    let mut store = Store::new(KvLimits::default());
     let first = store.request(key(1), put_of("app/a", "x"));
     let numbered = store.request(nonce(2, 1, 1), put_of("app/a", "y"));
     for _jump in 0..6 {
         store.now += Duration::from_secs(24 * 3600);
         store.put("app/b", "x").expect("put");
     }
-    store.pass(Duration::from_secs(600));
+    store.advance(Duration::from_secs(600));
     store.ledger = store.restored();
     assert_eq!(store.request(key(1), put_of("app/a", "x")), first);
     assert_eq!(store.request(nonce(2, 1, 1), put_of("app/a", "y")), numbered);
     assert_eq!(store.found("app/a"), Some(("y".to_owned(), 2)), "no duplicate writes");
-    store.pass(STEP_MAX);
+    store.advance(CLOCK_STEP_MAX);
     store.put("app/b", "x").expect("put");
-    assert_eq!(store.ledger.shard.kv.clients.len(), 0, "sessions expire with real time");
+    assert_eq!(store.ledger.shard.kv.sessions.len(), 0, "sessions expire with real time");
 }
 
 #[test]
-fn more_are_forgotten_than_can_come() {
-    let mut store = Store::new(KvBounds::default());
+fn session_expiry_outpaces_growth() {
+    let mut store = Store::new(KvLimits::default());
     let all_of = |keys: std::ops::Range<u128>| {
         let request = |one| KvRequest {
             namespace: SPACE.to_owned(),
@@ -197,14 +197,14 @@ fn more_are_forgotten_than_can_come() {
         ShardCommand::Kv(keys.map(request).collect())
     };
     store.apply(all_of(0..40));
-    store.pass(SILENT_MAX + Duration::from_secs(1));
+    store.advance(SESSION_TTL + Duration::from_secs(1));
     store.apply(all_of(40..60));
-    assert_eq!(store.ledger.shard.kv.clients.len(), 20, "the old sessions expired in one entry");
+    assert_eq!(store.ledger.shard.kv.sessions.len(), 20, "the old sessions expired in one entry");
 }
 
 #[test]
-fn a_long_answer_is_not_kept_and_what_it_told_of_is_not_done_again() {
-    let mut store = Store::new(KvBounds::default());
+fn oversized_response_is_not_cached_or_executed_again() {
+    let mut store = Store::new(KvLimits::default());
     let long = "x".repeat(KV_VALUE_BYTES_MAX);
     store.put("app/long", &long).expect("put");
     let both = vec![put("app/a", "x", None, None), get_of("app/long")];
@@ -218,15 +218,15 @@ fn a_long_answer_is_not_kept_and_what_it_told_of_is_not_done_again() {
     let first = store.request(nonce(1, 2, 2), read());
     assert_eq!(store.request(nonce(1, 2, 2), read()), first);
     let kv = &store.ledger.shard.kv;
-    assert!(kv.totals.answer_bytes < 1000, "{:?}", kv.totals);
+    assert!(kv.totals.response_bytes < 1000, "{:?}", kv.totals);
     let most: Vec<Act> = (0..KV_ACTS_MAX).map(|_| put("app/a", "y", None, None)).collect();
     let first = store.request(nonce(1, 3, 3), most.clone());
     assert_eq!(store.request(nonce(1, 3, 3), most), first, "the largest batch is cached");
 }
 
 #[test]
-fn a_client_that_says_nonsense_of_itself_leaves_one_state() {
-    let mut store = Store::new(KvBounds::default());
+fn invalid_nonces_keep_replicas_consistent() {
+    let mut store = Store::new(KvLimits::default());
     store.request(nonce(1, 5, 10), put_of("app/a", "x"));
     store.request(nonce(2, u64::MAX, 3), put_of("app/a", "x"));
     let mut other = Store { ledger: store.restored(), index: store.index, now: store.now };
@@ -236,7 +236,7 @@ fn a_client_that_says_nonsense_of_itself_leaves_one_state() {
         assert_eq!(one, two, "a restored replica responds identically");
     }
     assert_eq!(store.ledger.digest(), other.ledger.digest());
-    store.pass(SILENT_MAX + STEP_MAX);
+    store.advance(SESSION_TTL + CLOCK_STEP_MAX);
     store.put("app/b", "x").expect("put");
-    assert_eq!(store.ledger.shard.kv.totals.answer_bytes, 0, "all responses expire");
+    assert_eq!(store.ledger.shard.kv.totals.response_bytes, 0, "all responses expire");
 }

@@ -8,11 +8,11 @@ use quorate_types::kv::{
 use quorate_types::{Index, Refusal, Time, Token};
 
 use super::nonce;
-use crate::kv::change_log::Told;
-use crate::kv::dedup::Answered;
-use crate::kv::lock::{Seat, Waiter};
-use crate::kv::{Kept, key_mark};
-use crate::tests::digests::assert_apart;
+use crate::kv::change_log::ChangeKind;
+use crate::kv::dedup::CachedResponse;
+use crate::kv::lock::{Lock, Waiter};
+use crate::kv::{KeyEntry, key_hash};
+use crate::tests::digests::assert_distinct;
 
 fn revision(index: u64) -> Revision {
     Revision { index: Index(index), ordinal: 0 }
@@ -34,8 +34,8 @@ fn holder(lease: u64) -> Holder {
 }
 
 #[test]
-fn what_a_key_holds_and_whose_it_is_is_in_the_digest() {
-    assert_apart(
+fn key_record_affects_digest() {
+    assert_distinct(
         &record("x"),
         &[
             &|record| record.key = "app/b".into(),
@@ -44,14 +44,14 @@ fn what_a_key_holds_and_whose_it_is_is_in_the_digest() {
             &|record| record.lease = Some(LeaseId(1)),
         ],
     );
-    let of = |namespace: &str| key_mark(&Arc::from(namespace), &record("x"));
+    let of = |namespace: &str| key_hash(&Arc::from(namespace), &record("x"));
     assert_ne!(of("ours"), of("theirs"));
 }
 
 #[test]
-fn who_holds_a_seat_and_who_waits_is_in_the_digest() {
+fn lock_holder_and_waiters_affect_digest() {
     let (namespace, name) = ("default".into(), "app/lock".into());
-    let seat = Seat {
+    let lock = Lock {
         namespace,
         kind: SeatKind::Lock,
         name,
@@ -59,48 +59,51 @@ fn who_holds_a_seat_and_who_waits_is_in_the_digest() {
         waiting: Vec::new(),
     };
     let waiter = |number, lease| Waiter { number, lease: LeaseId(lease), value: "".into() }.into();
-    assert_apart(
-        &seat,
+    assert_distinct(
+        &lock,
         &[
-            &|seat| seat.kind = SeatKind::Election,
-            &|seat| seat.holder = holder(2).into(),
-            &|seat| seat.waiting = vec![waiter(0, 2)],
-            &|seat| seat.waiting = vec![waiter(0, 3)],
-            &|seat| seat.waiting = vec![waiter(0, 2), waiter(1, 3)],
-            &|seat| seat.waiting = vec![waiter(0, 3), waiter(1, 2)],
+            &|lock| lock.kind = SeatKind::Election,
+            &|lock| lock.holder = holder(2).into(),
+            &|lock| lock.waiting = vec![waiter(0, 2)],
+            &|lock| lock.waiting = vec![waiter(0, 3)],
+            &|lock| lock.waiting = vec![waiter(0, 2), waiter(1, 3)],
+            &|lock| lock.waiting = vec![waiter(0, 3), waiter(1, 2)],
         ],
     );
 }
 
 #[test]
-fn what_watchers_will_be_told_is_in_the_digest() {
+fn logged_changes_affect_digest() {
     let put = |value| {
         let record = record(value);
-        Told::Put(Arc::new(Kept { mark: key_mark(&Arc::from("default"), &record), record }))
+        ChangeKind::Put(Arc::new(KeyEntry {
+            hash: key_hash(&Arc::from("default"), &record),
+            record,
+        }))
     };
-    let deleted = |key: &str, expired| Told::Deleted { key: key.into(), expired };
-    let seat = |kind, holder| Told::Seat { kind, name: "app/a".into(), holder };
-    assert_apart(
+    let deleted = |key: &str, expired| ChangeKind::Deleted { key: key.into(), expired };
+    let lock = |kind, holder| ChangeKind::Lock { kind, name: "app/a".into(), holder };
+    assert_distinct(
         &put("x"),
         &[
-            &|told| *told = put("y"),
-            &|told| *told = deleted("app/a", false),
-            &|told| *told = deleted("app/a", true),
-            &|told| *told = deleted("app/b", false),
-            &|told| *told = seat(SeatKind::Lock, None),
-            &|told| *told = seat(SeatKind::Election, None),
-            &|told| *told = seat(SeatKind::Lock, Some(holder(1))),
+            &|change| *change = put("y"),
+            &|change| *change = deleted("app/a", false),
+            &|change| *change = deleted("app/a", true),
+            &|change| *change = deleted("app/b", false),
+            &|change| *change = lock(SeatKind::Lock, None),
+            &|change| *change = lock(SeatKind::Election, None),
+            &|change| *change = lock(SeatKind::Lock, Some(holder(1))),
         ],
     );
 }
 
 #[test]
-fn every_answer_that_may_be_asked_for_again_is_in_the_digest() {
-    let with = |answer: Result<Done, Refusal>| Answered {
+fn cached_responses_affect_digest() {
+    let with = |response: Result<Done, Refusal>| CachedResponse {
         nonce: nonce(1, 1, 1).expect("one"),
         at: Time(1),
         body: None,
-        answer: vec![answer],
+        response: vec![response],
     };
     let op = |done| with(Ok(Done::Op(done)));
     let got = |record| op(OpDone::Got(record));
@@ -118,10 +121,11 @@ fn every_answer_that_may_be_asked_for_again_is_in_the_digest() {
             holds: 0,
         })))
     };
-    let stands = |stand| with(Ok(Done::Seat(stand)));
-    let holds = |token| stands(SeatStand::Holds { token: Token(token), revision: revision(1) });
-    let refused = |why: &str| with(Err(Refusal::NotFound(why.to_owned())));
-    let answers = [
+    let with_status = |status| with(Ok(Done::Seat(status)));
+    let holds =
+        |token| with_status(SeatStand::Holds { token: Token(token), revision: revision(1) });
+    let rejected = |reason: &str| with(Err(Refusal::NotFound(reason.to_owned())));
+    let responses = [
         got(Some(record("x"))),
         got(Some(record("y"))),
         op(OpDone::Put { revision: revision(1), version: 1 }),
@@ -136,14 +140,17 @@ fn every_answer_that_may_be_asked_for_again_is_in_the_digest() {
         with(Ok(Done::Revoked)),
         holds(1),
         holds(2),
-        stands(SeatStand::Waits { before: 1 }),
-        stands(SeatStand::Waits { before: 2 }),
-        stands(SeatStand::Gone),
-        refused("x"),
-        refused("y"),
+        with_status(SeatStand::Waits { before: 1 }),
+        with_status(SeatStand::Waits { before: 2 }),
+        with_status(SeatStand::Gone),
+        rejected("x"),
+        rejected("y"),
     ];
+    let changes: Vec<_> = responses
+        .iter()
+        .map(|response| move |change: &mut CachedResponse| *change = response.clone())
+        .collect();
     let changes: Vec<_> =
-        answers.iter().map(|answer| move |told: &mut Answered| *told = answer.clone()).collect();
-    let changes: Vec<_> = changes.iter().map(|change| change as &dyn Fn(&mut Answered)).collect();
-    assert_apart(&got(None), &changes);
+        changes.iter().map(|change| change as &dyn Fn(&mut CachedResponse)).collect();
+    assert_distinct(&got(None), &changes);
 }

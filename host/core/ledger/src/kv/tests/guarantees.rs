@@ -7,13 +7,9 @@ use quorate_types::kv::{
 use quorate_types::limits::KV_VALUE_BYTES_MAX;
 use quorate_types::{Refusal, Token};
 
-use super::{SPACE, Store, acquire, nonce, put, seat};
+use super::{SPACE, Store, acquire, lock, nonce, put};
 use crate::ShardCommand;
-use crate::kv::KvBounds;
-
-fn store() -> Store {
-    Store::new(KvBounds::default())
-}
+use crate::kv::KvLimits;
 
 fn watch(subject: Subject, after: Revision) -> KvWatch {
     KvWatch { namespace: SPACE.to_owned(), subject, after: Some(after) }
@@ -21,16 +17,16 @@ fn watch(subject: Subject, after: Revision) -> KvWatch {
 
 fn token(done: Result<Done, Refusal>) -> Option<Token> {
     let done = done.expect("accepted");
-    let Done::Seat(stand) = done else { panic!("{done:?}") };
-    match stand {
+    let Done::Seat(status) = done else { panic!("{done:?}") };
+    match status {
         SeatStand::Holds { token, .. } => Some(token),
         SeatStand::Waits { .. } | SeatStand::Gone => None,
     }
 }
 
 #[test]
-fn a_put_counts_versions_and_a_condition_guards_it() {
-    let mut store = store();
+fn put_increments_version_and_checks_condition() {
+    let mut store = Store::new(KvLimits::default());
     store.put("app/a", "1").expect("put");
     let guarded = |version| put("app/a", "2", None, Some(Expect::Version(version)));
     assert!(matches!(store.act(guarded(2)), Err(Refusal::Conflict(_))));
@@ -44,8 +40,8 @@ fn a_put_counts_versions_and_a_condition_guards_it() {
 }
 
 #[test]
-fn a_transaction_is_done_whole_or_not_at_all() {
-    let mut store = store();
+fn transaction_is_atomic() {
+    let mut store = Store::new(KvLimits::default());
     let put_op =
         |key: &str, expect| Op::Put { key: key.to_owned(), value: "x".into(), lease: None, expect };
     let absent = Compare { key: "app/a".to_owned(), is: Expect::Absent };
@@ -65,8 +61,8 @@ fn a_transaction_is_done_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_repeat_is_answered_and_not_done_again() {
-    let mut store = store();
+fn retry_gets_cached_response() {
+    let mut store = Store::new(KvLimits::default());
     let request = |value: &str| vec![put("app/a", value, None, None)];
     let first = store.request(nonce(1, 1, 1), request("1"));
     let second = store.request(nonce(1, 2, 1), request("2"));
@@ -81,8 +77,8 @@ fn a_repeat_is_answered_and_not_done_again() {
 }
 
 #[test]
-fn what_hangs_on_a_lease_ends_with_it() {
-    let mut store = store();
+fn attached_keys_end_with_lease() {
+    let mut store = Store::new(KvLimits::default());
     let lease = store.grant("app");
     store.act(put("app/a", "x", Some(lease), None)).expect("put");
     store.act(put("app/b", "x", Some(lease), None)).expect("put");
@@ -98,8 +94,8 @@ fn what_hangs_on_a_lease_ends_with_it() {
 }
 
 #[test]
-fn a_lock_goes_to_the_next_in_order_with_a_greater_token() {
-    let mut store = store();
+fn lock_passes_in_order_with_greater_token() {
+    let mut store = Store::new(KvLimits::default());
     let [one, two, three] = ["app"; 3].map(|segment| store.grant(segment));
     let first = token(store.act(acquire("app/lock", one))).expect("free");
     assert_eq!(token(store.act(acquire("app/lock", two))), None);
@@ -110,21 +106,21 @@ fn a_lock_goes_to_the_next_in_order_with_a_greater_token() {
     let second = token(store.act(acquire("app/lock", two))).expect("handed over");
     assert!(second > first);
     let subject = Subject::Seat(SeatKind::Lock, "app/lock".to_owned());
-    let told = store.ledger.kv_changes(&watch(subject, seen), 10).expect("not compacted");
-    let [change] = told.changes.as_slice() else { panic!("expected one change: {told:?}") };
+    let change = store.ledger.kv_changes(&watch(subject, seen), 10).expect("not compacted");
+    let [change] = change.changes.as_slice() else { panic!("expected one change: {change:?}") };
     let What::Seat { holder: Some(holder), .. } = &change.what else { panic!("{change:?}") };
     assert_eq!((holder.lease, holder.token), (two, second));
-    store.act(seat(SeatKind::Lock, "app/lock", three, SeatAct::Release)).expect("left the queue");
+    store.act(lock(SeatKind::Lock, "app/lock", three, SeatAct::Release)).expect("left the queue");
     store.act(Act::Revoke(two)).expect("revoked");
     let again = token(store.act(acquire("app/lock", three))).expect("free");
     assert!(again > second, "tokens grow though the record was gone");
 }
 
 #[test]
-fn who_withdraws_waits_no_more_and_a_holder_goes_on() {
-    let mut store = store();
+fn withdraw_removes_waiter_but_not_holder() {
+    let mut store = Store::new(KvLimits::default());
     let [one, two, three] = ["app"; 3].map(|segment| store.grant(segment));
-    let withdraw = |lease| seat(SeatKind::Lock, "app/lock", lease, SeatAct::Withdraw);
+    let withdraw = |lease| lock(SeatKind::Lock, "app/lock", lease, SeatAct::Withdraw);
     assert_eq!(store.act(withdraw(one)), Ok(Done::Seat(SeatStand::Gone)), "no such lock");
     let held = store.act(acquire("app/lock", one));
     store.act(acquire("app/lock", two)).expect("waits");
@@ -136,14 +132,14 @@ fn who_withdraws_waits_no_more_and_a_holder_goes_on() {
 }
 
 #[test]
-fn a_leader_proclaims_and_nobody_else_does() {
-    let mut store = store();
+fn only_leader_can_proclaim() {
+    let mut store = Store::new(KvLimits::default());
     let [one, two] = ["app"; 2].map(|segment| store.grant(segment));
     let campaign = |lease, value: &str| {
-        seat(SeatKind::Election, "app/leader", lease, SeatAct::Acquire { value: value.into() })
+        lock(SeatKind::Election, "app/leader", lease, SeatAct::Acquire { value: value.into() })
     };
     let proclaim = |lease| {
-        seat(SeatKind::Election, "app/leader", lease, SeatAct::Proclaim { value: "new".into() })
+        lock(SeatKind::Election, "app/leader", lease, SeatAct::Proclaim { value: "new".into() })
     };
     let held = token(store.act(campaign(one, "one"))).expect("elected");
     store.act(campaign(two, "two")).expect("waits");
@@ -152,9 +148,9 @@ fn a_leader_proclaims_and_nobody_else_does() {
 }
 
 #[test]
-fn a_watch_goes_on_where_it_was_and_says_when_it_cannot() {
-    let bounds = KvBounds { window_max: 3, ..KvBounds::default() };
-    let mut store = Store::new(bounds);
+fn watch_resumes_or_reports_compaction() {
+    let limits = KvLimits { changes_max: 3, ..KvLimits::default() };
+    let mut store = Store::new(limits);
     let start = Revision::end_of(store.ledger.index());
     store.put("app/a", "1").expect("put");
     store.put("other/a", "1").expect("put");
@@ -179,21 +175,24 @@ fn a_watch_goes_on_where_it_was_and_says_when_it_cannot() {
 }
 
 #[test]
-fn whatever_is_too_large_is_refused_by_name() {
-    let bounds = KvBounds {
+fn exceeded_limits_are_named_in_errors() {
+    let limits = KvLimits {
         keys_max: 2,
         bytes_max: 100,
         leases_max: 1,
         attached_max: 1,
-        ..KvBounds::default()
+        ..KvLimits::default()
     };
-    let mut store = Store::new(bounds);
+    let mut store = Store::new(limits);
     store.put("app/a", "x").expect("put");
     let long = "x".repeat(KV_VALUE_BYTES_MAX + 1);
     assert!(matches!(store.put("app/a", &long), Err(Refusal::TooLarge { .. })));
-    let full = |refused: Result<Done, Refusal>, next: &str| {
-        let why = refused.expect_err("the store is full");
-        assert!(matches!(&why, Refusal::Full { next: told, .. } if told.contains(next)), "{why}");
+    let full = |rejected: Result<Done, Refusal>, next: &str| {
+        let reason = rejected.expect_err("the store is full");
+        assert!(
+            matches!(&reason, Refusal::Full { next: change, .. } if change.contains(next)),
+            "{reason}"
+        );
     };
     full(store.put("app/b", &long[..100]), "delete keys");
     store.put("app/b", "x").expect("put");
@@ -209,12 +208,12 @@ fn whatever_is_too_large_is_refused_by_name() {
 }
 
 #[test]
-fn an_answer_is_held_to_what_a_frame_carries() {
-    let mut store = store();
+fn response_size_is_limited_to_frame() {
+    let mut store = Store::new(KvLimits::default());
     store.put("app/a", &"x".repeat(KV_VALUE_BYTES_MAX)).expect("put");
     let get = Act::Op(Op::Get { key: "app/a".to_owned() });
-    let answer = store.request(None, vec![get; 20]);
-    let whole = answer.iter().filter(|one| matches!(one, Ok(Done::Op(OpDone::Got(Some(_))))));
+    let response = store.request(None, vec![get; 20]);
+    let whole = response.iter().filter(|one| matches!(one, Ok(Done::Op(OpDone::Got(Some(_))))));
     assert_eq!(whole.count(), 15);
-    assert!(matches!(answer[19], Err(Refusal::TooLarge { .. })));
+    assert!(matches!(response[19], Err(Refusal::TooLarge { .. })));
 }

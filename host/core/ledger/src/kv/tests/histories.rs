@@ -12,13 +12,13 @@ use quorate_types::kv::{
 use super::model::Model;
 use super::{SPACE, Store, nonce};
 use crate::ShardCommand;
-use crate::kv::KvBounds;
+use crate::kv::KvLimits;
 
 const KEYS: [&str; 5] = ["a/x", "a/x/y", "a/z", "a", "b/x"];
 const PREFIXES: [&str; 3] = ["a/", "a/x", "b/"];
 
 #[derive(Clone, Debug)]
-enum Move {
+enum KvAction {
     Request { client: u8, lag: u64, fresh: bool, acts: Vec<Act> },
     Expire(Vec<LeaseId>),
     Restore,
@@ -68,7 +68,7 @@ fn txn() -> impl Strategy<Value = Act> {
 fn act() -> impl Strategy<Value = Act> {
     let kind = prop_oneof![Just(SeatKind::Lock), Just(SeatKind::Election)];
     let value = || (0..3_u8).prop_map(|value| value.to_string().as_str().into());
-    let seat_act = prop_oneof![
+    let lock_act = prop_oneof![
         5 => value().prop_map(|value| SeatAct::Acquire { value }),
         2 => Just(SeatAct::Release),
         1 => Just(SeatAct::Withdraw),
@@ -81,60 +81,61 @@ fn act() -> impl Strategy<Value = Act> {
         3 => txn(),
         2 => segment.prop_map(|segment| Act::Grant { segment, ttl_ms: 1000 }),
         1 => lease().prop_map(Act::Revoke),
-        6 => (kind, name, lease(), seat_act)
+        6 => (kind, name, lease(), lock_act)
             .prop_map(|(kind, name, lease, act)| Act::Seat { kind, name, lease, act }),
     ]
 }
 
-fn moves() -> impl Strategy<Value = Move> {
+fn actions() -> impl Strategy<Value = KvAction> {
     let acts = proptest::collection::vec(act(), 1..4);
     prop_oneof![
         20 => (0..3_u8, 0..4_u64, proptest::bool::weighted(0.8), acts)
-            .prop_map(|(client, lag, fresh, acts)| Move::Request { client, lag, fresh, acts }),
-        2 => proptest::collection::vec(lease(), 1..3).prop_map(Move::Expire),
-        1 => Just(Move::Restore),
+            .prop_map(|(client, lag, fresh, acts)| KvAction::Request { client, lag, fresh, acts }),
+        2 => proptest::collection::vec(lease(), 1..3).prop_map(KvAction::Expire),
+        1 => Just(KvAction::Restore),
     ]
 }
 
-struct History {
+struct KvHistory {
     store: Store,
     model: Model,
     sent: [u64; 3],
 }
 
-impl History {
-    fn play(&mut self, one: &Move) {
+impl KvHistory {
+    fn play(&mut self, one: &KvAction) {
         let next = Index(self.store.index.0 + 2);
         match one {
-            Move::Request { client, lag, fresh, acts } => {
+            KvAction::Request { client, lag, fresh, acts } => {
                 let sent = &mut self.sent[usize::from(*client)];
                 *sent += u64::from(*fresh || *sent == 0);
                 let seq = if *fresh { *sent } else { sent.saturating_sub(*lag).max(1) };
                 // Client 2 does not number its requests.
                 let nonce = nonce(u128::from(*client), seq, seq.saturating_sub(*lag).max(1))
                     .filter(|_| *client < 2);
-                self.model.begin(next);
-                let due = self.model.request(nonce, acts);
+                self.model.start_entry(next);
+                let expected = self.model.request(nonce, acts);
                 let got = self.store.request(nonce, acts.clone());
-                assert_eq!(got.len(), due.len());
-                for (got, due) in got.iter().zip(&due) {
-                    assert_eq!(got.as_ref().ok(), due.as_ref().ok(), "{got:?} for {acts:?}");
+                assert_eq!(got.len(), expected.len());
+                for (got, expected) in got.iter().zip(&expected) {
+                    assert_eq!(got.as_ref().ok(), expected.as_ref().ok(), "{got:?} for {acts:?}");
                 }
             }
-            Move::Expire(leases) => {
-                self.model.begin(next);
+            KvAction::Expire(leases) => {
+                self.model.start_entry(next);
                 leases.iter().for_each(|lease| self.model.end(*lease));
                 self.store.apply(ShardCommand::KvExpire(leases.clone()));
             }
-            Move::Restore => self.store.ledger = self.store.restored(),
+            KvAction::Restore => self.store.ledger = self.store.restored(),
         }
     }
 
     fn check(&self) {
-        let mut told = Vec::new();
+        let mut change = Vec::new();
         for segment in ["a", "b"] {
             let prefix = format!("{segment}/");
-            let due = self.model.keys.values().filter(|record| record.key.starts_with(&prefix));
+            let expected =
+                self.model.keys.values().filter(|record| record.key.starts_with(&prefix));
             let read = |cursor| KvRead::Range {
                 namespace: SPACE.to_owned(),
                 prefix: prefix.clone(),
@@ -152,7 +153,7 @@ impl History {
                     break;
                 }
             }
-            assert!(due.eq(keys.iter()), "{keys:?}");
+            assert!(expected.eq(keys.iter()), "{keys:?}");
             let subjects = [SeatKind::Lock, SeatKind::Election]
                 .map(|kind| Subject::Seat(kind, format!("{segment}/s")))
                 .into_iter()
@@ -162,21 +163,21 @@ impl History {
                 let watch = KvWatch { namespace: SPACE.to_owned(), subject, after };
                 let changes =
                     self.store.ledger.kv_changes(&watch, usize::MAX).expect("nothing is compacted");
-                told.extend(changes.changes.into_iter().map(|one| (one.revision, one.what)));
+                change.extend(changes.changes.into_iter().map(|one| (one.revision, one.what)));
             }
         }
-        told.sort_by_key(|(revision, _)| *revision);
-        assert_eq!(told, self.model.changes, "the change log");
+        change.sort_by_key(|(revision, _)| *revision);
+        assert_eq!(change, self.model.changes, "the change log");
         let leases = self.store.ledger.kv_leases_from(LeaseId(0)).map(|(lease, _)| lease);
         assert!(leases.eq(self.model.leases.keys().copied()));
-        for ((kind, name), (holder, waiting)) in &self.model.seats {
+        for ((kind, name), (holder, waiting)) in &self.model.locks {
             let (namespace, name) = (SPACE.to_owned(), name.clone());
             let read = KvRead::Seat { namespace, kind: *kind, name };
-            let Ok(KvFound::Seat(seat, _)) = self.store.ledger.kv_read(&read) else {
-                panic!("a seat")
+            let Ok(KvFound::Seat(lock, _)) = self.store.ledger.kv_read(&read) else {
+                panic!("a lock")
             };
-            assert_eq!(seat.holder.as_ref(), Some(holder));
-            assert!(seat.waiting.iter().eq(waiting.iter().map(|(lease, _)| lease)));
+            assert_eq!(lock.holder.as_ref(), Some(holder));
+            assert!(lock.waiting.iter().eq(waiting.iter().map(|(lease, _)| lease)));
         }
     }
 }
@@ -185,10 +186,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(192))]
 
     #[test]
-    fn the_store_does_as_the_model(moves in proptest::collection::vec(moves(), 1..60)) {
-        let store = Store::new(KvBounds::default());
-        let mut history = History { store, model: Model::default(), sent: [0; 3] };
-        for one in &moves {
+    fn store_matches_model(actions in proptest::collection::vec(actions(), 1..60)) {
+        let store = Store::new(KvLimits::default());
+        let mut history = KvHistory { store, model: Model::default(), sent: [0; 3] };
+        for one in &actions {
             history.play(one);
         }
         history.check();
@@ -197,41 +198,41 @@ proptest! {
     }
 
     #[test]
-    fn small_bounds_hold_and_keep_the_digest(
-        moves in proptest::collection::vec(moves(), 1..60),
+    fn small_limits_hold_and_digest_stays_consistent(
+        actions in proptest::collection::vec(actions(), 1..60),
     ) {
-        let bounds = KvBounds {
+        let limits = KvLimits {
             keys_max: 3,
             // A holder and a waiter take 128 bytes plus the name and their values.
             bytes_max: 140,
             leases_max: 2,
             attached_max: 2,
-            seats_max: 1,
+            locks_max: 1,
             waiting_max: 1,
-            clients_max: 1,
-            answers_max: 3,
-            answer_bytes_max: 1500,
-            window_max: 5,
-            window_bytes_max: 400,
+            sessions_max: 1,
+            responses_max: 3,
+            response_bytes_max: 1500,
+            changes_max: 5,
+            change_bytes_max: 400,
         };
-        let mut store = Store::new(bounds);
+        let mut store = Store::new(limits);
         let mut sent = 0;
-        for one in moves {
+        for one in actions {
             match one {
-                Move::Request { client, lag, acts, .. } => {
+                KvAction::Request { client, lag, acts, .. } => {
                     sent += 1;
                     let below = u64::saturating_sub(sent, lag).max(1);
                     store.request(nonce(u128::from(client), sent, below), acts);
                 }
-                Move::Expire(leases) => {
+                KvAction::Expire(leases) => {
                     store.apply(ShardCommand::KvExpire(leases));
                 }
-                Move::Restore => store.ledger = store.restored(),
+                KvAction::Restore => store.ledger = store.restored(),
             }
             let kv = &store.ledger.shard.kv;
-            prop_assert!(kv.totals.keys <= 3 && kv.totals.bytes <= 140 && kv.totals.seats <= 1);
-            prop_assert!(kv.leases.len() <= 2 && kv.window.changes.len() <= 5);
-            prop_assert!(kv.clients.len() <= 1);
+            prop_assert!(kv.totals.keys <= 3 && kv.totals.bytes <= 140 && kv.totals.locks <= 1);
+            prop_assert!(kv.leases.len() <= 2 && kv.change_log.changes.len() <= 5);
+            prop_assert!(kv.sessions.len() <= 1);
         }
     }
 }

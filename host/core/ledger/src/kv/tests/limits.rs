@@ -7,8 +7,8 @@ use quorate_types::kv::{
 use quorate_types::limits::KV_ACTS_MAX;
 use quorate_types::{Digest, Refusal};
 
-use super::{SPACE, Store, nonce, put, seat};
-use crate::kv::KvBounds;
+use super::{SPACE, Store, lock, nonce, put};
+use crate::kv::KvLimits;
 use crate::{Outcome, ShardCommand};
 
 fn get(key: &str) -> Act {
@@ -20,8 +20,8 @@ fn delete(key: &str) -> Act {
 }
 
 #[test]
-fn keys_take_as_many_bytes_as_there_are() {
-    let mut store = Store::new(KvBounds { bytes_max: 30, ..KvBounds::default() });
+fn keys_fill_byte_limit_exactly() {
+    let mut store = Store::new(KvLimits { bytes_max: 30, ..KvLimits::default() });
     // The key itself takes five bytes.
     store.put("app/a", &"x".repeat(10)).expect("15 of 30");
     store.put("app/b", &"x".repeat(10)).expect("30 of 30");
@@ -37,20 +37,20 @@ fn keys_take_as_many_bytes_as_there_are() {
 }
 
 #[test]
-fn what_holders_and_waiters_show_takes_room_like_keys() {
-    let mut store = Store::new(KvBounds { bytes_max: 300, ..KvBounds::default() });
+fn lock_values_count_against_byte_limit() {
+    let mut store = Store::new(KvLimits { bytes_max: 300, ..KvLimits::default() });
     let [one, two, three] = ["app"; 3].map(|segment| store.grant(segment));
     // Each holder or waiter counts 64 bytes plus its value, and the lock counts its name.
     let acquire = |lease: LeaseId, bytes| {
         let value = "x".repeat(bytes).as_str().into();
-        seat(SeatKind::Election, "app/leader", lease, SeatAct::Acquire { value })
+        lock(SeatKind::Election, "app/leader", lease, SeatAct::Acquire { value })
     };
     let proclaim = |lease: LeaseId, bytes| {
         let value = "x".repeat(bytes).as_str().into();
-        seat(SeatKind::Election, "app/leader", lease, SeatAct::Proclaim { value })
+        lock(SeatKind::Election, "app/leader", lease, SeatAct::Proclaim { value })
     };
-    let full = |refused: Result<Done, Refusal>| {
-        assert!(matches!(refused, Err(Refusal::Full { .. })), "{refused:?}");
+    let full = |rejected: Result<Done, Refusal>| {
+        assert!(matches!(rejected, Err(Refusal::Full { .. })), "{rejected:?}");
     };
     full(store.act(acquire(one, 227)));
     store.act(acquire(one, 76)).expect("150 of 300");
@@ -70,15 +70,15 @@ fn what_holders_and_waiters_show_takes_room_like_keys() {
 }
 
 #[test]
-fn answers_are_kept_as_far_as_their_bytes_go_and_the_newest_always() {
+fn response_cache_evicts_by_size_but_keeps_newest() {
     // A response with a 1,000-byte value counts slightly more than that.
-    let mut store = Store::new(KvBounds { answer_bytes_max: 3_000, ..KvBounds::default() });
+    let mut store = Store::new(KvLimits { response_bytes_max: 3_000, ..KvLimits::default() });
     store.put("app/a", &"x".repeat(1_000)).expect("put");
-    let known = |store: &Store| store.ledger.shard.kv.answers.len();
+    let known = |store: &Store| store.ledger.shard.kv.responses.len();
     for client in 1..=4 {
         store.now += std::time::Duration::from_secs(5);
-        let answer = store.request(nonce(client, 1, 1), vec![get("app/a")]);
-        assert!(matches!(&answer[0], Ok(Done::Op(OpDone::Got(Some(_))))), "{answer:?}");
+        let response = store.request(nonce(client, 1, 1), vec![get("app/a")]);
+        assert!(matches!(&response[0], Ok(Done::Op(OpDone::Got(Some(_))))), "{response:?}");
         assert_eq!(known(&store), usize::try_from(client.min(2)).expect("small"));
     }
     store.act(delete("app/a")).expect("deleted");
@@ -94,13 +94,13 @@ fn answers_are_kept_as_far_as_their_bytes_go_and_the_newest_always() {
     store.request(nonce(9, 1, 1), vec![get("app/a")]);
     assert_eq!(known(&store), 1, "the newest stays until acknowledged");
     store.request(nonce(9, 2, 2), vec![get("app/b")]);
-    let kept = store.ledger.shard.kv.totals.answer_bytes;
+    let kept = store.ledger.shard.kv.totals.response_bytes;
     assert!((1..1_000).contains(&kept), "{kept}");
 }
 
 #[test]
-fn changes_are_kept_as_far_as_their_bytes_go() {
-    let mut store = Store::new(KvBounds { window_bytes_max: 3_300, ..KvBounds::default() });
+fn change_log_compacts_by_size() {
+    let mut store = Store::new(KvLimits { change_bytes_max: 3_300, ..KvLimits::default() });
     let start = Revision::end_of(store.ledger.index());
     let changes = |store: &Store, after| {
         let (namespace, subject) = (SPACE.to_owned(), Subject::Prefix("app/".to_owned()));
@@ -113,13 +113,13 @@ fn changes_are_kept_as_far_as_their_bytes_go() {
     assert_eq!(changes(&store, start), Ok(3));
     store.put("app/b", &"x".repeat(1_000)).expect("put");
     assert!(matches!(changes(&store, start), Err(Refusal::Compacted(_))));
-    let window = &store.ledger.shard.kv.window;
-    assert_eq!(window.changes.len(), 3, "only the oldest was compacted");
+    let change_log = &store.ledger.shard.kv.change_log;
+    assert_eq!(change_log.changes.len(), 3, "only the oldest was compacted");
     for _ in 0..10 {
         store.act(put("app/c", "", None, None)).expect("put");
         store.act(delete("app/c")).expect("deleted");
     }
-    let kept = store.ledger.shard.kv.window.changes.len();
+    let kept = store.ledger.shard.kv.change_log.changes.len();
     assert!(kept > 20, "many small changes fit: {kept}");
 }
 
@@ -127,7 +127,7 @@ const DELETED_MAX: usize = 10_000;
 
 /// Creates a store with `count` keys under `app/d/`.
 fn filled(count: usize) -> Store {
-    let mut store = Store::new(KvBounds::default());
+    let mut store = Store::new(KvLimits::default());
     let keys: Vec<String> = (0..count).map(|nth| format!("app/d/{nth}")).collect();
     for some in keys.chunks(KV_ACTS_MAX) {
         let acts = some.iter().map(|key| put(key, "", None, None)).collect();
@@ -141,12 +141,12 @@ fn delete_all() -> Op {
 }
 
 #[test]
-fn keys_that_one_request_takes_away_are_bounded() {
+fn range_deletes_are_limited_per_request() {
     let mut store = filled(DELETED_MAX + 1);
     assert!(matches!(store.act(Act::Op(delete_all())), Err(Refusal::Invalid(_))), "one too many");
     store.act(delete("app/d/7")).expect("deleted");
-    let answer = store.request(None, vec![Act::Op(delete_all()); 2]);
-    let count = |nth: usize| match &answer[nth] {
+    let response = store.request(None, vec![Act::Op(delete_all()); 2]);
+    let count = |nth: usize| match &response[nth] {
         Ok(Done::Op(OpDone::Deleted { count, .. })) => *count,
         other => panic!("{other:?}"),
     };
@@ -154,25 +154,25 @@ fn keys_that_one_request_takes_away_are_bounded() {
 }
 
 #[test]
-fn what_is_deleted_and_taken_back_counts_as_the_work_it_was() {
+fn rolled_back_deletes_count_against_limits() {
     let mut store = filled(DELETED_MAX);
     store.put("app/x", "").expect("put");
     let (key, value, expect) = ("app/x".to_owned(), "".into(), Some(Expect::Absent));
     let fails = Op::Put { key, value, lease: None, expect };
     let txn = Act::Txn(Txn { then: vec![delete_all(), fails], ..Txn::default() });
-    let answer = store.request(None, vec![txn.clone(); 3]);
+    let response = store.request(None, vec![txn.clone(); 3]);
     assert!(
         matches!(
-            answer[..],
+            response[..],
             [Err(Refusal::Conflict(_)), Err(Refusal::Invalid(_)), Err(Refusal::Invalid(_))]
         ),
-        "{answer:?}"
+        "{response:?}"
     );
     // Later requests in the entry run until the entry's limit is reached.
     let request = KvRequest { namespace: SPACE.to_owned(), nonce: None, acts: vec![txn] };
     let outcome = store.apply(ShardCommand::Kv(vec![request; 6]));
-    let Outcome::Kv(answers) = outcome else { panic!("{outcome:?}") };
-    let busy = answers.iter().map(|answer| matches!(answer[0], Err(Refusal::Busy { .. })));
+    let Outcome::Kv(responses) = outcome else { panic!("{outcome:?}") };
+    let busy = responses.iter().map(|response| matches!(response[0], Err(Refusal::Busy { .. })));
     assert_eq!(busy.collect::<Vec<_>>(), [false, false, false, false, true, true]);
     let deleted = store.act(Act::Op(delete_all())).expect("the limit is per entry");
     assert!(matches!(deleted, Done::Op(OpDone::Deleted { count: 10_000, .. })), "{deleted:?}");
@@ -180,9 +180,9 @@ fn what_is_deleted_and_taken_back_counts_as_the_work_it_was() {
 
 /// The two stores have the same keys but different change logs.
 #[test]
-fn what_changed_is_in_the_digest_though_nothing_is_left_of_it() {
+fn change_log_affects_digest() {
     let after = |key: &str| -> Digest {
-        let mut store = Store::new(KvBounds::default());
+        let mut store = Store::new(KvLimits::default());
         store.put(key, "x").expect("put");
         store.act(delete(key)).expect("deleted");
         store.ledger.digest()

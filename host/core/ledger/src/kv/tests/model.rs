@@ -11,28 +11,28 @@ use quorate_types::{Index, Refusal, Token};
 use super::SPACE;
 
 /// A lock's holder, and its waiters with their values.
-pub(super) type Taken = (Holder, Vec<(LeaseId, Value)>);
+pub(super) type LockState = (Holder, Vec<(LeaseId, Value)>);
 
 #[derive(Clone, Default)]
 pub(super) struct Model {
     pub(super) keys: BTreeMap<String, KvRecord>,
     pub(super) leases: BTreeMap<LeaseId, String>,
-    pub(super) seats: BTreeMap<(SeatKind, String), Taken>,
+    pub(super) locks: BTreeMap<(SeatKind, String), LockState>,
     pub(super) changes: Vec<(Revision, What)>,
-    answers: BTreeMap<(u128, u64), KvAnswer>,
+    responses: BTreeMap<(u128, u64), KvAnswer>,
     below: BTreeMap<u128, u64>,
-    leases_given: u64,
-    tokens_given: u64,
+    leases_granted: u64,
+    tokens_granted: u64,
     at: Revision,
 }
 
 /// Returns an error. The model predicts only that an operation fails, not how.
-fn no<T>() -> Result<T, Refusal> {
+fn rejected<T>() -> Result<T, Refusal> {
     Err(Refusal::Invalid(String::new()))
 }
 
 impl Model {
-    pub(super) fn begin(&mut self, index: Index) {
+    pub(super) fn start_entry(&mut self, index: Index) {
         self.at = Revision { index, ordinal: 0 };
     }
 
@@ -45,22 +45,22 @@ impl Model {
 
     pub(super) fn request(&mut self, nonce: Option<Nonce>, acts: &[Act]) -> KvAnswer {
         if let Some(nonce) = nonce {
-            if let Some(answer) = self.answers.get(&(nonce.client.0, nonce.seq)) {
-                return answer.clone();
+            if let Some(response) = self.responses.get(&(nonce.client.0, nonce.seq)) {
+                return response.clone();
             }
             if nonce.seq < self.below.get(&nonce.client.0).copied().unwrap_or(0) {
-                return acts.iter().map(|_| no()).collect();
+                return acts.iter().map(|_| rejected()).collect();
             }
         }
-        let answer: KvAnswer = acts.iter().map(|act| self.act(act)).collect();
+        let response: KvAnswer = acts.iter().map(|act| self.act(act)).collect();
         if let Some(Nonce { client, seq, below }) = nonce {
             let known = self.below.entry(client.0).or_default();
             *known = below.max(*known);
             let known = *known;
-            self.answers.insert((client.0, seq), answer.clone());
-            self.answers.retain(|(id, seq), _| *id != client.0 || *seq >= known);
+            self.responses.insert((client.0, seq), response.clone());
+            self.responses.retain(|(id, seq), _| *id != client.0 || *seq >= known);
         }
-        answer
+        response
     }
 
     fn act(&mut self, act: &Act) -> Result<Done, Refusal> {
@@ -77,8 +77,8 @@ impl Model {
                 results.map(|results| Done::Txn { held, results })
             }
             Act::Grant { segment, ttl_ms } => {
-                let lease = LeaseId::new(0, self.leases_given);
-                self.leases_given += 1;
+                let lease = LeaseId::new(0, self.leases_granted);
+                self.leases_granted += 1;
                 let granted = self.at;
                 self.at.ordinal += 1;
                 self.leases.insert(lease, segment.clone());
@@ -92,7 +92,7 @@ impl Model {
                 Ok(Done::Revoked)
             }
             Act::Seat { kind, name, lease, act } => {
-                self.seat((*kind, name.clone()), *lease, act).map(Done::Seat)
+                self.lock((*kind, name.clone()), *lease, act).map(Done::Seat)
             }
         }
     }
@@ -101,10 +101,10 @@ impl Model {
         match op {
             Op::Get { key } => Ok(OpDone::Got(self.keys.get(key).cloned())),
             Op::Put { key, value, lease, expect } => {
-                let hangs = lease
+                let lease_ok = lease
                     .is_none_or(|id| self.leases.get(&id).is_some_and(|of| of == segment(key)));
-                if expect.as_ref().is_some_and(|is| !self.holds(key, is)) || !hangs {
-                    return no();
+                if expect.as_ref().is_some_and(|is| !self.holds(key, is)) || !lease_ok {
+                    return rejected();
                 }
                 let before = self.keys.get(key);
                 let created = before.map_or(self.at, |record| record.created);
@@ -122,7 +122,7 @@ impl Model {
             }
             Op::Delete { key, expect } => {
                 if expect.as_ref().is_some_and(|is| !self.holds(key, is)) {
-                    return no();
+                    return rejected();
                 }
                 let revision = self.delete(key, false);
                 Ok(OpDone::Deleted { count: u64::from(revision.is_some()), revision })
@@ -165,50 +165,50 @@ impl Model {
         for key in keys {
             self.delete(&key, true);
         }
-        let seats: Vec<_> = self.seats.keys().cloned().collect();
-        for at in seats {
+        let locks: Vec<_> = self.locks.keys().cloned().collect();
+        for at in locks {
             self.leave(&at, lease);
         }
     }
 
     fn holder(&mut self, lease: LeaseId, value: Value) -> Holder {
-        self.tokens_given += 1;
-        Holder { lease, token: Token(self.tokens_given), revision: self.at, value }
+        self.tokens_granted += 1;
+        Holder { lease, token: Token(self.tokens_granted), revision: self.at, value }
     }
 
-    fn tell_seat(&mut self, at: &(SeatKind, String)) {
-        let holder = self.seats.get(at).map(|(holder, _)| holder.clone());
+    fn log_lock(&mut self, at: &(SeatKind, String)) {
+        let holder = self.locks.get(at).map(|(holder, _)| holder.clone());
         self.change(What::Seat { kind: at.0, name: at.1.as_str().into(), holder });
     }
 
     fn leave(&mut self, at: &(SeatKind, String), lease: LeaseId) {
-        let Some((holder, mut waiting)) = self.seats.get(at).cloned() else { return };
+        let Some((holder, mut waiting)) = self.locks.get(at).cloned() else { return };
         if holder.lease != lease {
             waiting.retain(|(id, _)| *id != lease);
-            self.seats.insert(at.clone(), (holder, waiting));
+            self.locks.insert(at.clone(), (holder, waiting));
             return;
         }
-        self.seats.remove(at);
+        self.locks.remove(at);
         if !waiting.is_empty() {
             let (next, value) = waiting.remove(0);
             let holder = self.holder(next, value);
-            self.seats.insert(at.clone(), (holder, waiting));
+            self.locks.insert(at.clone(), (holder, waiting));
         }
-        self.tell_seat(at);
+        self.log_lock(at);
     }
 
-    fn stand(&self, at: &(SeatKind, String), lease: LeaseId) -> SeatStand {
-        let Some((holder, waiting)) = self.seats.get(at) else { return SeatStand::Gone };
+    fn status(&self, at: &(SeatKind, String), lease: LeaseId) -> SeatStand {
+        let Some((holder, waiting)) = self.locks.get(at) else { return SeatStand::Gone };
         if holder.lease == lease {
             return SeatStand::Holds { token: holder.token, revision: holder.revision };
         }
         match waiting.iter().position(|(id, _)| *id == lease) {
-            Some(place) => SeatStand::Waits { before: (place + 1).try_into().unwrap() },
+            Some(position) => SeatStand::Waits { before: (position + 1).try_into().unwrap() },
             None => SeatStand::Gone,
         }
     }
 
-    fn seat(
+    fn lock(
         &mut self,
         at: (SeatKind, String),
         lease: LeaseId,
@@ -217,40 +217,40 @@ impl Model {
         match act {
             SeatAct::Acquire { value } => {
                 if self.leases.get(&lease).is_none_or(|of| of != segment(&at.1)) {
-                    return no();
+                    return rejected();
                 }
-                if self.stand(&at, lease) == SeatStand::Gone {
-                    if let Some((_, waiting)) = self.seats.get_mut(&at) {
+                if self.status(&at, lease) == SeatStand::Gone {
+                    if let Some((_, waiting)) = self.locks.get_mut(&at) {
                         waiting.push((lease, value.clone()));
                     } else {
                         let holder = self.holder(lease, value.clone());
-                        self.seats.insert(at.clone(), (holder, Vec::new()));
-                        self.tell_seat(&at);
+                        self.locks.insert(at.clone(), (holder, Vec::new()));
+                        self.log_lock(&at);
                     }
                 }
-                Ok(self.stand(&at, lease))
+                Ok(self.status(&at, lease))
             }
             SeatAct::Release => {
-                if self.stand(&at, lease) != SeatStand::Gone {
+                if self.status(&at, lease) != SeatStand::Gone {
                     self.leave(&at, lease);
                 }
                 Ok(SeatStand::Gone)
             }
             SeatAct::Withdraw => {
-                if matches!(self.stand(&at, lease), SeatStand::Waits { .. }) {
+                if matches!(self.status(&at, lease), SeatStand::Waits { .. }) {
                     self.leave(&at, lease);
                 }
-                Ok(self.stand(&at, lease))
+                Ok(self.status(&at, lease))
             }
             SeatAct::Proclaim { value } => {
-                if !matches!(self.stand(&at, lease), SeatStand::Holds { .. }) {
-                    return no();
+                if !matches!(self.status(&at, lease), SeatStand::Holds { .. }) {
+                    return rejected();
                 }
-                if let Some((holder, _)) = self.seats.get_mut(&at) {
+                if let Some((holder, _)) = self.locks.get_mut(&at) {
                     holder.value = value.clone();
                 }
-                self.tell_seat(&at);
-                Ok(self.stand(&at, lease))
+                self.log_lock(&at);
+                Ok(self.status(&at, lease))
             }
         }
     }

@@ -1,35 +1,35 @@
 //! Pagination: each page fits in a frame, and no item is skipped.
 
 use quorate_types::cbor;
-use quorate_types::kv::{KvFound, KvRead, LeaseId, SeatAct, SeatKind, SeatPage};
+use quorate_types::kv::{KvFound, KvRead, LeaseId, SeatAct, SeatKind};
 use quorate_types::limits::{FRAME_BYTES_MAX, KV_VALUE_BYTES_MAX};
 
-use super::{SPACE, Store, seat};
-use crate::kv::{KvBounds, joined};
+use super::{SPACE, Store, lock};
+use crate::kv::{KvLimits, merge_reads};
 
 fn elections(names: impl IntoIterator<Item = u32>) -> Store {
-    let mut store = Store::new(KvBounds::default());
+    let mut store = Store::new(KvLimits::default());
     let lease = store.grant("app");
     let value = "x".repeat(KV_VALUE_BYTES_MAX);
     for name in names {
         let campaign = SeatAct::Acquire { value: value.as_str().into() };
         let name = format!("app/{name:03}");
-        store.act(seat(SeatKind::Election, &name, lease, campaign)).expect("elected");
+        store.act(lock(SeatKind::Election, &name, lease, campaign)).expect("elected");
     }
     store
 }
 
 /// Reads all pages through `fetch`. Returns the page count and the names.
-fn all(ask: impl Fn(&KvRead) -> KvFound) -> (usize, Vec<String>) {
+fn all(fetch: impl Fn(&KvRead) -> KvFound) -> (usize, Vec<String>) {
     let (mut pages, mut names, mut cursor) = (0, Vec::new(), None);
     loop {
         let (namespace, kind) = (SPACE.to_owned(), SeatKind::Election);
-        let found = ask(&KvRead::Seats { namespace, kind, cursor, limit: 1000 });
+        let found = fetch(&KvRead::Seats { namespace, kind, cursor, limit: 1000 });
         assert!(cbor::encode(&found).len() < FRAME_BYTES_MAX / 2, "well below a frame");
-        let KvFound::Seats(SeatPage { seats, cursor: more }) = found else { panic!("{found:?}") };
+        let KvFound::Seats(page) = found else { panic!("{found:?}") };
         pages += 1;
-        names.extend(seats.iter().map(|seat| seat.name.to_string()));
-        cursor = more;
+        names.extend(page.seats.iter().map(|lock| lock.name.to_string()));
+        cursor = page.cursor;
         if cursor.is_none() {
             return (pages, names);
         }
@@ -41,26 +41,26 @@ fn named(names: impl IntoIterator<Item = u32>) -> Vec<String> {
 }
 
 #[test]
-fn a_list_of_elections_fits_its_frames() {
+fn election_pages_fit_in_frames() {
     let store = elections(0..35);
     let (pages, names) = all(|read| store.ledger.kv_read(read).expect("a list"));
     assert_eq!((pages, names), (3, named(0..35)), "pages of a MiB");
 }
 
 #[test]
-fn lists_of_two_shards_miss_nothing_where_pages_end_at_different_names() {
+fn merged_pages_skip_nothing_when_shard_cursors_differ() {
     // One shard has all of the early names, and the other has a few of the late ones.
     let shards = [elections((0..20).chain([30])), elections(20..30)];
-    let ask = |read: &KvRead| {
+    let fetch = |read: &KvRead| {
         let [one, other] = [0, 1].map(|at: usize| shards[at].ledger.kv_read(read).expect("a list"));
-        joined(read, one, other)
+        merge_reads(read, one, other)
     };
-    assert_eq!(all(ask).1, named(0..31));
+    assert_eq!(all(fetch).1, named(0..31));
 }
 
 #[test]
-fn leases_are_listed_from_one_on() {
-    let mut store = Store::new(KvBounds::default());
+fn leases_are_listed_after_cursor() {
+    let mut store = Store::new(KvLimits::default());
     let granted = [(); 5].map(|()| store.grant("app"));
     let read = |after, limit| {
         let found =

@@ -7,20 +7,16 @@ use quorate_types::kv::{
 use quorate_types::limits::{FRAME_BYTES_MAX, KV_VALUE_BYTES_MAX};
 
 use super::{SPACE, Store, acquire, put};
-use crate::kv::KvBounds;
+use crate::kv::KvLimits;
 use crate::{Outcome, ShardCommand};
-
-fn store() -> Store {
-    Store::new(KvBounds::default())
-}
 
 fn read(store: &Store, read: &KvRead) -> KvFound {
     store.ledger.kv_read(read).expect("a valid read")
 }
 
 #[test]
-fn what_is_large_comes_in_pages_that_a_frame_carries() {
-    let mut store = store();
+fn large_reads_are_paginated_to_fit_frames() {
+    let mut store = Store::new(KvLimits::default());
     let wanted: Vec<String> = (10..50).map(|nth| format!("app/{nth}")).collect();
     for key in &wanted {
         store.put(key, &"x".repeat(KV_VALUE_BYTES_MAX)).expect("put");
@@ -42,22 +38,22 @@ fn what_is_large_comes_in_pages_that_a_frame_carries() {
     }
     assert_eq!(seen, wanted);
 
-    let (mut told, mut after) = (0, Revision::default());
+    let (mut change, mut after) = (0, Revision::default());
     let newest = store.ledger.kv_newest().expect("changes");
     while after < newest {
         let (namespace, subject) = (SPACE.to_owned(), Subject::Prefix("app/".to_owned()));
         let watch = KvWatch { namespace, subject, after: Some(after) };
         let changes = store.ledger.kv_changes(&watch, 1000).expect("not compacted");
         assert!(quorate_types::cbor::encode(&changes).len() < FRAME_BYTES_MAX / 2);
-        told += changes.changes.len();
+        change += changes.changes.len();
         after = changes.seen;
     }
-    assert_eq!(told, wanted.len());
+    assert_eq!(change, wanted.len());
 }
 
 #[test]
-fn a_lease_is_told_with_what_hangs_on_it() {
-    let mut store = store();
+fn lease_info_counts_attachments() {
+    let mut store = Store::new(KvLimits::default());
     let [first, second] = ["app"; 2].map(|segment| store.grant(segment));
     store.act(put("app/a", "x", Some(second), None)).expect("put");
     store.act(acquire("app/lock", second)).expect("free");
@@ -73,16 +69,16 @@ fn a_lease_is_told_with_what_hangs_on_it() {
 }
 
 #[test]
-fn a_namespace_sees_and_uses_only_what_is_its_own() {
-    let mut store = store();
+fn namespaces_are_isolated() {
+    let mut store = Store::new(KvLimits::default());
     let lease = store.grant("app");
     store.act(acquire("app/lock", lease)).expect("free");
     store.put("app/a", "x").expect("put");
     let mut elsewhere = |act: Act| {
         let request = KvRequest { namespace: "other".to_owned(), nonce: None, acts: vec![act] };
         let outcome = store.apply(ShardCommand::Kv(vec![request]));
-        let Outcome::Kv(mut answers) = outcome else { panic!("{outcome:?}") };
-        answers.remove(0).remove(0)
+        let Outcome::Kv(mut responses) = outcome else { panic!("{outcome:?}") };
+        responses.remove(0).remove(0)
     };
     for act in [Act::Revoke(lease), put("app/b", "x", Some(lease), None), acquire("app/b", lease)] {
         assert!(matches!(elsewhere(act), Err(Refusal::NotFound(_))), "another namespace's lease");
@@ -96,9 +92,9 @@ fn a_namespace_sees_and_uses_only_what_is_its_own() {
         let leases = read(&store, &KvRead::Leases { namespace: name.clone(), after: None, limit });
         let KvFound::Leases(leases) = leases else { panic!("{leases:?}") };
         let (kind, cursor) = (SeatKind::Lock, None);
-        let seats = read(&store, &KvRead::Seats { namespace: name, kind, cursor, limit });
-        let KvFound::Seats(seats) = seats else { panic!("{seats:?}") };
-        (leases.len(), seats.seats.len())
+        let locks = read(&store, &KvRead::Seats { namespace: name, kind, cursor, limit });
+        let KvFound::Seats(locks) = locks else { panic!("{locks:?}") };
+        (leases.len(), locks.seats.len())
     };
     assert_eq!((count(SPACE), count("other")), ((1, 1), (0, 0)));
 }

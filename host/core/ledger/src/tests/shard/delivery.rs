@@ -7,16 +7,16 @@ use quorate_types::{
     AgentSpec, EventKind, Faults, Payload, PolicyEpoch, Refusal, Retry, TaskSpec, TaskState, Token,
 };
 
-use crate::limits::{Bounds, EPOCHS_MAX, LOST_MAX};
+use crate::limits::{EPOCHS_MAX, LOST_MAX, Limits};
 use crate::tests::fixture::{
     N1, World, activation, agent, assignment, complete, fail, states, task, text,
 };
 use crate::{Outcome, SLOT_BALANCER, ShardCommand, SystemCommand, Unassigned};
 
 #[test]
-fn a_task_is_submitted_leased_and_completed() {
+fn task_is_submitted_leased_and_completed() {
     let mut world = World::new();
-    let life = world.with_agent(&["index", "rust"]);
+    let worker = world.with_agent(&["index", "rust"]);
     let spec = TaskSpec { labels: [("run".to_owned(), "7".to_owned())].into(), ..task(&["index"]) };
     let id = world.submit(spec);
     let wanted = task(&["index"]).wanted();
@@ -24,11 +24,11 @@ fn a_task_is_submitted_leased_and_completed() {
     assert_eq!(waiting, std::slice::from_ref(&wanted));
     assert_eq!(world.ledger.ready_tasks(&wanted, world.now, 8), [(id, 5)]);
 
-    let token = world.assign(id, life);
+    let token = world.assign(id, worker);
     assert_eq!(world.ledger.wanted(world.now).count(), 0);
     let lease = world.ledger.grant(id).expect("a lease").lease;
-    assert_eq!((lease.agent, lease.token, lease.attempt), (life.0, token, 1));
-    assert_eq!(world.ledger.leases_of(life.0).collect::<Vec<_>>(), [lease]);
+    assert_eq!((lease.agent, lease.token, lease.attempt), (worker.0, token, 1));
+    assert_eq!(world.ledger.leases_of(worker.0).collect::<Vec<_>>(), [lease]);
 
     let applied = world.apply(complete(id, token, "postings"));
     let [EventKind::Task { state, agent, token: by, result, labels, attempt, .. }] =
@@ -36,28 +36,28 @@ fn a_task_is_submitted_leased_and_completed() {
     else {
         panic!("one event, not {:?}", applied.events);
     };
-    assert_eq!((*state, *agent, *by), (TaskState::Completed, Some(life.0), Some(token)));
+    assert_eq!((*state, *agent, *by), (TaskState::Completed, Some(worker.0), Some(token)));
     assert_eq!((result.clone(), *attempt), (Some(text("postings")), 1));
     assert_eq!(labels.get("run").map(String::as_str), Some("7"));
-    assert_eq!(world.ledger.leases_count(life.0), 0);
+    assert_eq!(world.ledger.leases_count(worker.0), 0);
     assert_eq!(world.task(id).result, Some(text("postings")));
     let why = world.views().why(id).expect("a record");
     assert_eq!(why.decisions[0].ended.as_deref(), Some("completed"));
 }
 
 #[test]
-fn a_completion_repeated_is_acknowledged_and_happens_once() {
+fn completion_is_idempotent() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let id = world.submit(task(&[]));
-    let token = world.assign(id, life);
+    let token = world.assign(id, worker);
     world.apply(complete(id, token, "first"));
     let again = world.apply(complete(id, token, "second"));
     assert_eq!((again.outcome, again.events), (Outcome::Done, vec![]));
     assert_eq!(world.task(id).result, Some(text("first")));
     let large = Payload::Inline(vec![0; INLINE_BYTES_MAX + 1].into());
     let other = world.submit(task(&[]));
-    let other_token = world.assign(other, life);
+    let other_token = world.assign(other, worker);
     let command = ShardCommand::Complete { task: other, token: other_token, result: large };
     let large = world.refusal(command);
     assert!(matches!(large, Refusal::TooLarge { .. }), "{large}");
@@ -68,11 +68,11 @@ fn a_completion_repeated_is_acknowledged_and_happens_once() {
 }
 
 #[test]
-fn a_lost_lease_is_requeued_and_its_late_completion_refused() {
+fn lost_lease_is_requeued_and_late_completion_rejected() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let id = world.submit(task(&[]));
-    let old = world.assign(id, life);
+    let old = world.assign(id, worker);
     let expire = ShardCommand::Expire { leases: vec![(id, old)], reason: "silence".to_owned() };
     let applied = world.apply(expire.clone());
     assert_eq!(applied.outcome, Outcome::Requeued { requeued: 1, dead: 0 });
@@ -81,7 +81,7 @@ fn a_lost_lease_is_requeued_and_its_late_completion_refused() {
 
     let late = world.refusal(complete(id, old, "late"));
     assert!(matches!(&late, Refusal::Conflict(why) if why.contains("stale")), "{late}");
-    let new = world.assign(id, life);
+    let new = world.assign(id, worker);
     assert!(new > old, "tokens grow");
     let late = world.refusal(complete(id, old, "late"));
     assert!(matches!(&late, Refusal::Conflict(why) if why.contains("stale")), "{late}");
@@ -92,12 +92,12 @@ fn a_lost_lease_is_requeued_and_its_late_completion_refused() {
 }
 
 #[test]
-fn a_task_that_kills_its_agents_ends_as_a_dead_letter() {
+fn task_is_dead_lettered_after_too_many_lost_attempts() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let id = world.submit(task(&[]));
     for lost in 1..=LOST_MAX {
-        let token = world.assign(id, life);
+        let token = world.assign(id, worker);
         let expire = ShardCommand::Expire { leases: vec![(id, token)], reason: "x".to_owned() };
         let dead = u32::from(lost == LOST_MAX);
         assert_eq!(world.outcome(expire), Outcome::Requeued { requeued: 1 - dead, dead });
@@ -108,7 +108,7 @@ fn a_task_that_kills_its_agents_ends_as_a_dead_letter() {
 }
 
 #[test]
-fn tasks_of_one_namespace_never_wait_for_agents_of_another() {
+fn tasks_are_queued_per_namespace() {
     let mut world = World::new();
     let node = world.start(N1, 1);
     let ours = AgentSpec { namespace: "ours".to_owned(), ..agent("w", N1, node, &["index"]) };
@@ -132,29 +132,29 @@ fn tasks_of_one_namespace_never_wait_for_agents_of_another() {
 }
 
 #[test]
-fn a_task_says_whether_it_waits_for_a_slot_or_for_somebody_to_ask() {
+fn wait_reason_distinguishes_polling_from_capacity() {
     let mut world = World::new();
     let node_incarnation = world.start(N1, 1);
     let outside = AgentSpec { slots: 1, hosted: false, ..agent("mine", N1, node_incarnation, &[]) };
-    let life = world.register(outside);
+    let worker = world.register(outside);
     world.adopt();
     let (first, second) = (world.submit(task(&[])), world.submit(task(&[])));
     let waits = |world: &World| world.views().why(second).and_then(|why| why.waits);
     assert!(waits(&world).is_some_and(|why| why.ends_with("for one to poll for work")));
-    world.assign(first, life);
+    world.assign(first, worker);
     assert!(waits(&world).is_some_and(|why| why.ends_with("for one with free capacity")));
 }
 
 #[test]
-fn failures_back_off_and_end_as_a_dead_letter() {
+fn failures_back_off_then_dead_letter() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let retry =
         Retry { attempts_max: 4, backoff_ms: 100, backoff_max_ms: 250, jitter_ppm: 500_000 };
     let id = world.submit(TaskSpec { retry, ..task(&[]) });
     let none = task(&[]).wanted();
     for longest_ms in [100, 200, 250] {
-        let token = world.assign(id, life);
+        let token = world.assign(id, worker);
         let applied = world.apply(fail(id, token, true));
         assert_eq!(states(&applied.events), [(id, TaskState::Retrying)]);
         let repeated = world.apply(fail(id, token, true));
@@ -164,24 +164,24 @@ fn failures_back_off_and_end_as_a_dead_letter() {
         let wait = next.since(world.now);
         let longest = Duration::from_millis(longest_ms);
         assert!(wait <= longest && wait >= longest / 2, "{wait:?} of {longest:?}");
-        let early = world.try_assign(assignment(id, life, PolicyEpoch(0)));
+        let early = world.try_assign(assignment(id, worker, PolicyEpoch(0)));
         assert_eq!(early, Err(Unassigned::TooEarly(next)));
         assert_eq!(world.ledger.ready_tasks(&none, world.now, 1), []);
         assert_eq!(world.ledger.ready_tasks(&none, next, 1), [(id, 5)], "ready for a later clock");
         world.wait(wait);
     }
-    let token = world.assign(id, life);
+    let token = world.assign(id, worker);
     let applied = world.apply(fail(id, token, true));
     assert_eq!(states(&applied.events), [(id, TaskState::DeadLetter)]);
     assert_eq!(world.task(id).error.as_deref(), Some("it broke"));
 }
 
 #[test]
-fn a_failure_that_asks_for_no_retry_is_final() {
+fn non_retryable_failure_is_final() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let id = world.submit(task(&[]));
-    let token = world.assign(id, life);
+    let token = world.assign(id, worker);
     world.apply(fail(id, token, false));
     assert_eq!(world.state(id), TaskState::DeadLetter);
     let late = world.refusal(complete(id, token, "after all"));
@@ -189,30 +189,30 @@ fn a_failure_that_asks_for_no_retry_is_final() {
 }
 
 #[test]
-fn a_cancelled_task_fences_its_holder() {
+fn cancellation_fences_lease_holder() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let (waiting, running) = (world.submit(task(&[])), world.submit(task(&[])));
-    let token = world.assign(running, life);
+    let token = world.assign(running, worker);
     world.apply(ShardCommand::Cancel(waiting));
     let applied = world.apply(ShardCommand::Cancel(running));
     let [EventKind::Task { state, agent, token: fenced, .. }] = applied.events.as_slice() else {
         panic!("one event, not {:?}", applied.events);
     };
-    assert_eq!((*state, *agent, *fenced), (TaskState::Cancelled, Some(life.0), Some(token)));
+    assert_eq!((*state, *agent, *fenced), (TaskState::Cancelled, Some(worker.0), Some(token)));
     assert!(matches!(world.refusal(complete(running, token, "x")), Refusal::Conflict(_)));
-    let unassigned = world.try_assign(assignment(waiting, life, PolicyEpoch(0)));
+    let unassigned = world.try_assign(assignment(waiting, worker, PolicyEpoch(0)));
     assert_eq!(unassigned, Err(Unassigned::NotWaiting(TaskState::Cancelled)));
     let again = world.apply(ShardCommand::Cancel(running));
     assert_eq!((again.outcome, again.events), (Outcome::Done, vec![]));
     let done = world.submit(task(&[]));
-    let token = world.assign(done, life);
+    let token = world.assign(done, worker);
     world.apply(complete(done, token, "x"));
     assert!(matches!(world.refusal(ShardCommand::Cancel(done)), Refusal::Conflict(_)));
 }
 
 #[test]
-fn the_same_key_is_the_same_task_and_another_body_a_conflict() {
+fn idempotency_key_deduplicates_and_rejects_other_body() {
     let mut world = World::new();
     let keyed = |input: &str| TaskSpec {
         idempotency_key: Some("k".to_owned()),
@@ -236,7 +236,7 @@ fn the_same_key_is_the_same_task_and_another_body_a_conflict() {
 }
 
 #[test]
-fn a_node_that_proposes_again_submits_once() {
+fn reproposed_submission_creates_one_task() {
     let mut world = World::new();
     let first = world.submit_with_nonce(task(&[]), 9);
     assert_eq!(world.submit_with_nonce(task(&[]), 9), first, "not even marked as existing");
@@ -244,8 +244,8 @@ fn a_node_that_proposes_again_submits_once() {
 }
 
 #[test]
-fn a_batch_refuses_each_by_itself() {
-    let mut world = World::with(&Faults::none(), Bounds { open_max: 2, ..Bounds::default() });
+fn batch_rejects_submissions_independently() {
+    let mut world = World::with(&Faults::none(), Limits { open_max: 2, ..Limits::default() });
     let bad = TaskSpec { priority: 10, ..task(&[]) };
     let large = Payload::Inline(vec![0; INLINE_BYTES_MAX + 1].into());
     let large = TaskSpec { input: large, ..task(&[]) };
@@ -253,25 +253,25 @@ fn a_batch_refuses_each_by_itself() {
     let submissions = (1..).zip(specs);
     let submissions =
         submissions.map(|(n, spec)| quorate_types::Submission { spec, nonce: (1, 1, n) }).collect();
-    let Outcome::Submitted(answers) = world.outcome(ShardCommand::Submit(submissions)) else {
+    let Outcome::Submitted(responses) = world.outcome(ShardCommand::Submit(submissions)) else {
         panic!("not submitted");
     };
     let [Ok(_), Err(Refusal::Invalid(_)), Err(Refusal::TooLarge { .. }), Ok(_), busy] =
-        answers.as_slice()
+        responses.as_slice()
     else {
-        panic!("{answers:?}");
+        panic!("{responses:?}");
     };
     assert!(matches!(busy, Err(Refusal::Busy { .. })), "{busy:?}");
     assert_eq!(
         world.submit_with_nonce(task(&[]), 1).as_ref(),
-        answers[0].as_ref(),
+        responses[0].as_ref(),
         "deduplicated when full"
     );
 }
 
 #[test]
-fn inline_content_fills_the_queue_as_tasks_do() {
-    let mut world = World::with(&Faults::none(), Bounds { open_bytes_max: 8, ..Bounds::default() });
+fn inline_bytes_count_against_queue_limit() {
+    let mut world = World::with(&Faults::none(), Limits { open_bytes_max: 8, ..Limits::default() });
     let eight = TaskSpec { input: text("12345678"), ..task(&[]) };
     let first = world.submit(eight.clone());
     let busy = world.submit_with_nonce(eight.clone(), 77);
@@ -281,12 +281,12 @@ fn inline_content_fills_the_queue_as_tasks_do() {
 }
 
 #[test]
-fn assignments_are_counted_under_the_newest_epochs() {
+fn assignments_are_counted_for_newest_epochs() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     for n in 0..=EPOCHS_MAX {
         let id = world.submit(task(&[]));
-        world.assign(id, life);
+        world.assign(id, worker);
         world.activate(&format!("policy-{n}"));
         world.adopt();
     }
@@ -296,7 +296,7 @@ fn assignments_are_counted_under_the_newest_epochs() {
 }
 
 #[test]
-fn the_first_come_and_the_more_urgent_go_first() {
+fn tasks_are_ordered_by_priority_then_age() {
     let mut world = World::new();
     let [low, first, second, high] =
         [1, 5, 5, 9].map(|priority| world.submit(TaskSpec { priority, ..task(&["x"]) }));
@@ -317,34 +317,34 @@ fn the_first_come_and_the_more_urgent_go_first() {
     assert_eq!(order(&world, then), all, "for a reader whose clock is ahead of the log");
     world.wait(Duration::from_secs(1)).apply(ShardCommand::Sweep);
     assert_eq!(order(&world, world.now), all, "after ledger time catches up");
-    let mut queues = world.ledger.shard.places.queues.values();
+    let mut queues = world.ledger.shard.indexes.queues.values();
     assert!(queues.all(|queue| queue.waiting.is_empty()), "due tasks moved to the ready set");
     assert_eq!(world.ledger.next_ready(world.now), None);
 }
 
 #[test]
-fn after_the_recorded_index_no_assignment_carries_another_epoch() {
+fn assignment_requires_adopted_epoch() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let [a, b, c] = [(); 3].map(|()| world.submit(task(&[])));
-    world.assign(a, life);
+    world.assign(a, worker);
     let epoch = world.activate("round-robin");
     assert_eq!(epoch, PolicyEpoch(1));
     assert_eq!(
-        world.try_assign(assignment(b, life, epoch)),
+        world.try_assign(assignment(b, worker, epoch)),
         Err(Unassigned::Policy { recorded: PolicyEpoch(0) }),
         "the epoch takes effect at the adoption entry"
     );
-    world.assign(b, life);
+    world.assign(b, worker);
     let adopted = world.adopt();
     assert!(
         matches!(adopted.as_slice(), [EventKind::Policy { epoch: PolicyEpoch(1), step, .. }] if step == "adopted")
     );
     assert_eq!(
-        world.try_assign(assignment(c, life, PolicyEpoch(0))),
+        world.try_assign(assignment(c, worker, PolicyEpoch(0))),
         Err(Unassigned::Policy { recorded: PolicyEpoch(1) })
     );
-    world.assign(c, life);
+    world.assign(c, worker);
     let [policy] = world.views().policies().try_into().expect("one slot");
     assert_eq!(policy.decisions, [(PolicyEpoch(0), 2), (PolicyEpoch(1), 1)].into());
     assert!(policy.adopted.values().all(|index| *index > policy.index));
@@ -366,24 +366,24 @@ fn after_the_recorded_index_no_assignment_carries_another_epoch() {
 }
 
 #[test]
-fn a_new_life_fences_the_old_ones_leases() {
+fn new_incarnation_fences_old_leases() {
     let mut world = World::new();
     let node = world.start(N1, 1);
     let old = world.register(agent("worker", N1, node, &[]));
     world.adopt();
-    let (kept, lost) = (world.submit(task(&[])), world.submit(task(&[])));
+    let (queued, lost) = (world.submit(task(&[])), world.submit(task(&[])));
     let old_token = world.assign(lost, old);
     let new = world.register(agent("worker", N1, node, &[]));
     assert_eq!((new.0, new.1.0), (old.0, old.1.0 + 1), "same agent, next incarnation");
     assert_eq!(
-        world.try_assign(assignment(kept, new, PolicyEpoch(0))),
+        world.try_assign(assignment(queued, new, PolicyEpoch(0))),
         Err(Unassigned::Agent { recorded: Some(old.1) }),
         "not before the shard has recorded it"
     );
     let requeued = world.adopt();
     assert_eq!(states(&requeued), [(lost, TaskState::Queued)]);
     assert_eq!(
-        world.try_assign(assignment(kept, old, PolicyEpoch(0))),
+        world.try_assign(assignment(queued, old, PolicyEpoch(0))),
         Err(Unassigned::Agent { recorded: Some(new.1) })
     );
     assert!(matches!(world.refusal(complete(lost, old_token, "late")), Refusal::Conflict(_)));
@@ -392,14 +392,14 @@ fn a_new_life_fences_the_old_ones_leases() {
 }
 
 #[test]
-fn a_planted_fault_drops_or_doubles_the_nth_completion() {
+fn injected_bug_drops_or_doubles_nth_completion() {
     let finish = |faults: &Faults| {
-        let mut world = World::with(faults, Bounds::default());
-        let life = world.with_agent(&[]);
+        let mut world = World::with(faults, Limits::default());
+        let worker = world.with_agent(&[]);
         let mut events = Vec::new();
         for _n in 0..3 {
             let id = world.submit(task(&[]));
-            let token = world.assign(id, life);
+            let token = world.assign(id, worker);
             let applied = world.apply(complete(id, token, "x"));
             assert_eq!(applied.outcome, Outcome::Done, "still acknowledged");
             assert_eq!(world.state(id), TaskState::Completed);
@@ -416,19 +416,19 @@ fn a_planted_fault_drops_or_doubles_the_nth_completion() {
 }
 
 #[test]
-fn a_registration_alone_does_not_touch_tasks() {
+fn retirement_affects_tasks_only_after_adoption() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let id = world.submit(task(&[]));
-    let token = world.assign(id, life);
+    let token = world.assign(id, worker);
     let retire = SystemCommand::RetireAgent(crate::RetireAgent {
-        agent: life.0,
-        incarnation: life.1,
+        agent: worker.0,
+        incarnation: worker.1,
         reason: "drained".to_owned(),
     });
     world.apply(retire);
     assert_eq!(world.state(id), TaskState::Leased, "until the shard adopts it");
     assert_eq!(world.outcome(complete(id, token, "in time")), Outcome::Done);
     assert_eq!(states(&world.adopt()), []);
-    assert_eq!(world.ledger.assignable(life.0), None);
+    assert_eq!(world.ledger.assignable(worker.0), None);
 }

@@ -6,7 +6,7 @@ use quorate_types::door::TaskFilter;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Digest, Faults, Payload, TaskSpec, TaskState, Time, Timeouts};
 
-use crate::limits::{Bounds, SWEEP_MAX};
+use crate::limits::{Limits, SWEEP_MAX};
 use crate::tests::fixture::{World, complete, states, task, text};
 use crate::{Outcome, ShardCommand};
 
@@ -17,7 +17,7 @@ fn swept(dead: u32, forgotten: u32) -> Outcome {
 }
 
 #[test]
-fn a_clock_that_jumps_back_does_not_take_ledger_time_with_it() {
+fn ledger_time_never_goes_back() {
     let mut world = World::new();
     world.submit(task(&[]));
     let before = world.ledger.time();
@@ -27,14 +27,14 @@ fn a_clock_that_jumps_back_does_not_take_ledger_time_with_it() {
 }
 
 #[test]
-fn a_deadline_ends_a_task_wherever_it_stands() {
+fn deadline_ends_queued_and_leased_tasks() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let deadline = Some(world.now + SECOND);
     let dated = TaskSpec { deadline, ..task(&[]) };
     let [waiting, running, done] = [(); 3].map(|()| world.submit(dated.clone()));
-    let token = world.assign(running, life);
-    let done_token = world.assign(done, life);
+    let token = world.assign(running, worker);
+    let done_token = world.assign(done, worker);
     world.apply(complete(done, done_token, "x"));
     assert_eq!(world.ledger.next_due(), deadline);
     assert_eq!(world.outcome(ShardCommand::Sweep), swept(0, 0));
@@ -49,24 +49,24 @@ fn a_deadline_ends_a_task_wherever_it_stands() {
 }
 
 #[test]
-fn a_queue_timeout_ends_with_the_first_lease() {
+fn queue_timeout_ends_with_first_lease() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let timeouts = Timeouts { queue_ms: Some(1000), ..Timeouts::default() };
-    let hasty = TaskSpec { timeouts, ..task(&[]) };
-    let (waiting, leased) = (world.submit(hasty.clone()), world.submit(hasty));
-    let token = world.assign(leased, life);
+    let has_timeouts = TaskSpec { timeouts, ..task(&[]) };
+    let (waiting, leased) = (world.submit(has_timeouts.clone()), world.submit(has_timeouts));
+    let token = world.assign(leased, worker);
     let expire = ShardCommand::Expire { leases: vec![(leased, token)], reason: "x".to_owned() };
     world.apply(expire);
     assert_eq!(world.wait(SECOND).outcome(ShardCommand::Sweep), swept(1, 0));
     assert_eq!(world.state(waiting), TaskState::DeadLetter);
-    assert_eq!(world.state(leased), TaskState::Queued, "it had been leased in time");
+    assert_eq!(world.state(leased), TaskState::Queued, "leased before the timeout");
 }
 
 #[test]
-fn a_finished_record_is_forgotten_after_its_retention_with_its_key_and_blobs() {
+fn finished_task_is_purged_with_key_and_blobs() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let blob = Digest::of(b"large");
     let spec = TaskSpec {
         idempotency_key: Some("k".to_owned()),
@@ -75,7 +75,7 @@ fn a_finished_record_is_forgotten_after_its_retention_with_its_key_and_blobs() {
         ..task(&[])
     };
     let id = world.submit(spec.clone());
-    let token = world.assign(id, life);
+    let token = world.assign(id, worker);
     world.apply(complete(id, token, "x"));
     assert_eq!(world.wait(SECOND / 2).outcome(ShardCommand::Sweep), swept(0, 0));
     assert!(world.ledger.refers_to(&blob));
@@ -83,23 +83,23 @@ fn a_finished_record_is_forgotten_after_its_retention_with_its_key_and_blobs() {
     assert_eq!((world.ledger.task(id), world.ledger.was_forgotten(id)), (None, true));
     assert!(!world.ledger.refers_to(&blob));
     assert_eq!(world.ledger.next_due(), None);
-    let refused = world.refusal(ShardCommand::Cancel(id)).to_string();
-    assert!(refused.contains("purged"), "{refused}");
+    let rejected = world.refusal(ShardCommand::Cancel(id)).to_string();
+    assert!(rejected.contains("purged"), "{rejected}");
     let again = world.submit_with_nonce(spec, 1).expect("the key is free again");
     assert!(!again.existed && again.id > id, "ids are never reused");
 }
 
 #[test]
-fn a_blob_is_referred_to_until_the_last_record_is_forgotten() {
+fn blob_is_referenced_until_last_task_is_purged() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let blob = Payload::Blob { digest: Digest::of(b"shared"), size: 6 };
     let short = TaskSpec { input: blob.clone(), retention_ms: 1000, ..task(&[]) };
     let long = TaskSpec { retention_ms: 2000, ..task(&[]) };
-    let (asks, answers) = (world.submit(short), world.submit(long));
-    world.apply(ShardCommand::Cancel(asks));
-    let token = world.assign(answers, life);
-    world.apply(ShardCommand::Complete { task: answers, token, result: blob });
+    let (by_input, responses) = (world.submit(short), world.submit(long));
+    world.apply(ShardCommand::Cancel(by_input));
+    let token = world.assign(responses, worker);
+    world.apply(ShardCommand::Complete { task: responses, token, result: blob });
     let refers = |world: &World| world.ledger.refers_to(&Digest::of(b"shared"));
     assert_eq!(world.wait(SECOND).outcome(ShardCommand::Sweep), swept(0, 1));
     assert!(refers(&world), "a result still refers to it");
@@ -108,9 +108,9 @@ fn a_blob_is_referred_to_until_the_last_record_is_forgotten() {
 }
 
 #[test]
-fn finished_content_that_is_too_much_goes_before_its_time() {
-    let bounds = Bounds { finished_bytes_max: 8, ..Bounds::default() };
-    let mut world = World::with(&Faults::none(), bounds);
+fn finished_tasks_are_purged_early_over_byte_limit() {
+    let limits = Limits { finished_bytes_max: 8, ..Limits::default() };
+    let mut world = World::with(&Faults::none(), limits);
     let five = TaskSpec { input: text("12345"), ..task(&[]) };
     let [first, second] = [(); 2].map(|()| {
         let id = world.submit(five.clone());
@@ -122,9 +122,9 @@ fn finished_content_that_is_too_much_goes_before_its_time() {
 }
 
 #[test]
-fn too_many_finished_records_go_before_their_time_by_bounded_steps() {
-    let bounds = Bounds { finished_max: 3, ..Bounds::default() };
-    let mut world = World::with(&Faults::none(), bounds);
+fn finished_tasks_are_purged_in_batches_over_count_limit() {
+    let limits = Limits { finished_max: 3, ..Limits::default() };
+    let mut world = World::with(&Faults::none(), limits);
     let extra = SWEEP_MAX + 5;
     for _n in 0..extra + 3 {
         let id = world.submit(task(&[]));
@@ -139,15 +139,15 @@ fn too_many_finished_records_go_before_their_time_by_bounded_steps() {
 }
 
 #[test]
-fn tasks_are_listed_in_pages_that_lose_none() {
+fn task_pages_skip_nothing() {
     let mut world = World::new();
-    let life = world.with_agent(&[]);
+    let worker = world.with_agent(&[]);
     let mut wanted = Vec::new();
     for n in 0..23 {
         let queue = if n % 3 == 0 { "rare" } else { "default" }.to_owned();
         let id = world.submit(TaskSpec { queue, ..task(&[]) });
         if n % 2 == 0 {
-            world.assign(id, life);
+            world.assign(id, worker);
         }
         wanted.push(id);
     }
@@ -178,7 +178,7 @@ fn tasks_are_listed_in_pages_that_lose_none() {
 }
 
 #[test]
-fn a_page_of_large_tasks_ends_before_it_outgrows_a_frame() {
+fn page_of_large_tasks_fits_in_frame() {
     let mut world = World::new();
     let input = Payload::Inline("x".repeat(60 << 10).into());
     let large = TaskSpec { input, ..task(&[]) };

@@ -33,17 +33,18 @@ fn genesis(cluster: &str) -> Genesis {
 
 /// A decision for `change`, signed by the members with these key seeds.
 fn decided(members: &Members, change: &Change, seeds: &[u8]) -> Decision {
-    let word = members.sign(change, &signer(OPERATOR)).expect("an operator");
-    let warrant = members.warrant(change, &[word]).expect("a valid signature");
+    let signature = members.sign(change, &signer(OPERATOR)).expect("an operator");
+    let warrant = members.warrant(change, &[signature]).expect("a valid signature");
     let amendment = Some(Amendment { change: change.clone(), warrant });
     let body = cbor::encode(&Batch { amendment, ..Batch::default() });
     let (epoch, value) = (members.council().epoch, Digest::of(&body));
     let sign = |seed: &u8| {
         let signer = signer(*seed);
-        let seat = members.seat_of(signer.key()).expect("a member");
+        let index = members.seat_of(signer.key()).expect("a member");
         let (step, value) = (Step::Precommit, Some(value));
-        let said = Statement { seat, height: 1 + epoch, round: 0, step, value, lock: None };
-        members.council().sign(&signer, said)
+        let statement =
+            Statement { seat: index, height: 1 + epoch, round: 0, step, value, lock: None };
+        members.council().sign(&signer, statement)
     };
     let signed: Vec<Signed> = seeds.iter().map(sign).collect();
     let certificate = Certificate::of(epoch, value, &signed).expect("at least one signature");
@@ -63,19 +64,19 @@ fn takes(name: Option<&str>) -> Change {
     Change::Mandate(Mandate { slot: SLOT_BALANCER.to_owned(), component, config: String::new() })
 }
 
-fn heed(decision: &Decision) -> SystemCommand {
+fn apply_decision(decision: &Decision) -> SystemCommand {
     let genesis = Value(cbor::encode(&genesis("here")).into());
     let decision = Value(cbor::encode(decision).into());
     SystemCommand::ChangeLibrary(LibraryChange::Heed(Heed { genesis, decision }))
 }
 
 /// A ledger and its council's current members.
-struct Scene {
+struct Fixture {
     world: World,
     members: Members,
 }
 
-impl Scene {
+impl Fixture {
     fn open() -> Self {
         let members = genesis("here").begin().expect("a council");
         Self { world: world_at(FEATURE_LEVEL_COUNCIL), members }
@@ -84,7 +85,7 @@ impl Scene {
     fn decide(&mut self, change: &Change) -> Decision {
         let decision = decided(&self.members, change, &[1, 2, 3]);
         self.members = self.members.after(&decision).expect("a valid decision");
-        assert_eq!(self.world.outcome(heed(&decision)), Outcome::Done);
+        assert_eq!(self.world.outcome(apply_decision(&decision)), Outcome::Done);
         decision
     }
 
@@ -104,14 +105,14 @@ impl Scene {
     }
 
     fn is_on_trial(&self) -> bool {
-        let course = self.world.ledger.course(SLOT_BALANCER).expect("a rollout history");
-        course.rollout.as_ref().is_some_and(|rollout| rollout.trial().is_some())
+        let history = self.world.ledger.course(SLOT_BALANCER).expect("a rollout history");
+        history.rollout.as_ref().is_some_and(|rollout| rollout.trial().is_some())
     }
 
     /// Ends the active policy's soak period.
-    fn keep(&mut self) {
-        let kept = Advance { slot: SLOT_BALANCER.to_owned(), epoch: self.epoch(), stage: 1 };
-        assert_eq!(self.world.outcome(SystemCommand::AdvancePolicy(kept)), Outcome::Done);
+    fn end_soak(&mut self) {
+        let advance = Advance { slot: SLOT_BALANCER.to_owned(), epoch: self.epoch(), stage: 1 };
+        assert_eq!(self.world.outcome(SystemCommand::AdvancePolicy(advance)), Outcome::Done);
     }
 
     fn revert(&mut self, measured: bool) -> Outcome {
@@ -126,100 +127,100 @@ fn is_denied(outcome: &Outcome) -> bool {
 }
 
 #[test]
-fn a_slot_takes_what_the_council_has_decided() {
-    let mut scene = Scene::open();
-    assert!(!is_denied(&scene.offer("before", 0)), "the slot is not pinned");
-    scene.keep();
-    scene.decide(&takes(Some("one")));
-    assert!(is_denied(&scene.offer("two", 0)));
-    assert!(is_denied(&scene.world.outcome(activation("two"))), "direct activation too");
-    assert_eq!(scene.world.ledger.audit(1)[0].act, "activate policy");
-    assert!(!is_denied(&scene.offer("one", 0)));
-    assert_eq!(scene.revert(true), Outcome::Done);
-    assert_eq!(scene.in_slot(), "default", "the previous policy is not pinned");
+fn pinned_slot_accepts_only_decided_policy() {
+    let mut fixture = Fixture::open();
+    assert!(!is_denied(&fixture.offer("before", 0)), "the slot is not pinned");
+    fixture.end_soak();
+    fixture.decide(&takes(Some("one")));
+    assert!(is_denied(&fixture.offer("two", 0)));
+    assert!(is_denied(&fixture.world.outcome(activation("two"))), "direct activation too");
+    assert_eq!(fixture.world.ledger.audit(1)[0].act, "activate policy");
+    assert!(!is_denied(&fixture.offer("one", 0)));
+    assert_eq!(fixture.revert(true), Outcome::Done);
+    assert_eq!(fixture.in_slot(), "default", "the previous policy is not pinned");
 
-    let restored = Ledger::restore(Ledger::new(&Faults::none()), &scene.world.ledger.snapshot());
-    assert_eq!(restored.expect("a valid snapshot").library(), scene.world.ledger.library());
-    scene.decide(&takes(None));
-    assert!(!is_denied(&scene.offer("two", 0)), "the slot is unpinned");
+    let restored = Ledger::restore(Ledger::new(&Faults::none()), &fixture.world.ledger.snapshot());
+    assert_eq!(restored.expect("a valid snapshot").library(), fixture.world.ledger.library());
+    fixture.decide(&takes(None));
+    assert!(!is_denied(&fixture.offer("two", 0)), "the slot is unpinned");
 }
 
 #[test]
-fn what_is_on_trial_goes_where_the_council_wants_another() {
-    let mut scene = Scene::open();
-    scene.offer("before", 0);
-    scene.keep();
-    assert!(matches!(scene.offer("one", 2), Outcome::Offered(_)));
-    scene.decide(&takes(Some("one")));
-    assert!(scene.is_on_trial(), "the canary is the pinned policy");
-    scene.decide(&takes(Some("two")));
-    assert!(!scene.is_on_trial());
-    assert_eq!(scene.in_slot(), "before", "the active policy stays");
+fn conflicting_canary_is_withdrawn() {
+    let mut fixture = Fixture::open();
+    fixture.offer("before", 0);
+    fixture.end_soak();
+    assert!(matches!(fixture.offer("one", 2), Outcome::Offered(_)));
+    fixture.decide(&takes(Some("one")));
+    assert!(fixture.is_on_trial(), "the canary is the pinned policy");
+    fixture.decide(&takes(Some("two")));
+    assert!(!fixture.is_on_trial());
+    assert_eq!(fixture.in_slot(), "before", "the active policy stays");
 }
 
 #[test]
-fn what_the_council_did_not_decide_does_not_return() {
-    let mut scene = Scene::open();
+fn rollback_cannot_restore_disallowed_policy() {
+    let mut fixture = Fixture::open();
     for name in ["one", "two"] {
-        scene.offer(name, 0);
-        scene.keep();
+        fixture.offer(name, 0);
+        fixture.end_soak();
     }
-    scene.decide(&takes(Some("two")));
-    assert!(is_denied(&scene.revert(false)), "by command");
-    assert_eq!(scene.revert(true), Outcome::Done, "automatic rollback is allowed");
-    assert_eq!(scene.in_slot(), "default");
+    fixture.decide(&takes(Some("two")));
+    assert!(is_denied(&fixture.revert(false)), "by command");
+    assert_eq!(fixture.revert(true), Outcome::Done, "automatic rollback is allowed");
+    assert_eq!(fixture.in_slot(), "default");
 }
 
 #[test]
-fn a_cluster_that_begins_anew_has_no_council() {
-    let mut scene = Scene::open();
-    scene.decide(&takes(Some("one")));
-    let rebirth =
+fn generation_reset_drops_council() {
+    let mut fixture = Fixture::open();
+    fixture.decide(&takes(Some("one")));
+    let reset =
         Rebirth { members: vec![member(1)], ids_given: NodeId(1), reason: "restored".to_owned() };
-    let (last, before) = (scene.world.ledger.index(), scene.world.ledger.clone());
-    scene.world.ledger = before.reborn(last, &rebirth);
-    assert_eq!(scene.world.ledger.library().council, None);
-    assert_eq!(scene.world.ledger.audit(1)[0].act, "forget council");
+    let (last, before) = (fixture.world.ledger.index(), fixture.world.ledger.clone());
+    fixture.world.ledger = before.reborn(last, &reset);
+    assert_eq!(fixture.world.ledger.library().council, None);
+    assert_eq!(fixture.world.ledger.audit(1)[0].act, "forget council");
 }
 
 #[test]
-fn nobody_is_believed_that_the_council_has_decided() {
-    let mut scene = Scene::open();
-    let members = scene.members.clone();
-    let sound = decided(&members, &takes(Some("one")), &[1, 2, 3]);
+fn forged_decisions_are_denied() {
+    let mut fixture = Fixture::open();
+    let members = fixture.members.clone();
+    let valid = decided(&members, &takes(Some("one")), &[1, 2, 3]);
     let other = decided(&members, &takes(Some("two")), &[1, 2]);
-    let (mut forged, body) = (sound.clone(), other.body.clone());
+    let (mut forged, body) = (valid.clone(), other.body.clone());
     forged.certificate.value = Digest::of(&body);
     forged.body = body;
     let elsewhere = genesis("there").begin().expect("a council");
     for decision in [
         other,
-        Decision { certificate: sound.certificate.clone(), body: forged.body.clone() },
+        Decision { certificate: valid.certificate.clone(), body: forged.body.clone() },
         forged,
         decided(&elsewhere, &takes(Some("two")), &[1, 2, 3]),
     ] {
-        let said = scene.world.denied(heed(&decision));
-        assert!(said.contains("its certificate does not hold"), "{said}");
+        let reason = fixture.world.denied(apply_decision(&decision));
+        assert!(reason.contains("its certificate does not hold"), "{reason}");
     }
     let nothing = Heed { genesis: Value::default(), decision: Value::from("a decision") };
     let nothing = SystemCommand::ChangeLibrary(LibraryChange::Heed(nothing));
-    assert!(scene.world.denied(nothing).contains("it is no decision"));
-    assert_eq!(scene.world.ledger.library().council, None, "no forgery took effect");
-    assert_eq!(scene.world.outcome(heed(&sound)), Outcome::Done);
+    assert!(fixture.world.denied(nothing).contains("it is no decision"));
+    assert_eq!(fixture.world.ledger.library().council, None, "no forgery took effect");
+    assert_eq!(fixture.world.outcome(apply_decision(&valid)), Outcome::Done);
 }
 
 #[test]
-fn who_votes_is_followed_from_one_decision_to_the_next() {
-    let mut scene = Scene::open();
-    let before = scene.members.clone();
-    let replaced = scene.decide(&Change::Replace(signer(4).key(), signer(5).key()));
+fn council_membership_follows_decisions() {
+    let mut fixture = Fixture::open();
+    let before = fixture.members.clone();
+    let replaced = fixture.decide(&Change::Replace(signer(4).key(), signer(5).key()));
     let late = decided(&before, &takes(Some("two")), &[1, 2, 4]);
     for old in [replaced, late] {
-        let refused = scene.world.refusal(heed(&old));
-        assert!(matches!(refused, Refusal::Conflict(_)), "{refused}");
+        let rejected = fixture.world.refusal(apply_decision(&old));
+        assert!(matches!(rejected, Refusal::Conflict(_)), "{rejected}");
     }
-    let by_next = decided(&scene.members, &takes(Some("one")), &[2, 3, 5]);
-    assert_eq!(scene.world.outcome(heed(&by_next)), Outcome::Done);
-    let followed = scene.world.ledger.library().council.expect("a council");
+    let by_next = decided(&fixture.members, &takes(Some("one")), &[2, 3, 5]);
+    assert_eq!(fixture.world.outcome(apply_decision(&by_next)), Outcome::Done);
+    let followed = fixture.world.ledger.library().council.expect("a council");
     assert_eq!((followed.epoch, followed.mandates.len()), (2, 1));
 }

@@ -17,13 +17,13 @@ fn listed(ledger: &Ledger) -> Vec<u64> {
     ledger.roster().members().map(|member| member.id.0).collect()
 }
 
-fn conflict(refusal: &Refusal) -> &str {
-    let Refusal::Conflict(why) = refusal else { panic!("{refusal:?}") };
+fn conflict(error: &Refusal) -> &str {
+    let Refusal::Conflict(why) = error else { panic!("{error:?}") };
     why
 }
 
 #[test]
-fn the_list_begins_once_and_then_grows_by_ids_that_were_never_given() {
+fn list_is_seeded_once_and_never_reuses_ids() {
     let mut world = World::new();
     let early = world.refusal(admit(member(4)));
     assert!(conflict(&early).contains("not committed yet"), "{early}");
@@ -46,7 +46,7 @@ fn the_list_begins_once_and_then_grows_by_ids_that_were_never_given() {
 }
 
 #[test]
-fn a_member_may_move_and_its_key_may_not() {
+fn member_can_change_address_but_not_key() {
     let mut world = World::new();
     world.apply(seed(&[1, 2]));
     let moved = RosterMember { address: "127.0.0.1:9000".to_owned(), ..member(2) };
@@ -59,16 +59,16 @@ fn a_member_may_move_and_its_key_may_not() {
     assert!(conflict(&doubled).contains("n1 already has the peer id"), "{doubled}");
     let taken = RosterMember { address: "127.0.0.1:9000".to_owned(), ..member(3) };
     assert!(conflict(&world.refusal(admit(taken))).contains("n2 already has the address"));
-    let nowhere = world.refusal(admit(RosterMember { address: String::new(), ..member(3) }));
-    assert!(matches!(nowhere, Refusal::Invalid(_)), "{nowhere:?}");
+    let no_address = world.refusal(admit(RosterMember { address: String::new(), ..member(3) }));
+    assert!(matches!(no_address, Refusal::Invalid(_)), "{no_address:?}");
 }
 
 #[test]
-fn a_removed_node_ends_with_its_agents_and_begins_no_life() {
+fn removed_node_loses_agents_and_cannot_register() {
     let mut world = World::new();
     world.apply(seed(&[1, 2]));
-    let life = world.start(N1, 1);
-    let (worker, _life) = world.register(agent("a", N1, life, &[]));
+    let up = world.start(N1, 1);
+    let (worker, _incarnation) = world.register(agent("a", N1, up, &[]));
     let removed = world.apply(SystemCommand::RemoveMember(N1));
     assert!(
         matches!(&removed.events[..], [EventKind::AgentDown { agent, .. }] if *agent == worker),
@@ -76,8 +76,8 @@ fn a_removed_node_ends_with_its_agents_and_begins_no_life() {
     );
     assert!(world.ledger.node(N1).is_some_and(|node| node.down.is_some()));
     let up = NodeUp { node: N1, name: "node-1".to_owned(), api: None, shards: 1, boot: 2 };
-    let refused = world.refusal(SystemCommand::NodeUp(up));
-    assert!(conflict(&refused).contains("not a member"), "{refused}");
+    let rejected = world.refusal(SystemCommand::NodeUp(up));
+    assert!(conflict(&rejected).contains("not a member"), "{rejected}");
     let last = world.refusal(SystemCommand::RemoveMember(NodeId(2)));
     assert!(conflict(&last).contains("the last member"), "{last}");
     let unknown = world.refusal(SystemCommand::RemoveMember(NodeId(9)));
@@ -86,7 +86,7 @@ fn a_removed_node_ends_with_its_agents_and_begins_no_life() {
 }
 
 #[test]
-fn a_snapshot_carries_the_list() {
+fn member_list_survives_snapshot() {
     let mut world = World::new();
     let before = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
     assert!(before.is_ok_and(|ledger| !ledger.roster().begun()));

@@ -6,7 +6,8 @@ use quorate_types::plugin::{LibraryChange, PluginOrigin, Publisher, PublisherKey
 use quorate_types::rollout::{Plan, Stage};
 use quorate_types::{Digest, Faults, PolicyEpoch, Refusal};
 
-use crate::feature_level::FEATURE_LEVEL_STAGES;
+use super::rollouts::advance;
+use crate::feature_level::FEATURE_LEVEL_STAGE_AUDIT;
 use crate::tests::fixture::{World, activation, member};
 use crate::{
     AuditNote, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_LIBRARY, Ledger, Offer, Outcome,
@@ -64,12 +65,12 @@ fn offer(version: &str) -> SystemCommand {
 }
 
 #[test]
-fn a_version_is_held_once_and_its_blob_for_as_long() {
+fn release_is_immutable_and_retains_its_blob() {
     let mut world = world();
-    let stranger = world.denied(change(LibraryChange::Add(release("1.0.0", b"one"))));
-    assert!(stranger.contains("does not trust"), "{stranger}");
+    let untrusted = world.denied(change(LibraryChange::Add(release("1.0.0", b"one"))));
+    assert!(untrusted.contains("does not trust"), "{untrusted}");
     world.outcome(trust("acme"));
-    for _said in 0..2 {
+    for _attempt in 0..2 {
         let added = world.outcome(change(LibraryChange::Add(release("1.0.0", b"one"))));
         assert_eq!(added, Outcome::Done);
     }
@@ -77,8 +78,8 @@ fn a_version_is_held_once_and_its_blob_for_as_long() {
     let other = world.refusal(change(LibraryChange::Add(release("1.0.0", b"other"))));
     assert!(matches!(&other, Refusal::Conflict(why) if why.contains("immutable")), "{other}");
     world.outcome(change(LibraryChange::Add(release("1.1.0", b"two"))));
-    let library = world.ledger.library();
-    assert_eq!((library.publishers.len(), library.releases.len()), (1, 2));
+    let registry = world.ledger.library();
+    assert_eq!((registry.publishers.len(), registry.releases.len()), (1, 2));
 
     let remove = || {
         let Release { name, version, .. } = release("1.0.0", b"");
@@ -94,7 +95,7 @@ fn a_version_is_held_once_and_its_blob_for_as_long() {
 }
 
 #[test]
-fn an_older_version_does_not_come_back_but_by_rollback() {
+fn downgrade_is_denied_except_by_rollback() {
     let mut world = world();
     world.outcome(trust("acme"));
     world.outcome(offer("1.1.0"));
@@ -115,7 +116,7 @@ fn an_older_version_does_not_come_back_but_by_rollback() {
 }
 
 #[test]
-fn a_version_that_is_held_comes_into_no_slot_as_another_component() {
+fn offer_must_match_registered_component() {
     for (level, is_denied) in [(FEATURE_LEVEL_LIBRARY, false), (FEATURE_LEVEL_CAPABILITIES, true)] {
         let mut world = world_at(level);
         world.outcome(trust("acme"));
@@ -130,7 +131,7 @@ fn a_version_that_is_held_comes_into_no_slot_as_another_component() {
 }
 
 #[test]
-fn only_what_was_in_a_slot_makes_older_versions_old() {
+fn only_activated_version_blocks_downgrades() {
     for (level, is_old) in [(FEATURE_LEVEL_LIBRARY, true), (FEATURE_LEVEL_CAPABILITIES, false)] {
         let mut world = world_at(level);
         world.outcome(trust("acme"));
@@ -145,8 +146,8 @@ fn only_what_was_in_a_slot_makes_older_versions_old() {
         let (slot, reason) = (SLOT_BALANCER.to_owned(), "3 traps".to_owned());
         let revert = crate::Revert { slot, epoch: PolicyEpoch(2), reason, measured: true };
         world.outcome(SystemCommand::RevertPolicy(revert));
-        let mended = world.outcome(offer("1.0.1"));
-        assert_eq!(matches!(mended, Outcome::Refused(_)), is_old, "{mended:?} at level {level}");
+        let fixed = world.outcome(offer("1.0.1"));
+        assert_eq!(matches!(fixed, Outcome::Refused(_)), is_old, "{fixed:?} at level {level}");
         if !is_old {
             world.outcome(advance(3, 1));
             assert_eq!(world.outcome(on_trial), Outcome::Offered(PolicyEpoch(4)));
@@ -157,13 +158,8 @@ fn only_what_was_in_a_slot_makes_older_versions_old() {
     }
 }
 
-fn advance(epoch: u64, stage: u32) -> SystemCommand {
-    let (slot, epoch) = (SLOT_BALANCER.to_owned(), PolicyEpoch(epoch));
-    SystemCommand::AdvancePolicy(crate::Advance { slot, epoch, stage })
-}
-
 #[test]
-fn the_audit_has_what_was_done_and_denied_and_its_newest_thousand() {
+fn audit_log_keeps_newest_operations_and_denials() {
     let mut world = world();
     world.outcome(SystemCommand::SeedMembers([1, 2, 3].map(member).into()));
     world.outcome(SystemCommand::AdmitMember(member(4)));
@@ -191,11 +187,11 @@ fn the_audit_has_what_was_done_and_denied_and_its_newest_thousand() {
 }
 
 #[test]
-fn each_stage_that_a_policy_comes_to_is_in_the_audit_once() {
+fn each_rollout_stage_is_audited_once() {
     for (level, expected) in [
         (FEATURE_LEVEL_CAPABILITIES, &["apply policy"][..]),
         (
-            FEATURE_LEVEL_STAGES,
+            FEATURE_LEVEL_STAGE_AUDIT,
             &["(e1) in slot balancer: kept", "(e1) in slot balancer: activated", "apply policy"],
         ),
     ] {
@@ -216,7 +212,7 @@ fn each_stage_that_a_policy_comes_to_is_in_the_audit_once() {
 }
 
 #[test]
-fn before_every_member_knows_it_nothing_is_put_down() {
+fn nothing_is_audited_below_feature_level() {
     let mut world = World::new();
     world.outcome(SystemCommand::SeedMembers([1, 2, 3].map(member).into()));
     world.outcome(SystemCommand::AdmitMember(member(4)));

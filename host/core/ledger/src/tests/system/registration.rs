@@ -8,7 +8,7 @@ use quorate_types::{
 };
 
 use crate::feature_level::{FEATURE_LEVEL_LIBRARY, FEATURE_LEVEL_SLOTS};
-use crate::limits::Bounds;
+use crate::limits::Limits;
 use crate::tests::fixture::{N1, World, agent, complete, states, task};
 use crate::{
     Activate, AgentAdoption, ApplyError, Command, FEATURE_LEVEL_CAPABILITIES, Ledger, NodeDown,
@@ -22,7 +22,7 @@ fn down(node: NodeId, incarnation: Incarnation) -> SystemCommand {
 }
 
 #[test]
-fn each_start_of_a_node_is_a_new_life_and_a_repeat_is_not() {
+fn restart_increments_incarnation_but_duplicate_does_not() {
     let mut world = World::new();
     assert_eq!(world.start(N1, 70), Incarnation(1));
     assert_eq!(world.start(N1, 70), Incarnation(1), "proposed again");
@@ -33,16 +33,16 @@ fn each_start_of_a_node_is_a_new_life_and_a_repeat_is_not() {
 }
 
 #[test]
-fn a_dead_node_takes_its_agents_with_it_and_their_tasks_wait_again() {
+fn node_down_retires_agents_and_requeues_tasks() {
     let mut world = World::new();
     let (one, two) = (world.start(N1, 1), world.start(N2, 1));
     let dead = world.register(agent("a", N1, one, &[]));
     let also = world.register(agent("b", N1, one, &[]));
-    let lives = world.register(agent("c", N2, two, &[]));
+    let survivor = world.register(agent("c", N2, two, &[]));
     world.adopt();
-    let tasks = [dead, also, lives].map(|life| {
+    let tasks = [dead, also, survivor].map(|worker| {
         let id = world.submit(task(&[]));
-        world.assign(id, life);
+        world.assign(id, worker);
         id
     });
     let applied = world.apply(down(N1, one));
@@ -53,18 +53,18 @@ fn a_dead_node_takes_its_agents_with_it_and_their_tasks_wait_again() {
         }
     });
     assert_eq!(down_ids.collect::<Vec<_>>(), [dead.0, also.0]);
-    assert_eq!(world.ledger.agents().map(|agent| agent.id).collect::<Vec<_>>(), [lives.0]);
+    assert_eq!(world.ledger.agents().map(|agent| agent.id).collect::<Vec<_>>(), [survivor.0]);
     assert_eq!(world.pending_adoptions().len(), 1, "one entry per shard");
     let queued = TaskState::Queued;
     assert_eq!(states(&world.adopt()), [(tasks[0], queued), (tasks[1], queued)]);
-    assert_eq!(world.ledger.leases_count(lives.0), 1);
+    assert_eq!(world.ledger.leases_count(survivor.0), 1);
 
     let again = world.apply(down(N1, one));
     assert_eq!((again.outcome, again.events), (Outcome::Done, vec![]));
 }
 
 #[test]
-fn a_restart_retires_the_agents_of_the_life_before() {
+fn restart_retires_previous_agents() {
     let mut world = World::new();
     let first = world.start(N1, 1);
     let old = world.register(agent("a", N1, first, &[]));
@@ -84,31 +84,31 @@ fn a_restart_retires_the_agents_of_the_life_before() {
 }
 
 #[test]
-fn no_agent_begins_on_a_node_that_is_down_or_unknown() {
+fn agent_cannot_register_on_down_or_unknown_node() {
     let mut world = World::new();
     let unknown = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, Incarnation(1), &[])));
     assert!(matches!(unknown, Refusal::NotFound(_)), "{unknown}");
-    let life = world.start(N1, 1);
-    world.apply(down(N1, life));
-    let fenced = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, life, &[])));
+    let up = world.start(N1, 1);
+    world.apply(down(N1, up));
+    let fenced = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, up, &[])));
     assert!(matches!(fenced, Refusal::Conflict(_)), "{fenced}");
     let future = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, Incarnation(9), &[])));
     assert!(matches!(future, Refusal::Conflict(_)), "{future}");
 }
 
 #[test]
-fn an_agent_learns_something_else_and_keeps_what_it_has_in_hand() {
+fn capability_change_keeps_leases() {
     let mut world = World::new();
     let (id, incarnation) = world.with_agent(&["dig"]);
     let task = world.submit(task(&["dig"]));
     let token = world.assign(task, (id, incarnation));
     let can = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    let learn = |incarnation, names: &[&str]| {
+    let set = |incarnation, names: &[&str]| {
         let capabilities = can(names);
         SystemCommand::SetCapabilities(SetCapabilities { agent: id, incarnation, capabilities })
     };
     world.outcome(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
-    let events = world.apply(learn(incarnation, &["fill"])).events;
+    let events = world.apply(set(incarnation, &["fill"])).events;
     assert!(
         matches!(&events[..], [EventKind::AgentUp { agent, .. }] if *agent == id),
         "{events:?}"
@@ -120,15 +120,15 @@ fn an_agent_learns_something_else_and_keeps_what_it_has_in_hand() {
     assert_eq!(world.state(task), TaskState::Completed);
     let reason = "done".to_owned();
     world.apply(SystemCommand::RetireAgent(RetireAgent { agent: id, incarnation, reason }));
-    let over = world.refusal(learn(incarnation, &["dig"]));
+    let over = world.refusal(set(incarnation, &["dig"]));
     assert!(matches!(over, Refusal::Conflict(_)), "{over}");
 }
 
 #[test]
-fn of_too_many_agents_the_longest_retired_is_forgotten() {
-    let mut world = World::with(&Faults::none(), Bounds { agents_max: 2, ..Bounds::default() });
-    let life = world.start(N1, 1);
-    let named = |name: &str| agent(name, N1, life, &[]);
+fn longest_retired_agent_is_evicted_at_limit() {
+    let mut world = World::with(&Faults::none(), Limits { agents_max: 2, ..Limits::default() });
+    let up = world.start(N1, 1);
+    let named = |name: &str| agent(name, N1, up, &[]);
     let (a, b) = (world.register(named("a")), world.register(named("b")));
     world.adopt();
     let id = world.submit(task(&[]));
@@ -152,7 +152,7 @@ fn of_too_many_agents_the_longest_retired_is_forgotten() {
 }
 
 #[test]
-fn slots_are_bounded() {
+fn slot_count_is_limited() {
     let mut world = World::new();
     let policy = |slot: String| {
         SystemCommand::ActivatePolicy(Activate {
@@ -177,11 +177,11 @@ fn slots_are_bounded() {
 }
 
 #[test]
-fn agents_are_found_by_all_of_their_capabilities() {
+fn agents_are_matched_on_all_capabilities() {
     let mut world = World::new();
-    let life = world.start(N1, 1);
-    let both = world.register(agent("a", N1, life, &["rust", "index"]));
-    let one = world.register(agent("b", N1, life, &["index"]));
+    let up = world.start(N1, 1);
+    let both = world.register(agent("a", N1, up, &["rust", "index"]));
+    let one = world.register(agent("b", N1, up, &["index"]));
     let find = |world: &World, wanted: &[&str]| -> Vec<_> {
         let capabilities = wanted.iter().map(|name| (*name).to_owned()).collect();
         let filter = AgentFilter { namespace: None, capabilities };
@@ -199,7 +199,7 @@ fn agents_are_found_by_all_of_their_capabilities() {
 }
 
 #[test]
-fn the_feature_level_rises_only_and_stops_a_node_that_is_behind() {
+fn feature_level_only_rises_and_stops_older_binary() {
     let mut world = World::new();
     let known = world.ledger.feature_level();
     assert_eq!(world.outcome(SystemCommand::RaiseFeatureLevel(known)), Outcome::Done);
@@ -214,7 +214,7 @@ fn the_feature_level_rises_only_and_stops_a_node_that_is_behind() {
 }
 
 #[test]
-fn what_was_read_before_a_record_is_passed_over() {
+fn stale_adoption_is_ignored() {
     let mut world = World::new();
     let node = world.start(N1, 1);
     let (agent, first) = world.register(agent("worker", N1, node, &["x"]));
@@ -236,10 +236,10 @@ fn what_was_read_before_a_record_is_passed_over() {
 }
 
 #[test]
-fn a_node_with_another_number_of_shards_is_refused() {
+fn node_with_different_shard_count_is_rejected() {
     let mut world = World::new();
     world.start(N1, 1);
     let up = NodeUp { node: N2, name: "two".to_owned(), api: None, shards: 2, boot: 1 };
-    let refusal = world.refusal(SystemCommand::NodeUp(up));
-    assert!(refusal.to_string().contains("set `shards = 1`"), "{refusal}");
+    let error = world.refusal(SystemCommand::NodeUp(up));
+    assert!(error.to_string().contains("set `shards = 1`"), "{error}");
 }

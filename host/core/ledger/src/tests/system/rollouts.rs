@@ -27,7 +27,7 @@ fn offer(name: &str, shares_ppm: &[u32]) -> SystemCommand {
     SystemCommand::OfferPolicy(Offer { activate, plan, origin: None })
 }
 
-fn advance(epoch: u64, stage: u32) -> SystemCommand {
+pub(super) fn advance(epoch: u64, stage: u32) -> SystemCommand {
     let (slot, epoch) = (SLOT_BALANCER.to_owned(), PolicyEpoch(epoch));
     SystemCommand::AdvancePolicy(Advance { slot, epoch, stage })
 }
@@ -49,39 +49,39 @@ impl World {
         epoch
     }
 
-    fn course(&self) -> &Course {
-        self.ledger.course(SLOT_BALANCER).expect("something was offered")
+    fn history(&self) -> &Course {
+        self.ledger.course(SLOT_BALANCER).expect("a rollout history")
     }
 
-    fn turns(&self) -> Vec<(Turn, u64, String)> {
-        let steps = self.course().steps.iter();
+    fn steps(&self) -> Vec<(Turn, u64, String)> {
+        let steps = self.history().steps.iter();
         steps.map(|step| (step.turn, step.epoch.0, step.note.clone())).collect()
     }
 }
 
 #[test]
-fn a_version_goes_by_stages_into_its_slot_and_stays() {
+fn rollout_advances_through_stages_to_activation() {
     let mut world = world();
     assert_eq!(world.activate("old"), PolicyEpoch(1));
     assert_eq!(world.outcome(offer("new", &[0, 50_000])), Outcome::Offered(PolicyEpoch(2)));
     assert_eq!(world.in_slot(), ("old".to_owned(), 1), "the new version only shadows");
-    assert_eq!(world.pending_adoptions().len(), 1, "of the old one");
+    assert_eq!(world.pending_adoptions().len(), 1, "the old policy's adoption");
     world.adopt();
     world.wait(Duration::from_secs(1));
     assert_eq!(world.outcome(advance(2, 1)), Outcome::Done);
     let events = world.apply(advance(2, 2)).events;
-    let told = |event: &EventKind| matches!(event, EventKind::Policy { step, epoch: PolicyEpoch(2), .. } if step == "activated");
-    assert!(events.iter().any(told), "{events:?}");
+    let reported = |event: &EventKind| matches!(event, EventKind::Policy { step, epoch: PolicyEpoch(2), .. } if step == "activated");
+    assert!(events.iter().any(reported), "{events:?}");
     assert_eq!(world.in_slot(), ("new".to_owned(), 2), "under the epoch of its trial");
     assert_eq!(world.adopt().len(), 1);
     assert_eq!(world.outcome(advance(2, 1)), Outcome::Done, "a duplicate");
     world.outcome(advance(2, 3));
-    assert_eq!(world.course().rollout, None);
-    let turns = world.turns();
-    let told: Vec<_> =
-        turns.iter().map(|(turn, epoch, note)| (*turn, *epoch, note.as_str())).collect();
+    assert_eq!(world.history().rollout, None);
+    let steps = world.steps();
+    let reported: Vec<_> =
+        steps.iter().map(|(turn, epoch, note)| (*turn, *epoch, note.as_str())).collect();
     assert_eq!(
-        told,
+        reported,
         [
             (Turn::OnTrial, 2, "shadow"),
             (Turn::OnTrial, 2, "5%"),
@@ -90,16 +90,16 @@ fn a_version_goes_by_stages_into_its_slot_and_stays() {
         ]
     );
     let restored = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
-    assert_eq!(restored.expect("a valid snapshot").course(SLOT_BALANCER), Some(world.course()));
+    assert_eq!(restored.expect("a valid snapshot").course(SLOT_BALANCER), Some(world.history()));
 }
 
 #[test]
-fn what_is_taken_back_gives_its_epoch_to_nobody() {
+fn rolled_back_epoch_is_never_reused() {
     let mut world = world();
     world.activate("old");
     world.outcome(offer("bad", &[1_000_000]));
-    let refusal = world.refusal(offer("other", &[]));
-    assert!(matches!(&refusal, Refusal::Conflict(why) if why.contains("`bad` is on trial")));
+    let error = world.refusal(offer("other", &[]));
+    assert!(matches!(&error, Refusal::Conflict(why) if why.contains("`bad` is on trial")));
     assert!(matches!(world.refusal(revert(1, false)), Refusal::Conflict(_)), "wrong epoch");
     world.outcome(revert(2, true));
     assert_eq!(world.in_slot(), ("old".to_owned(), 1));
@@ -110,15 +110,15 @@ fn what_is_taken_back_gives_its_epoch_to_nobody() {
     assert_eq!(world.in_slot(), ("worse".to_owned(), 3));
     world.outcome(revert(3, true));
     assert_eq!(world.in_slot(), ("old".to_owned(), 4), "the same policy in another epoch");
-    let refusal = world.refusal(revert(4, false));
-    assert!(refusal.to_string().contains("slot `balancer` has no previous policy"));
-    let turns = world.turns();
-    assert_eq!(turns[1], (Turn::RolledBack, 2, "3 traps".to_owned()));
-    assert_eq!(turns.last(), Some(&(Turn::Activated, 4, "in the place of `worse`".to_owned())));
+    let error = world.refusal(revert(4, false));
+    assert!(error.to_string().contains("slot `balancer` has no previous policy"));
+    let steps = world.steps();
+    assert_eq!(steps[1], (Turn::RolledBack, 2, "3 traps".to_owned()));
+    assert_eq!(steps.last(), Some(&(Turn::Activated, 4, "in the place of `worse`".to_owned())));
 }
 
 #[test]
-fn the_first_policy_of_a_slot_goes_back_to_the_native_answer() {
+fn first_policy_rolls_back_to_native_default() {
     let mut world = world();
     world.outcome(offer("first", &[]));
     let component = Digest::of(b"first");
@@ -130,15 +130,15 @@ fn the_first_policy_of_a_slot_goes_back_to_the_native_answer() {
 }
 
 #[test]
-fn who_offers_again_is_told_the_same_and_what_is_new_is_not_gone_back_to() {
+fn offer_is_idempotent_and_rollback_skips_unproven_version() {
     let mut world = world();
     world.activate("good");
-    for _said in 0..2 {
+    for _attempt in 0..2 {
         assert_eq!(world.outcome(offer("new", &[0])), Outcome::Offered(PolicyEpoch(2)));
     }
     world.outcome(advance(2, 1));
-    let refusal = world.refusal(offer("newer", &[0]));
-    assert!(matches!(&refusal, Refusal::Conflict(why) if why.contains("still soaking")));
+    let error = world.refusal(offer("newer", &[0]));
+    assert!(matches!(&error, Refusal::Conflict(why) if why.contains("still soaking")));
     // An immediate activation is allowed, and its rollback restores the last proven version.
     world.outcome(offer("newer", &[]));
     world.outcome(revert(3, true));
@@ -146,17 +146,17 @@ fn who_offers_again_is_told_the_same_and_what_is_new_is_not_gone_back_to() {
 }
 
 #[test]
-fn a_history_keeps_its_newest_lines() {
+fn history_keeps_newest_entries() {
     let mut world = world();
     for round in 0..100 {
         world.outcome(offer(&format!("policy-{}", round % 2), &[]));
     }
-    let turns = world.turns();
-    assert_eq!((turns.len(), turns.last().map(|turn| turn.1)), (64, Some(100)));
+    let steps = world.steps();
+    assert_eq!((steps.len(), steps.last().map(|turn| turn.1)), (64, Some(100)));
 }
 
 #[test]
-fn who_was_taken_back_stays_known_for_longer_than_other_lines() {
+fn rollbacks_stay_in_history_longer() {
     for (level, known) in [(FEATURE_LEVEL_ROLLOUTS, 0), (FEATURE_LEVEL_CAPABILITIES, 3)] {
         let mut world = World::new();
         world.outcome(SystemCommand::RaiseFeatureLevel(level));
@@ -168,14 +168,14 @@ fn who_was_taken_back_stays_known_for_longer_than_other_lines() {
         for round in 0..100 {
             world.outcome(offer(&format!("policy-{}", round % 2), &[]));
         }
-        let turns = world.turns();
-        let falls = turns.iter().filter(|(turn, ..)| *turn == Turn::RolledBack).count();
-        assert_eq!((turns.len(), falls), (64, known), "at level {level}");
+        let steps = world.steps();
+        let rollbacks = steps.iter().filter(|(turn, ..)| *turn == Turn::RolledBack).count();
+        assert_eq!((steps.len(), rollbacks), (64, known), "at level {level}");
     }
 }
 
 #[test]
-fn a_plan_that_cannot_be_is_refused() {
+fn invalid_plan_is_rejected() {
     let mut world = world();
     for shares in [&[1_000_001][..], &[0; 17]] {
         assert!(matches!(world.refusal(offer("new", shares)), Refusal::Invalid(_)));
