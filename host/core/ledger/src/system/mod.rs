@@ -15,6 +15,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use quorate_types::plugin::LibraryChange;
 use quorate_types::rollout::Plan;
 use quorate_types::{
     AgentId, AgentSpec, Digest, EventKind, GroupId, Incarnation, Index, NodeId, PolicyEpoch,
@@ -22,7 +23,7 @@ use quorate_types::{
 };
 
 use self::members::Roster;
-use self::plugin_registry::{Item, ItemKey, audit_note};
+use self::plugin_registry::{Item, ItemKey};
 use self::rollout::Course;
 use crate::command::{Activate, AuditNote, Offer, SystemCommand};
 use crate::entry::ApplyAt;
@@ -234,6 +235,57 @@ impl System {
         self.counters.feature_level = level;
         Ok(Outcome::Done)
     }
+}
+
+/// Returns the audit entry for a command that changes the cluster's configuration or plugins.
+/// Commands that nodes issue on their own produce events instead.
+fn audit_note(command: &SystemCommand) -> Option<AuditNote> {
+    let (act, subject) = match command {
+        SystemCommand::OfferPolicy(offer) => {
+            let policy = &offer.activate;
+            let digest = policy.digest.short();
+            ("apply policy", format!("{} ({digest}) to slot {}", policy.name, policy.slot))
+        }
+        SystemCommand::ActivatePolicy(policy) => {
+            let digest = policy.digest.short();
+            ("activate policy", format!("{} ({digest}) in slot {}", policy.name, policy.slot))
+        }
+        SystemCommand::RevertPolicy(revert) => {
+            let subject =
+                format!("epoch {} of slot {}: {}", revert.epoch, revert.slot, revert.reason);
+            ("take policy back", subject)
+        }
+        SystemCommand::ChangeLibrary(LibraryChange::Trust(publisher)) => {
+            ("trust publisher", format!("{} ({})", publisher.name, publisher.key))
+        }
+        SystemCommand::ChangeLibrary(LibraryChange::Distrust(key)) => {
+            ("distrust publisher", key.to_string())
+        }
+        SystemCommand::ChangeLibrary(LibraryChange::Add(release)) => {
+            ("add plugin", format!("{}@{}", release.name, release.version))
+        }
+        SystemCommand::ChangeLibrary(LibraryChange::Remove(name, version)) => {
+            ("remove plugin", format!("{name}@{version}"))
+        }
+        SystemCommand::ChangeLibrary(LibraryChange::Heed(decision)) => {
+            ("follow decision", council::describe(decision))
+        }
+        SystemCommand::AdmitMember(member) => {
+            ("admit member", format!("{} ({}) at {}", member.id, member.name, member.address))
+        }
+        SystemCommand::RemoveMember(node) => ("remove member", node.to_string()),
+        SystemCommand::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
+        SystemCommand::NodeUp(_)
+        | SystemCommand::NodeDown(_)
+        | SystemCommand::RegisterAgent(_)
+        | SystemCommand::RetireAgent(_)
+        | SystemCommand::SetCapabilities(_)
+        | SystemCommand::SeedMembers(_)
+        | SystemCommand::ReserveVoters(_)
+        | SystemCommand::AdvancePolicy(_)
+        | SystemCommand::Note(_) => return None,
+    };
+    Some(AuditNote { act: act.to_owned(), subject, denied: None })
 }
 
 fn name_of(agent: &Agent) -> (String, String) {

@@ -17,8 +17,8 @@ use quorate_types::plugin::{
 use quorate_types::text::printable;
 use quorate_types::{Digest, Index, Refusal, cbor};
 
-use super::{System, council};
-use crate::command::{AuditNote, SystemCommand};
+use super::System;
+use crate::command::AuditNote;
 use crate::entry::ApplyAt;
 use crate::feature_level::FEATURE_LEVEL_CAPABILITIES;
 use crate::limits::{check_name, clip};
@@ -288,55 +288,4 @@ impl System {
 
 fn as_release(item: &Item) -> Option<&Release> {
     if let Item::Release(release) = item { Some(release) } else { None }
-}
-
-/// Returns the audit entry for a command that changes the cluster's configuration or plugins.
-/// Commands that nodes issue on their own produce events instead.
-pub(crate) fn audit_note(command: &SystemCommand) -> Option<AuditNote> {
-    let (act, subject) = match command {
-        SystemCommand::OfferPolicy(offer) => {
-            let policy = &offer.activate;
-            let digest = policy.digest.short();
-            ("apply policy", format!("{} ({digest}) to slot {}", policy.name, policy.slot))
-        }
-        SystemCommand::ActivatePolicy(policy) => {
-            let digest = policy.digest.short();
-            ("activate policy", format!("{} ({digest}) in slot {}", policy.name, policy.slot))
-        }
-        SystemCommand::RevertPolicy(revert) => {
-            let subject =
-                format!("epoch {} of slot {}: {}", revert.epoch, revert.slot, revert.reason);
-            ("take policy back", subject)
-        }
-        SystemCommand::ChangeLibrary(LibraryChange::Trust(publisher)) => {
-            ("trust publisher", format!("{} ({})", publisher.name, publisher.key))
-        }
-        SystemCommand::ChangeLibrary(LibraryChange::Distrust(key)) => {
-            ("distrust publisher", key.to_string())
-        }
-        SystemCommand::ChangeLibrary(LibraryChange::Add(release)) => {
-            ("add plugin", format!("{}@{}", release.name, release.version))
-        }
-        SystemCommand::ChangeLibrary(LibraryChange::Remove(name, version)) => {
-            ("remove plugin", format!("{name}@{version}"))
-        }
-        SystemCommand::ChangeLibrary(LibraryChange::Heed(decision)) => {
-            ("follow decision", council::describe(decision))
-        }
-        SystemCommand::AdmitMember(member) => {
-            ("admit member", format!("{} ({}) at {}", member.id, member.name, member.address))
-        }
-        SystemCommand::RemoveMember(node) => ("remove member", node.to_string()),
-        SystemCommand::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
-        SystemCommand::NodeUp(_)
-        | SystemCommand::NodeDown(_)
-        | SystemCommand::RegisterAgent(_)
-        | SystemCommand::RetireAgent(_)
-        | SystemCommand::SetCapabilities(_)
-        | SystemCommand::SeedMembers(_)
-        | SystemCommand::ReserveVoters(_)
-        | SystemCommand::AdvancePolicy(_)
-        | SystemCommand::Note(_) => return None,
-    };
-    Some(AuditNote { act: act.to_owned(), subject, denied: None })
 }
