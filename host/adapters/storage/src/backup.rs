@@ -1,7 +1,7 @@
-//! A backup: every group's whole state at one moment, and the blobs that records
-//! refer to, as one stream of bytes that is whole or refused.
+//! The backup format: the state of every group at one moment, and the blobs that it refers to, as
+//! one byte stream. A reader rejects a stream that is incomplete or corrupt.
 //!
-//! `quorback`, the format (u32), then frames, all little-endian:
+//! The stream is the magic `quorback`, the format version (u32), then frames, all little-endian:
 //!
 //! | bytes | field |
 //! |---|---|
@@ -10,12 +10,11 @@
 //! | … | payload |
 //! | 4 | CRC-32 of the frame's number (u64), kind, length and payload |
 //!
-//! In this order: one *head* (CBOR: whose it is), each group as one *group* (CBOR:
-//! which, and at which place in its log) and *parts* of its snapshot, each blob as
-//! one *blob* (CBOR) and *parts*, an *absent* for each blob that no node had, and
-//! one *end*: the counts, and the SHA-256 of every byte before it. Nothing follows.
-//! A file that was cut has no end, one that was put together from two has frames
-//! under wrong numbers.
+//! Frames come in this order: one *header* (CBOR: the origin); for each group, one *group* (CBOR:
+//! its ID and log position) and the *parts* of its snapshot; for each blob, one *blob* (CBOR) and
+//! its *parts*; one *absent* for each blob that no node had; and one *end*, with the counts and the
+//! SHA-256 of every byte before it. Nothing follows the end. A truncated file has no end frame, and
+//! a file spliced from two backups has frames with the wrong numbers.
 
 mod read;
 mod write;
@@ -29,17 +28,16 @@ use serde::{Deserialize, Serialize};
 pub use read::{BackupItem, BackupReader};
 pub use write::BackupWriter;
 
-/// The format that this program writes and reads.
+/// The backup format version that this binary writes and reads.
 pub const BACKUP_FORMAT: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"quorback";
-/// A payload: a part of a snapshot or of a blob.
+/// Size limit of a frame's payload. Snapshots and blobs are split into parts of this size.
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-/// A head and the checksum around a payload.
 const FRAME_HEAD_BYTES: usize = 5;
 const SUM_BYTES: usize = 4;
 
-/// Kinds of frames. A number is never given again.
+/// Frame kinds. Their numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Head,
@@ -69,39 +67,39 @@ impl Kind {
     }
 }
 
-/// Whose backup it is.
+/// The origin of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupHead {
     /// The cluster's id.
     pub cluster: String,
-    /// Which life of the cluster.
+    /// The cluster generation.
     pub era: Era,
-    /// How many shards share its tasks and keys.
+    /// The number of shards.
     pub shards: u16,
     /// The feature level that the cluster had agreed on.
     pub feature_level: u32,
-    /// Which node gave it.
+    /// The node that took the backup.
     pub node: NodeId,
-    /// That node's wall time.
+    /// That node's wall-clock time.
     pub taken: Time,
-    /// Whether blobs are in it.
+    /// Whether the backup includes blobs.
     pub blobs: bool,
 }
 
-/// A group in a backup.
+/// Metadata of one group's snapshot in a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupGroup {
-    /// Which.
+    /// The group's ID.
     pub group: GroupId,
-    /// The last entry in it.
+    /// Index of the last entry in the snapshot.
     pub index: Index,
     /// That entry's term.
     pub term: Term,
     /// The digest of its state.
     pub digest: Digest,
-    /// Its snapshot, bytes.
+    /// Size of the snapshot in bytes.
     pub bytes: u64,
 }
 
@@ -112,58 +110,54 @@ struct Blob {
     bytes: u64,
 }
 
-/// What a whole backup held.
+/// Totals of a complete backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupTotals {
-    /// Groups.
+    /// Number of groups.
     pub groups: u32,
-    /// Blobs.
+    /// Number of blobs.
     pub blobs: u64,
-    /// Blobs that records refer to and that no node had.
+    /// Number of referenced blobs that no node had.
     pub absent: u64,
-    /// The SHA-256 of every byte before the last frame: the backup's own name.
+    /// The SHA-256 of every byte before the end frame, which identifies the backup.
     pub digest: Digest,
 }
 
-/// Why a backup cannot be read.
+/// An error from reading a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The file cannot be read.
-    #[error("the backup cannot be read")]
+    /// Reading the file failed.
+    #[error("could not read the backup")]
     Io(#[from] std::io::Error),
-    /// Something else.
-    #[error("this is no backup of quorate's")]
+    /// The file does not start with the backup magic.
+    #[error("not a Quorate backup; check the file path")]
     Strange,
-    /// Another format.
-    #[error(
-        "the backup has format {found} and this program reads {known}; use the one that wrote it"
-    )]
+    /// The format version is not supported.
+    #[error("unsupported backup format {found} (expected {known}); use the release that wrote it")]
     Format {
-        /// Its format.
+        /// The file's version.
         found: u32,
-        /// Ours.
+        /// The supported version.
         known: u32,
     },
-    /// It ends before its end.
-    #[error(
-        "the backup was cut: it ends at byte {at}, before its last frame; take or copy it anew"
-    )]
+    /// The file ends before its end frame.
+    #[error("the backup is truncated at byte {at}; copy it again or take a new backup")]
     Cut {
-        /// Where, bytes.
+        /// Byte offset of the incomplete read.
         at: u64,
     },
-    /// Something in it is not what was written.
-    #[error("the backup is damaged at byte {at}: {reason}; take or copy it anew")]
+    /// The content failed verification.
+    #[error("the backup is corrupt at byte {at}: {reason}; copy it again or take a new backup")]
     Damaged {
-        /// Where, bytes.
+        /// Byte offset at which the error was detected.
         at: u64,
-        /// In what way.
+        /// The check that failed.
         reason: String,
     },
 }
 
-/// The checksum of a frame with this number.
+/// Computes the checksum of the frame with sequence number `number`.
 fn sum_of(number: u64, head: &[u8], payload: &[u8]) -> u32 {
     let mut sum = crc32fast::Hasher::new();
     sum.update(&number.to_le_bytes());

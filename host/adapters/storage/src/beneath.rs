@@ -1,10 +1,10 @@
-//! A folder of a disk as a disk.
+//! A `Disk` adapter that is rooted at a subdirectory of another disk.
 
 use std::io;
 
 use quorate_types::{Disk, Open};
 
-/// All paths lie in one folder.
+/// A disk that prefixes every path with `folder`.
 #[derive(Clone)]
 pub(crate) struct Beneath<D> {
     disk: D,

@@ -1,9 +1,9 @@
-//! Blobs: content by its SHA-256, in `blobs/ab/abcd…` (64 hexadecimal digits).
+//! A content-addressed blob store. A blob's path is its SHA-256 in hex: `blobs/ab/abcd…` (64
+//! digits).
 //!
-//! `put` returns when content and name are durable. `get` reads the content
-//! through the digest again, so that rot is found by whoever asks and never
-//! passed on; the cure is another `put`, from a peer that has it. `part` reads a
-//! piece and cannot know: whoever puts pieces together verifies the whole.
+//! `put` returns once the content and its directory entry are durable. `get` verifies the digest,
+//! so bit rot is detected on read and never served; another `put`, with a peer's copy, repairs it.
+//! `part` reads a range without verification, so the caller must verify the reassembled blob.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,35 +20,35 @@ use crate::durable::{PIECE_BYTES, make_dir, open_if_there, write_whole};
 
 const DIR: &str = "blobs";
 const TEMPORARY: &str = "blobs/tmp";
-/// A twentieth of the disk is left to the log, and no more than this, bytes.
+/// Blob writes leave 5 % of the disk free for the log, up to this many bytes.
 const RESERVED_MAX: u64 = 1 << 30;
 
-/// Why a blob cannot be kept or read.
+/// An error from storing or reading a blob.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// Larger than any blob may be.
-    #[error("a blob of {got} bytes where at most {limit} are allowed")]
+    /// The blob exceeds the size limit.
+    #[error("the blob has {got} bytes and the limit is {limit}; split it into smaller blobs")]
     TooLarge {
         /// Bytes given.
         got: u64,
         /// Bytes allowed.
         limit: u64,
     },
-    /// The content is not what its name says.
-    #[error("blob {wanted} has content of digest {found}")]
+    /// The content does not match its digest.
+    #[error("blob digest mismatch: expected {wanted}, found {found}; upload the blob again")]
     Mismatch {
-        /// The name.
+        /// The expected digest.
         wanted: Digest,
-        /// The content's own.
+        /// The digest of the content.
         found: Digest,
     },
 }
 
 impl BlobError {
-    /// Whether there was no space. Nothing was kept, and the same may work later.
+    /// Whether the disk was full. Nothing was stored, and a retry may succeed.
     pub fn is_full(&self) -> bool {
         match self {
             Self::Disk(error) => error.is_full(),
@@ -61,13 +61,13 @@ impl BlobError {
 struct Shared {
     /// Numbers temporary files, so that two writers never share one.
     writes: AtomicU64,
-    /// Folders whose names are known to be durable; at most 256.
+    /// Directories whose entries are known to be durable; at most 256.
     folders: Mutex<BTreeSet<String>>,
-    /// What is being written and may not be on the disk yet, bytes.
+    /// Bytes of in-flight writes, which the disk may not count as used yet.
     coming: AtomicU64,
 }
 
-/// Space that is spoken for, until this is dropped.
+/// A reservation of disk space, released on drop.
 struct Room<'a> {
     coming: &'a AtomicU64,
     bytes: u64,
@@ -79,7 +79,7 @@ impl Drop for Room<'_> {
     }
 }
 
-/// Content by its digest. Clones share it.
+/// A handle to the blob store. Clones share its state.
 #[derive(Clone, Debug)]
 pub struct Blobs<D> {
     disk: D,
@@ -87,7 +87,7 @@ pub struct Blobs<D> {
 }
 
 impl<D: Disk> Blobs<D> {
-    /// Blobs in `blobs/`; removes what unfinished writes left.
+    /// Opens the store in `blobs/` and removes the temporary files of unfinished writes.
     pub async fn open(disk: D) -> Result<Self, BlobError> {
         make_dir(&disk, "", DIR).await?;
         make_dir(&disk, DIR, TEMPORARY).await?;
@@ -98,13 +98,13 @@ impl<D: Disk> Blobs<D> {
         Ok(Self { disk, shared: Arc::default() })
     }
 
-    /// Blobs as they lie there; nothing is made or removed.
+    /// Opens the store for inspection, without creating or removing anything.
     pub fn as_they_lie(disk: D) -> Self {
         Self { disk, shared: Arc::default() }
     }
 
-    /// Keeps content under its digest, durable when this returns. What is there already and sound
-    /// stays; what is there and damaged is replaced.
+    /// Stores `content` durably under `digest`. Keeps a valid existing copy and replaces a corrupt
+    /// one.
     pub async fn put(&self, digest: Digest, content: Bytes) -> Result<(), BlobError> {
         let got = u64::try_from(content.len()).unwrap_or(u64::MAX);
         if got > BLOB_BYTES_MAX {
@@ -117,8 +117,8 @@ impl<D: Disk> Blobs<D> {
         let (dir, name) = place_of(&digest);
         self.make_folder(&dir).await?;
         match self.get(digest).await {
-            // Content is durable before it has its name; the name may be younger than the last sync,
-            // where a process died between the two.
+            // Content is synced before its rename, but a process may have died before it synced the
+            // directory.
             Ok(Some(_)) => {
                 return Ok(self.disk.sync_dir(&dir).await.map_err(failed("sync", &dir))?);
             }
@@ -131,23 +131,23 @@ impl<D: Disk> Blobs<D> {
         Ok(write_whole(&self.disk, &temporary, (&dir, &name), [content]).await?)
     }
 
-    /// Whether an agent may write so many bytes: agents stop while there is still room for whoever puts a
-    /// better one in their place.
+    /// Checks that an agent may write `bytes` more. Agents are stopped early, so that an operator
+    /// still has space to deploy a replacement.
     ///
     /// # Errors
-    /// [`BlobError::is_full`] where they may not.
+    /// An error for which [`BlobError::is_full`] is true, if there is too little space.
     pub async fn check_room_for_agents(&self, bytes: u64) -> Result<(), BlobError> {
         self.leave_room(bytes, 2).await.map(drop)
     }
 
-    /// Refuses what would take the space that the log needs to go on: whoever may write blobs could end
-    /// all writes. Of such reserves so many are left.
+    /// Reserves `bytes` unless that would leave less than `reserves` times the log's reserve free.
+    /// Otherwise any client that may write blobs could block all writes.
     async fn leave_room(&self, bytes: u64, reserves: u64) -> Result<Room<'_>, BlobError> {
         let coming = &self.shared.coming;
-        // Counted before the disk is asked: of several that come at once each sees the others.
+        // Count the bytes before querying the disk, so that concurrent writers see each other.
         let all_coming = bytes + coming.fetch_add(bytes, Ordering::Relaxed);
         let room = Room { coming, bytes };
-        let space = self.disk.space().await.map_err(failed("ask for the space of", DIR))?;
+        let space = self.disk.space().await.map_err(failed("query the free space of", DIR))?;
         match space {
             Some([free, all]) if free < all_coming + reserves * (all / 20).min(RESERVED_MAX) => {
                 Err(failed("write", DIR)(io::ErrorKind::StorageFull.into()).into())
@@ -156,7 +156,7 @@ impl<D: Disk> Blobs<D> {
         }
     }
 
-    /// The content, verified, or none.
+    /// Reads and verifies a blob. Returns `None` if it is absent.
     pub async fn get(&self, digest: Digest) -> Result<Option<Bytes>, BlobError> {
         let (dir, name) = place_of(&digest);
         let path = format!("{dir}/{name}");
@@ -185,7 +185,8 @@ impl<D: Disk> Blobs<D> {
         Ok(Some(content.freeze()))
     }
 
-    /// At most `bytes_max` bytes from `offset` on, and the whole length, or none. Not verified.
+    /// Returns the blob's total length and up to `bytes_max` unverified bytes from `offset`, or
+    /// `None` if it is absent.
     pub async fn part(
         &self,
         digest: Digest,
@@ -202,13 +203,13 @@ impl<D: Disk> Blobs<D> {
         Ok(Some((total, bytes)))
     }
 
-    /// Whether it is here, without reading it.
+    /// Whether the blob exists. Does not read its content.
     pub async fn has(&self, digest: Digest) -> Result<bool, BlobError> {
         let (dir, name) = place_of(&digest);
         Ok(open_if_there(&self.disk, &format!("{dir}/{name}")).await?.is_some())
     }
 
-    /// Every digest that is here, sorted.
+    /// Lists all stored digests, sorted.
     pub async fn list(&self) -> Result<Vec<Digest>, BlobError> {
         let mut digests = Vec::new();
         for first in 0..=u8::MAX {
@@ -217,14 +218,14 @@ impl<D: Disk> Blobs<D> {
         Ok(digests)
     }
 
-    /// Every digest that is here and begins with this byte, sorted.
+    /// Lists the stored digests whose first byte is `first`, sorted.
     pub async fn list_folder(&self, first: u8) -> Result<Vec<Digest>, BlobError> {
         let dir = format!("{DIR}/{first:02x}");
         let names = self.disk.list(&dir).await.map_err(failed("list", &dir))?;
         Ok(names.iter().filter_map(|name| name.parse::<Digest>().ok()).collect())
     }
 
-    /// Forgets it; whether it was here. Durable when this returns.
+    /// Removes a blob durably. Returns whether it existed.
     pub async fn remove(&self, digest: Digest) -> Result<bool, BlobError> {
         let (dir, name) = place_of(&digest);
         let path = format!("{dir}/{name}");
@@ -248,7 +249,7 @@ impl<D: Disk> Blobs<D> {
     }
 }
 
-/// A blob's folder and name.
+/// Returns a blob's directory and file name.
 fn place_of(digest: &Digest) -> (String, String) {
     (format!("{DIR}/{:02x}", digest.0[0]), digest.to_string())
 }
@@ -270,24 +271,24 @@ mod tests {
     }
 
     #[test]
-    fn what_was_put_survives_a_crash_and_what_was_removed_does_not_come_back() {
+    fn put_and_remove_survive_crash() {
         sim(async {
             let disk = MemoryDisk::new();
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
             let ((kept, text), (gone, other)) = (content("keep"), content("go"));
-            blobs.put(kept, text.clone()).await.expect("kept");
-            blobs.put(gone, other).await.expect("kept");
+            blobs.put(kept, text.clone()).await.expect("stored");
+            blobs.put(gone, other).await.expect("stored");
             assert!(blobs.remove(gone).await.expect("removed"));
             let blobs = Blobs::open(disk.crash()).await.expect("opens");
-            assert_eq!(blobs.get(kept).await.expect("sound"), Some(text));
+            assert_eq!(blobs.get(kept).await.expect("valid"), Some(text));
             assert_eq!(blobs.list().await.expect("listed"), [kept]);
-            assert!(blobs.has(kept).await.expect("asked"));
-            assert!(!blobs.remove(gone).await.expect("asked"), "it is not here");
+            assert!(blobs.has(kept).await.expect("readable"));
+            assert!(!blobs.remove(gone).await.expect("readable"), "already removed");
         });
     }
 
     #[test]
-    fn a_blob_found_without_a_durable_name_gets_one_before_it_is_acknowledged() {
+    fn put_syncs_directory_of_existing_blob() {
         sim(async {
             let disk = MemoryDisk::new();
             let (digest, text) = content("renamed, and then the process died");
@@ -297,77 +298,80 @@ mod tests {
             disk.rename("blobs/tmp/0", &format!("{dir}/{name}")).await.expect("renamed");
             let disk = disk.kill();
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
-            blobs.put(digest, text.clone()).await.expect("kept");
+            blobs.put(digest, text.clone()).await.expect("stored");
             let blobs = Blobs::open(disk.crash()).await.expect("opens");
-            assert_eq!(blobs.get(digest).await.expect("sound"), Some(text));
+            assert_eq!(blobs.get(digest).await.expect("valid"), Some(text));
         });
     }
 
     #[test]
-    fn pieces_make_the_whole() {
+    fn blobs_round_trip_across_chunk_boundaries() {
         sim(async {
             let blobs = Blobs::open(MemoryDisk::new()).await.expect("opens");
             for bytes in [0, PIECE_BYTES - 1, PIECE_BYTES, 2 * PIECE_BYTES + 3] {
                 let whole = Bytes::from(vec![7; bytes]);
                 let digest = Digest::of(&whole);
-                blobs.put(digest, whole.clone()).await.expect("kept");
-                assert_eq!(blobs.get(digest).await.expect("sound"), Some(whole.clone()), "{bytes}");
-                let total = u64::try_from(bytes).expect("small");
+                blobs.put(digest, whole.clone()).await.expect("stored");
+                assert_eq!(blobs.get(digest).await.expect("valid"), Some(whole.clone()), "{bytes}");
+                let total = u64::try_from(bytes).expect("fits");
                 let from = total.saturating_sub(2);
-                let part = blobs.part(digest, from, 5).await.expect("readable").expect("here");
+                let part = blobs.part(digest, from, 5).await.expect("readable").expect("exists");
                 assert_eq!(part, (total, whole.slice(bytes.saturating_sub(2)..)), "{bytes}");
             }
-            assert_eq!(blobs.part(Digest::of(b"none"), 0, 5).await.expect("asked"), None);
+            assert_eq!(blobs.part(Digest::of(b"none"), 0, 5).await.expect("readable"), None);
         });
     }
 
     #[test]
-    fn content_under_a_wrong_name_is_refused() {
+    fn put_rejects_digest_mismatch() {
         sim(async {
             let blobs = Blobs::open(MemoryDisk::new()).await.expect("opens");
             let ((name, _), (_, other)) = (content("one"), content("two"));
             let refused = blobs.put(name, other).await;
             assert!(matches!(refused, Err(BlobError::Mismatch { wanted, .. }) if wanted == name));
-            assert!(!blobs.has(name).await.expect("asked"));
+            assert!(!blobs.has(name).await.expect("readable"));
         });
     }
 
     #[test]
-    fn blobs_leave_the_log_a_twentieth_of_the_disk() {
+    fn blobs_reserve_five_percent_of_disk_for_log() {
         sim(async {
             let disk = MemoryDisk::new();
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
             disk.fill_after(1_000);
             let (first, second) = (Bytes::from(vec![1; 900]), Bytes::from(vec![2; 51]));
-            blobs.check_room_for_agents(900).await.expect("there is room for all");
-            blobs.put(Digest::of(&first), first.clone()).await.expect("kept");
-            let full =
-                blobs.put(Digest::of(&second), second.clone()).await.expect_err("50 are left over");
+            blobs.check_room_for_agents(900).await.expect("enough space");
+            blobs.put(Digest::of(&first), first.clone()).await.expect("stored");
+            let full = blobs
+                .put(Digest::of(&second), second.clone())
+                .await
+                .expect_err("50 bytes are reserved");
             assert!(full.is_full(), "{full}");
-            blobs.put(Digest::of(&first), first).await.expect("it is here already");
-            let agent = blobs.check_room_for_agents(1).await.expect_err("agents leave 100");
+            blobs.put(Digest::of(&first), first).await.expect("already stored");
+            let agent =
+                blobs.check_room_for_agents(1).await.expect_err("agents leave 100 bytes free");
             assert!(agent.is_full(), "{agent}");
-            blobs.put(Digest::of(&second[1..]), second.slice(1..)).await.expect("it fits");
+            blobs.put(Digest::of(&second[1..]), second.slice(1..)).await.expect("fits");
         });
     }
 
     #[test]
-    fn rot_is_found_on_read_and_cured_by_another_put() {
+    fn corrupt_blob_is_detected_and_repaired_by_put() {
         sim(async {
             let disk = MemoryDisk::new();
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
             let (digest, text) = content("some content");
-            blobs.put(digest, text.clone()).await.expect("kept");
+            blobs.put(digest, text.clone()).await.expect("stored");
             let (dir, name) = place_of(&digest);
             assert!(disk.tamper(&format!("{dir}/{name}"), |bytes| bytes[3] ^= 1));
             assert!(matches!(blobs.get(digest).await, Err(BlobError::Mismatch { .. })));
-            blobs.put(digest, text.clone()).await.expect("cured");
-            assert_eq!(blobs.get(digest).await.expect("sound"), Some(text));
+            blobs.put(digest, text.clone()).await.expect("repaired");
+            assert_eq!(blobs.get(digest).await.expect("valid"), Some(text));
         });
     }
 
     #[test]
-    fn a_full_disk_is_an_error_and_leaves_nothing() {
+    fn put_on_full_disk_leaves_no_files() {
         sim(async {
             let disk = MemoryDisk::new();
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
@@ -376,20 +380,20 @@ mod tests {
             let refused = blobs.put(digest, text.clone()).await;
             assert!(refused.is_err_and(|error| error.is_full()));
             assert!(disk.paths().is_empty(), "{:?}", disk.paths());
-            assert!(!blobs.has(digest).await.expect("asked"));
+            assert!(!blobs.has(digest).await.expect("readable"));
             disk.free_up();
-            blobs.put(digest, text.clone()).await.expect("there is space again");
-            assert_eq!(blobs.get(digest).await.expect("sound"), Some(text));
+            blobs.put(digest, text.clone()).await.expect("space was freed");
+            assert_eq!(blobs.get(digest).await.expect("valid"), Some(text));
         });
     }
 
     #[test]
-    fn what_comes_at_once_leaves_room_together() {
+    fn concurrent_reservations_add_up() {
         sim(async {
             let disk = MemoryDisk::new();
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
             disk.fill_after(1_000);
-            let first = blobs.leave_room(600, 1).await.expect("there is room");
+            let first = blobs.leave_room(600, 1).await.expect("enough space");
             assert!(blobs.leave_room(600, 1).await.is_err_and(|error| error.is_full()));
             drop(first);
             assert!(blobs.leave_room(600, 1).await.is_ok());

@@ -1,12 +1,12 @@
-//! Whose directory this is. The file `identity` binds (cluster, node, peer,
-//! directory) and carries the format number of the whole directory, so that one
-//! of another node, cluster or format is refused by name and never written to:
-//! a node that spoke from another's log would break the promises of both.
+//! The identity of a data directory. The file `identity` binds the cluster, node, peer and
+//! directory IDs, and holds the format version of the whole directory. A directory of another node,
+//! cluster or format is rejected with an error that names the mismatch, and is never written to: a
+//! node that used another node's log would break the Raft guarantees of both.
 //!
-//! The file is text, one `name value` a line in this order: `format`, `cluster`,
-//! `node`, `peer`, `directory` (32 hexadecimal digits), `era` where it is not the
-//! first (`-` until a node that joins has learned it) and `checksum`, the CRC-32 of
-//! all lines above it. People may read it and must not edit it.
+//! The file is text, with one `name value` per line in this order: `format`, `cluster`, `node`,
+//! `peer`, `directory` (32 hexadecimal digits), `era` (the cluster generation; omitted for the
+//! first, and `-` until a joining node has learned it) and `checksum`, the CRC-32 of all lines
+//! above it. Operators may read the file but must not edit it.
 
 use std::fmt;
 
@@ -16,28 +16,27 @@ use serde::{Deserialize, Serialize};
 use crate::disk_error::{DiskError, failed};
 use crate::durable::{checked, open_if_there, with_checksum, write_whole};
 
-/// The format of a data directory that this program reads and writes.
+/// The data directory format version that this binary reads and writes.
 pub const FORMAT: u32 = 2;
 
 const FILE: &str = "identity";
 const TEMPORARY: &str = "identity.tmp";
-/// Five short lines; a cluster id and a peer id are some tens of bytes each.
+/// Ample for the file's few short lines: cluster and peer IDs are tens of bytes each.
 const FILE_BYTES_MAX: usize = 4096;
-/// What is done with a directory that this program cannot repair and a node that must not vote
-/// from it. One wording, wherever it is met.
-pub const JOIN_ANEW: &str = "copy the data directory aside and let the node join anew with an empty \
-                             one: give it an id that was never used, `joins = true` under [node], and \
-                             a key and a port that no member has, and start it. Then, at any other \
-                             node: `quorate cluster member replace OLD NEW@ADDRESS --peer PEER` (PEER \
-                             is what `quorate node key FILE` prints)";
+/// Instructions for replacing a node whose directory cannot be repaired and must not be voted from.
+/// All such errors share this text.
+pub const JOIN_ANEW: &str = "move the data directory aside and rejoin as a new node with an empty one: configure an unused \
+ ID, `joins = true` under [node], and a key and port that no member uses, then start the node. On \
+ any other node, run `quorate cluster member replace OLD NEW@ADDRESS --peer PEER` (`quorate node \
+ key FILE` prints PEER)";
 
-/// The same, for a node whose number is known.
+/// Returns the rejoin instructions with the old node's ID filled in.
 pub fn join_anew(old: &NodeId) -> String {
     JOIN_ANEW.replace("OLD", &old.0.to_string())
 }
 
-/// A data directory's own number, drawn when it is made: tells a directory from
-/// its copy or its successor. 16 random bytes.
+/// A data directory's ID: 16 random bytes chosen at creation, which distinguish the directory from
+/// any replacement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DirectoryId(pub [u8; 16]);
 
@@ -53,74 +52,72 @@ impl fmt::Debug for DirectoryId {
     }
 }
 
-/// Who may use a directory.
+/// The owner of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The cluster's id; one line of text.
     pub cluster: String,
-    /// The node's number in it.
+    /// The node's ID in the cluster.
     pub node: NodeId,
     /// The node's peer id, as the transport writes it; one line of text.
     pub peer: String,
-    /// The directory itself.
+    /// The directory's own ID.
     pub directory: DirectoryId,
-    /// Which life of the cluster it is a part of; none before a node that joins has learned it.
+    /// The cluster generation, or `None` until a joining node has learned it.
     pub era: Option<Era>,
 }
 
-/// Why a directory cannot be used by this node. Nothing was written to it.
+/// The reason why this node cannot use a directory. Nothing was written to it.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// An id that does not fit a line.
-    #[error("{what} `{id}` cannot be kept: it is empty or has a line break")]
+    /// An ID is not a single non-empty line.
+    #[error("{what} `{id}` is invalid: it must not be empty or contain a line break")]
     BadId {
-        /// Which one.
+        /// The kind of ID.
         what: &'static str,
         /// The id.
         id: String,
     },
-    /// The identity file cannot be read.
-    #[error(
-        "`identity` is damaged: {reason}. Restore that file from a copy; without one: {JOIN_ANEW}"
-    )]
+    /// The identity file is corrupt.
+    #[error("`identity` is corrupt: {reason}. Restore it from a copy. Otherwise, {JOIN_ANEW}")]
     Damaged {
-        /// In what way.
+        /// The check that failed.
         reason: &'static str,
     },
-    /// There is data but no identity.
+    /// The directory has data but no identity file.
     #[error(
-        "`{found}` is there but `identity` is not, so nobody knows whose data this is. Restore it \
-         from a copy; without one: {JOIN_ANEW}"
+        "`identity` is missing but `{found}` exists, so the owner of this data is unknown. \
+         Restore `identity` from a copy. Otherwise, {JOIN_ANEW}"
     )]
     Orphan {
-        /// What is there.
+        /// A data file that exists.
         found: String,
     },
-    /// Another format.
+    /// The format version is not supported.
     #[error(
-        "the data directory has format {found} and this program reads format {known}: start the \
-         program that wrote it, or let that one leave the cluster first"
+        "unsupported data directory format {found} (expected {known}): start the release that \
+         wrote it, or use that release to leave the cluster first"
     )]
     Format {
-        /// The directory's.
+        /// The directory's version.
         found: u32,
-        /// Ours.
+        /// The supported version.
         known: u32,
     },
-    /// It belongs to someone else.
+    /// The directory belongs to another owner.
     #[error(
-        "the data directory belongs to {what} `{found}`, and this is {what} `{wanted}`: point \
-         `data_dir` at this node's own directory, or at an empty one for a new node"
+        "the data directory belongs to {what} `{found}`, but this is {what} `{wanted}`: set \
+         `data_dir` to this node's own directory, or to an empty one for a new node"
     )]
     Foreign {
-        /// What differs: cluster, node or peer.
+        /// The field that differs: cluster, node, peer or generation.
         what: &'static str,
-        /// The directory's.
+        /// The directory's value.
         found: String,
-        /// Ours.
+        /// This node's value.
         wanted: String,
     },
 }
@@ -133,8 +130,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Opens this node's directory, or makes it when it is empty. `wanted.directory` is used only
-    /// when it is made; an existing directory keeps its own id.
+    /// Opens this node's directory, or initialises an empty one. `wanted.directory` is used only
+    /// for a new directory; an existing one keeps its ID.
     pub async fn open_or_create<D: Disk>(disk: &D, wanted: Identity) -> Result<Self, DataDirError> {
         for (what, id) in [("the cluster id", &wanted.cluster), ("the peer id", &wanted.peer)] {
             if id.trim().is_empty() || id.contains(['\n', '\r']) {
@@ -156,19 +153,17 @@ impl DataDir {
         Ok(Self { identity: wanted, created: true })
     }
 
-    /// Whose directory this is, without making or changing anything; none where there is no
-    /// identity.
+    /// Reads the identity without changing anything. Returns `None` if the file is absent.
     pub async fn read<D: Disk>(disk: &D) -> Result<Option<Identity>, DataDirError> {
         let Some(file) = open_if_there(disk, FILE).await? else { return Ok(None) };
         let bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
         parse(&bytes).map(Some)
     }
 
-    /// The cluster that this node joins is in this era; durable when this returns. An era is
-    /// learned once.
+    /// Durably records the generation of the cluster that this node joins. It can be set only once.
     pub async fn learn_era<D: Disk>(disk: &D, era: Era) -> Result<(), DataDirError> {
         let Some(found) = Self::read(disk).await? else {
-            return Err(DataDirError::Damaged { reason: "it is gone" });
+            return Err(DataDirError::Damaged { reason: "the file is missing" });
         };
         match found.era {
             Some(known) if known == era => Ok(()),
@@ -183,13 +178,13 @@ impl DataDir {
         }
     }
 
-    /// As it lies in the directory.
+    /// The identity as stored.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Whether it was made just now. A node that voted before and finds this true has lost its
-    /// memory: it must not vote under its old id.
+    /// Whether this call created the directory. If so, a node that has voted before has lost its
+    /// state and must not vote under its old ID.
     pub fn created(&self) -> bool {
         self.created
     }
@@ -222,11 +217,11 @@ fn write(identity: &Identity) -> String {
 
 fn parse(bytes: &[u8]) -> Result<Identity, DataDirError> {
     let bad = |reason| DataDirError::Damaged { reason };
-    let text = std::str::from_utf8(bytes).map_err(|_source| bad("it is not text"))?;
-    // The format comes first and is judged first: another format may have other lines.
+    let text = std::str::from_utf8(bytes).map_err(|_source| bad("invalid UTF-8"))?;
+    // Check the format version first, because another format may have other lines.
     let format = text.lines().next().and_then(|line| line.strip_prefix("format "));
     let format: u32 =
-        format.and_then(|digits| digits.parse().ok()).ok_or_else(|| bad("it has no format"))?;
+        format.and_then(|digits| digits.parse().ok()).ok_or_else(|| bad("no format version"))?;
     if format != FORMAT {
         return Err(DataDirError::Format { found: format, known: FORMAT });
     }
@@ -235,13 +230,13 @@ fn parse(bytes: &[u8]) -> Result<Identity, DataDirError> {
         let line = lines.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.map(str::to_owned).ok_or_else(|| bad("a line is missing"))
     };
-    let node = value("node")?.parse().map_err(|_source| bad("its node is not a number"))?;
+    let node = value("node")?.parse().map_err(|_source| bad("invalid node ID"))?;
     let directory = directory_id(&value("directory")?);
-    let directory = directory.ok_or_else(|| bad("its directory id is not 32 digits"))?;
+    let directory = directory.ok_or_else(|| bad("the directory ID is not 32 hex digits"))?;
     let era = match lines.lines().find_map(|line| line.strip_prefix("era ")) {
         None => Some(Era::FIRST),
         Some("-") => None,
-        Some(era) => Some(era.parse().map_err(|_source| bad("its era is none"))?),
+        Some(era) => Some(era.parse().map_err(|_source| bad("invalid generation"))?),
     };
     Ok(Identity { cluster: value("cluster")?, node, peer: value("peer")?, directory, era })
 }
@@ -277,44 +272,44 @@ mod tests {
     fn refusal(disk: &MemoryDisk, change: impl FnOnce(&mut Identity)) -> String {
         let mut wanted = identity();
         change(&mut wanted);
-        open(disk, wanted).expect_err("refused").to_string()
+        open(disk, wanted).expect_err("rejected").to_string()
     }
 
     #[test]
-    fn a_directory_knows_its_node_after_a_crash() {
+    fn identity_survives_crash() {
         let disk = MemoryDisk::new();
         assert!(open(&disk, identity()).expect("an empty directory").created());
         let disk = disk.crash();
         let drawn_anew = Identity { directory: DirectoryId([1; 16]), ..identity() };
-        let found = open(&disk, drawn_anew).expect("its own directory");
+        let found = open(&disk, drawn_anew).expect("same identity");
         assert_eq!((found.created(), found.identity()), (false, &identity()));
     }
 
     #[test]
-    fn an_era_is_learned_once_and_kept() {
+    fn generation_is_set_once_and_persisted() {
         let disk = MemoryDisk::new();
         let era = Era::FIRST.next(7);
         let block = |learn| SimRuntime::with_seed(1).block_on(learn);
         open(&disk, Identity { era: None, ..identity() }).expect("an empty directory");
         let read = |disk: &MemoryDisk| {
-            let found = SimRuntime::with_seed(1).block_on(DataDir::read(disk)).expect("sound");
-            found.expect("there").era
+            let found = SimRuntime::with_seed(1).block_on(DataDir::read(disk)).expect("valid");
+            found.expect("exists").era
         };
         assert_eq!(read(&disk), None);
-        block(DataDir::learn_era(&disk, era)).expect("learned");
+        block(DataDir::learn_era(&disk, era)).expect("stored");
         let disk = disk.crash();
         assert_eq!(read(&disk), Some(era));
-        block(DataDir::learn_era(&disk, era)).expect("again");
+        block(DataDir::learn_era(&disk, era)).expect("idempotent");
         let other = SimRuntime::with_seed(1).block_on(DataDir::learn_era(&disk, era.next(1)));
         assert!(matches!(other, Err(DataDirError::Foreign { what: "era", .. })), "{other:?}");
         let before = MemoryDisk::new();
         open(&before, identity()).expect("an empty directory");
         let text = String::from_utf8(before.bytes(FILE).expect("written")).expect("text");
-        assert!(!text.contains("era"), "directories of before there were eras read the same");
+        assert!(!text.contains("era"), "the first generation is stored without an `era` line");
     }
 
     #[test]
-    fn another_cluster_node_or_peer_is_refused_with_both_names() {
+    fn identity_mismatch_reports_both_values() {
         let disk = MemoryDisk::new();
         open(&disk, identity()).expect("an empty directory");
         let before = disk.bytes(FILE);
@@ -324,11 +319,11 @@ mod tests {
         assert!(node.contains("node `n3`") && node.contains("node `n4`"));
         let peer = refusal(&disk, |wanted| wanted.peer = "12D3KooWxyz".to_owned());
         assert!(peer.contains("12D3KooWabc") && peer.contains("12D3KooWxyz"));
-        assert_eq!(disk.bytes(FILE), before, "a refused directory is left alone");
+        assert_eq!(disk.bytes(FILE), before, "a rejected directory is unchanged");
     }
 
     #[test]
-    fn another_format_is_refused_before_anything_else() {
+    fn format_is_checked_first() {
         let disk = MemoryDisk::new();
         open(&disk, identity()).expect("an empty directory");
         disk.tamper(FILE, |bytes| *bytes = b"format 9\nsomething new\n".to_vec());
@@ -337,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_refused() {
+    fn every_bit_flip_is_rejected() {
         let disk = MemoryDisk::new();
         open(&disk, identity()).expect("an empty directory");
         let bytes = disk.bytes(FILE).expect("written");
@@ -350,16 +345,16 @@ mod tests {
     }
 
     #[test]
-    fn data_without_an_identity_is_refused() {
+    fn data_without_identity_is_rejected() {
         let disk = MemoryDisk::new();
         let write = write_whole(&disk, "log/new.tmp", ("log", "1.wal"), []);
         SimRuntime::with_seed(1).block_on(write).expect("written");
-        let refused = open(&disk, identity()).expect_err("an orphan").to_string();
+        let refused = open(&disk, identity()).expect_err("no identity").to_string();
         assert!(refused.contains("log/1.wal"), "{refused}");
     }
 
     #[test]
-    fn ids_that_do_not_fit_a_line_are_refused() {
+    fn empty_or_multiline_ids_are_rejected() {
         let disk = MemoryDisk::new();
         assert!(refusal(&disk, |wanted| wanted.cluster = "a\nnode n9".to_owned()).contains("line"));
         assert!(refusal(&disk, |wanted| wanted.peer = String::new()).contains("empty"));

@@ -1,14 +1,12 @@
-//! Which data directory each voter votes from, in which of its lives, and how far
-//! its log was, as this node remembers it. A voter that lost its directory, or
-//! goes on from an old copy of it, has forgotten what it voted and acknowledged,
-//! and cannot know that; those to whom it presented itself do.
+//! This node's record of each voter's data directory, boot count and log position. A voter that
+//! lost its directory, or restarted from an old copy, has forgotten its votes and acknowledgements.
+//! It cannot detect that itself, but the peers that saw its earlier claims can.
 //!
-//! The file `directories` is text: one `NODE DIRECTORY LIFE BOOT POSITION` a line
-//! in order of nodes, then the checksum of the lines above. A directory is entered
-//! once and never changed, since a node id is never given to another one; life and
-//! position only grow. A new directory or life is durable before it is accepted;
-//! a position is kept in memory and written with the next of these, or by
-//! [`keep`](Directories::keep): an old one never refuses a sound node.
+//! The file `directories` is text: one `NODE DIRECTORY BOOT_COUNT BOOT_ID POSITION` per line,
+//! sorted by node, then the checksum of those lines. A node's directory never changes, because node
+//! IDs are not reused; boot count and position only grow. A new directory or boot is durable before
+//! it is accepted. A new position stays in memory until the next such write or
+//! [`flush`](VoterDirectories::flush), because an outdated position never rejects a valid node.
 
 use std::collections::BTreeMap;
 
@@ -21,75 +19,75 @@ use crate::durable::{checked, open_if_there, with_checksum, write_whole};
 const FILE: &str = "directories";
 const TEMPORARY: &str = "directories.tmp";
 
-/// Why the file cannot be used.
+/// An error from loading the `directories` file.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoriesError {
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// It cannot be read.
+    /// The file is corrupt.
     #[error(
-        "`directories` is damaged: {reason}. Restore it from a copy; without it this node cannot \
-         tell a voter that lost its data directory from one that did not"
+        "`directories` is corrupt: {reason}. Restore it from a copy; without it, this node cannot \
+         detect a voter that lost its data directory"
     )]
     Damaged {
-        /// In what way.
+        /// The check that failed.
         reason: &'static str,
     },
 }
 
-/// One life of a voter's directory.
+/// A voter's claim about its data directory in one boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Life {
-    /// The directory.
+    /// The directory's ID.
     pub directory: DirectoryId,
-    /// Its number, from 1.
+    /// The directory's boot count, from 1.
     pub life: u64,
-    /// Drawn at its start: tells two processes from each other that go on from copies.
+    /// Random per boot. Distinguishes two processes that run on copies of one directory.
     pub boot: u64,
-    /// Up to where its log was durable, as [`LogCounts::position`](crate::LogCounts) says.
+    /// The end of the durable log, as reported by [`LogCounts::position`](crate::LogCounts).
     pub position: u64,
 }
 
-/// What is to be thought of a voter that presents itself.
+/// The result of checking a voter's claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It goes on from where it was.
+    /// The claim is consistent with the voter's earlier claims.
     Sound,
-    /// It voted from another directory before.
+    /// The voter used another directory before.
     OtherDirectory,
-    /// It voted in a later life of the directory, or had a longer log: this is an older copy, or
-    /// its disk has lost what it had promised to keep.
+    /// The voter had a higher boot count or a longer log before: it runs on an old copy, or its
+    /// disk lost synced writes.
     Behind,
-    /// Another process has the same life of the directory: one of them is a copy.
+    /// Another process has the same directory and boot count, so one of them runs on a copy.
     Elsewhere,
-    /// It is of an earlier life of the cluster: what it promised and holds is no part of this one.
+    /// The voter belongs to an earlier cluster generation, whose votes and data no longer count.
     OtherEra,
 }
 
-/// The voters' directories.
+/// The latest accepted claim of each voter.
 #[derive(Debug)]
 pub struct Directories<D> {
     disk: D,
     known: BTreeMap<NodeId, Life>,
-    /// Whether a position was not yet written.
+    /// Whether a position has changed since the last write.
     moved: bool,
-    /// A planted fault: any directory is taken for the one that was known.
+    /// Injected bug: accept any directory in place of the known one.
     credulous: bool,
 }
 
 impl<D: Disk> Directories<D> {
-    /// The disk that they lie on.
+    /// The disk that holds the file.
     pub fn disk(&self) -> &D {
         &self.disk
     }
 
-    /// Reads what is remembered; nothing in a new directory.
+    /// Loads the claims. A new data directory has none.
     pub async fn open(disk: D) -> Result<Self, DirectoriesError> {
         let known = match open_if_there(&disk, FILE).await? {
             None => BTreeMap::new(),
             Some(file) => {
-                // It grows by a line with each id that is ever given.
+                // The file has no size limit: it grows by one line for each node ID ever used.
                 let len = file.len().await.map_err(failed("read", FILE))?;
                 let len = usize::try_from(len).unwrap_or(usize::MAX);
                 let bytes = file.read_at(0, len).await.map_err(failed("read", FILE))?;
@@ -99,17 +97,17 @@ impl<D: Disk> Directories<D> {
         Ok(Self { disk, known, moved: false, credulous: false })
     }
 
-    /// With the faults that are planted here.
+    /// Enables the injected bugs that apply here.
     pub fn planted(self, faults: &Faults) -> Self {
         Self { credulous: faults.wiped_returns, ..self }
     }
 
-    /// The newest life that this node has voted from.
+    /// The latest accepted claim of `node`.
     pub fn of(&self, node: NodeId) -> Option<Life> {
         self.known.get(&node).copied()
     }
 
-    /// What is to be thought of `claim`.
+    /// Checks `claim` without recording it.
     pub fn judge(&self, node: NodeId, claim: &Life) -> Verdict {
         let Some(known) = self.of(node) else { return Verdict::Sound };
         if claim.directory != known.directory {
@@ -125,8 +123,8 @@ impl<D: Disk> Directories<D> {
         }
     }
 
-    /// Judges, and remembers what is sound: a directory or a life that is new here for good before
-    /// this returns.
+    /// Checks `claim` and records it if valid. A new directory or boot is durable when this
+    /// returns.
     pub async fn settle(&mut self, node: NodeId, claim: Life) -> Result<Verdict, DiskError> {
         let verdict = self.judge(node, &claim);
         if verdict != Verdict::Sound {
@@ -147,7 +145,7 @@ impl<D: Disk> Directories<D> {
         Ok(verdict)
     }
 
-    /// Writes positions that have moved since the last write.
+    /// Writes the file if any position has changed since the last write.
     pub async fn keep(&mut self) -> Result<(), DiskError> {
         if self.moved { self.write(self.known.clone()).await } else { Ok(()) }
     }
@@ -182,7 +180,7 @@ fn parse(bytes: &[u8]) -> Result<BTreeMap<NodeId, Life>, &'static str> {
         };
         words.next().is_none().then_some((node, life))
     };
-    lines.lines().map(|line| entry(line).ok_or("a line is no node and its life")).collect()
+    lines.lines().map(|line| entry(line).ok_or("malformed line")).collect()
 }
 
 #[cfg(test)]
@@ -199,13 +197,13 @@ mod tests {
 
     fn settle(disk: &MemoryDisk, node: u64, claim: Life) -> Verdict {
         SimRuntime::with_seed(1).block_on(async {
-            let mut directories = Directories::open(disk.clone()).await.expect("sound");
+            let mut directories = Directories::open(disk.clone()).await.expect("opens");
             directories.settle(NodeId(node), claim).await.expect("written")
         })
     }
 
     #[test]
-    fn what_a_voter_was_stands_after_a_crash() {
+    fn claims_survive_crash() {
         let disk = MemoryDisk::new();
         assert_eq!(settle(&disk, 2, FIRST), Verdict::Sound);
         let disk = disk.crash();
@@ -222,14 +220,14 @@ mod tests {
         }
         assert_eq!(settle(&disk, 3, Life { directory: OTHER, ..FIRST }), Verdict::Sound);
         assert_eq!(settle(&disk, 2, Life { life: 4, boot: 9, ..FIRST }), Verdict::Sound);
-        assert_eq!(settle(&disk.crash(), 2, FIRST), Verdict::Behind, "its time is over");
+        assert_eq!(settle(&disk.crash(), 2, FIRST), Verdict::Behind, "superseded by a later boot");
     }
 
     #[test]
-    fn a_position_counts_at_once_and_is_durable_when_kept() {
+    fn position_applies_immediately_and_is_durable_after_flush() {
         SimRuntime::with_seed(1).block_on(async {
             let disk = MemoryDisk::new();
-            let mut directories = Directories::open(disk.clone()).await.expect("sound");
+            let mut directories = Directories::open(disk.clone()).await.expect("opens");
             let node = NodeId(2);
             directories.settle(node, FIRST).await.expect("written");
             let syncs = disk.syncs();
@@ -238,22 +236,22 @@ mod tests {
             let next = Life { life: 4, boot: 8, position: 400, ..FIRST };
             assert_eq!(directories.judge(node, &next), Verdict::Behind);
             directories.keep().await.expect("written");
-            directories.keep().await.expect("nothing moved");
+            directories.keep().await.expect("no change");
             assert_eq!(disk.syncs(), syncs + 1);
-            let directories = Directories::open(disk.crash()).await.expect("sound");
+            let directories = Directories::open(disk.crash()).await.expect("valid");
             assert_eq!(directories.of(node).map(|life| life.position), Some(500));
         });
     }
 
     #[test]
-    fn as_many_are_remembered_as_there_ever_were() {
+    fn number_of_claims_is_unlimited() {
         SimRuntime::with_seed(1).block_on(async {
             let disk = MemoryDisk::new();
-            let mut directories = Directories::open(disk.clone()).await.expect("sound");
+            let mut directories = Directories::open(disk.clone()).await.expect("opens");
             directories.known = (1..=5_000).map(|node| (NodeId(node), FIRST)).collect();
             directories.moved = true;
             directories.keep().await.expect("written");
-            let directories = Directories::open(disk.crash()).await.expect("sound");
+            let directories = Directories::open(disk.crash()).await.expect("valid");
             assert_eq!(
                 (directories.of(NodeId(5_000)), directories.known.len()),
                 (Some(FIRST), 5_000)
@@ -262,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_refused() {
+    fn every_bit_flip_is_rejected() {
         let disk = MemoryDisk::new();
         settle(&disk, 2, FIRST);
         let bytes = disk.bytes(FILE).expect("written");

@@ -1,5 +1,5 @@
-//! A call to the disk that failed, with what it was for. Every operation's error
-//! has it as one variant.
+//! The error for a failed disk call. Each of this crate's disk-backed error enums has a variant for
+//! it.
 
 use std::io;
 
@@ -7,18 +7,18 @@ use std::io;
 #[derive(Debug, thiserror::Error)]
 #[error("could not {act} `{file}`")]
 pub struct DiskError {
-    /// What was tried.
+    /// The attempted operation.
     pub act: &'static str,
-    /// On which file or folder.
+    /// The file or directory.
     pub file: String,
-    /// Why it failed.
+    /// The underlying I/O error.
     #[source]
     pub source: io::Error,
 }
 
 impl DiskError {
-    /// Whether there was no space: nothing that was there has changed, and the same may work later.
-    /// A failed sync is never this.
+    /// Whether the disk was full. Existing data is unchanged, and a retry may succeed. Never true
+    /// for a failed sync.
     pub fn is_full(&self) -> bool {
         is_full(&self.source)
     }
@@ -30,12 +30,12 @@ impl From<DiskError> for io::Error {
     }
 }
 
-/// Whether a call failed for want of space.
+/// Whether an I/O error means that the disk is full or the quota is exhausted.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Names the failed call; for `map_err`.
+/// Returns a `map_err` closure that adds the operation and path.
 pub(crate) fn failed(act: &'static str, file: &str) -> impl FnOnce(io::Error) -> DiskError {
     let file = file.to_owned();
     move |source| DiskError { act, file, source }

@@ -1,7 +1,7 @@
-//! Later eras of the cluster that this node's own went on beside, because it had a
-//! quorum when they met: the file `disowned`, one era a line and the checksum of the
-//! lines. Without it a node that is started again could not tell such an era from one
-//! that has outlived its own.
+//! Later cluster generations that this node rejected, because its own generation still had a quorum
+//! when they met. The file `disowned` has one generation per line, then the checksum of those
+//! lines. Without it, a restarted node could not distinguish a rejected generation from one that
+//! has superseded its own.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,10 @@ use crate::durable::{checked, open_if_there, with_checksum, write_whole};
 
 const FILE: &str = "disowned";
 const TEMPORARY: &str = "disowned.tmp";
-/// An era has 45 bytes at most; nobody recovers by mistake a thousand times.
+/// A line has at most 45 bytes, so this holds over a thousand mistaken recoveries.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// Notes another one; durable when this returns.
+/// Durably records a rejected generation.
 pub async fn disown_era<D: Disk>(disk: &D, era: Era) -> Result<(), DiskError> {
     let mut eras = disowned_eras(disk).await?;
     eras.insert(era);
@@ -23,7 +23,7 @@ pub async fn disown_era<D: Disk>(disk: &D, era: Era) -> Result<(), DiskError> {
     write_whole(disk, TEMPORARY, ("", FILE), [with_checksum(lines).into()]).await
 }
 
-/// Those that were noted; none where the file cannot be trusted.
+/// Reads the rejected generations. A corrupt file counts as empty.
 pub async fn disowned_eras<D: Disk>(disk: &D) -> Result<BTreeSet<Era>, DiskError> {
     let Some(file) = open_if_there(disk, FILE).await? else { return Ok(BTreeSet::new()) };
     let bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
@@ -31,7 +31,7 @@ pub async fn disowned_eras<D: Disk>(disk: &D) -> Result<BTreeSet<Era>, DiskError
     match lines.map(|lines| lines.lines().map(str::parse::<Era>).collect::<Result<_, _>>()) {
         Ok(Ok(eras)) => Ok(eras),
         Ok(Err(_)) | Err(_) => {
-            tracing::warn!("`disowned` is damaged and is passed over");
+            tracing::warn!("ignoring the corrupt file `disowned`");
             Ok(BTreeSet::new())
         }
     }
@@ -46,13 +46,13 @@ mod tests {
     use crate::MemoryDisk;
 
     #[test]
-    fn what_was_disowned_stays_so_and_damage_is_passed_over() {
+    fn rejected_generations_persist_and_corrupt_file_is_ignored() {
         SimRuntime::with_seed(1).block_on(async {
             let mut disk = MemoryDisk::new();
             assert_eq!(disowned_eras(&disk).await.expect("readable"), BTreeSet::new());
             let eras = [Era::FIRST.next(5), Era::FIRST.next(3), Era::FIRST.next(5).next(u128::MAX)];
             for era in eras {
-                disown_era(&disk, era).await.expect("kept");
+                disown_era(&disk, era).await.expect("stored");
                 disk = disk.crash();
             }
             assert_eq!(disowned_eras(&disk).await.expect("readable"), eras.into());

@@ -1,20 +1,19 @@
-//! Files that appear whole or not at all: written under a temporary name, synced,
-//! renamed, and the name synced. Small ones are text and end in their checksum.
+//! Atomic file replacement: write a temporary file, sync it, rename it, then sync the directory.
+//! Also the checksum line that ends each small text file.
 
 use bytes::Bytes;
 use quorate_types::{Disk, DiskFile, Open};
 
 use crate::disk_error::{DiskError, failed};
 
-/// One read or write of a large file, bytes: long enough that the hop to a disk thread does not
-/// show, short enough that checksums between two of them do not hold up the runtime (SHA-256 of
-/// 1 MiB takes about 1 ms).
+/// Bytes per read or write of a large file: enough to amortise the hop to a disk thread, yet
+/// hashing one chunk does not stall the runtime (SHA-256 of 1 MiB takes about 1 ms).
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
 
-/// Puts `parts`, one after the other, into `dir`/`name` by way of `temporary`; durable when this returns.
+/// Atomically and durably writes the concatenated `parts` to `dir`/`name`, via `temporary`.
 ///
 /// # Errors
-/// The disk fails, and what was there before stays.
+/// The disk failed. The previous content is preserved.
 pub async fn write_whole<D: Disk>(
     disk: &D,
     temporary: &str,
@@ -23,8 +22,8 @@ pub async fn write_whole<D: Disk>(
 ) -> Result<(), DiskError> {
     let written = fill(disk, temporary, parts).await;
     if written.is_err() {
-        // What was begun takes the space that others wait for. Where this fails too, the next start
-        // removes it.
+        // Free the partial file's space for other writers. If this fails too, the next start
+        // removes the file.
         disk.remove(temporary).await.ok();
     }
     written?;
@@ -40,7 +39,7 @@ async fn fill<D: Disk>(
     parts: impl IntoIterator<Item = Bytes, IntoIter: Send> + Send,
 ) -> Result<(), DiskError> {
     let file = disk.open(temporary, Open::Any).await.map_err(failed("create", temporary))?;
-    file.set_len(0).await.map_err(failed("empty", temporary))?;
+    file.set_len(0).await.map_err(failed("truncate", temporary))?;
     let mut offset = 0;
     for mut part in parts {
         while !part.is_empty() {
@@ -65,27 +64,27 @@ pub async fn open_if_there<D: Disk>(disk: &D, path: &str) -> Result<Option<D::Fi
     }
 }
 
-/// Makes a folder directly beneath `parent` and its name durable.
+/// Creates a directory directly under `parent` and syncs `parent`.
 pub(crate) async fn make_dir<D: Disk>(disk: &D, parent: &str, dir: &str) -> Result<(), DiskError> {
     disk.create_dir(dir).await.map_err(failed("create", dir))?;
     let shown = if parent.is_empty() { "the data directory" } else { parent };
     disk.sync_dir(parent).await.map_err(failed("sync", shown))
 }
 
-/// Lines of text, then the CRC-32 of them.
+/// Appends a line with the CRC-32 of `lines`.
 pub(crate) fn with_checksum(lines: String) -> String {
     let sum = crc32fast::hash(lines.as_bytes());
     format!("{lines}checksum {sum:08x}\n")
 }
 
-/// The lines above a checksum that holds.
+/// Verifies the checksum line and returns the text above it.
 pub(crate) fn checked(bytes: &[u8]) -> Result<&str, &'static str> {
-    let text = std::str::from_utf8(bytes).map_err(|_source| "it is not text")?;
-    let end = text.find("checksum ").ok_or("it has no checksum")?;
+    let text = std::str::from_utf8(bytes).map_err(|_source| "invalid UTF-8")?;
+    let end = text.find("checksum ").ok_or("no checksum")?;
     let (lines, sum) = text.split_at(end);
     if sum == format!("checksum {:08x}\n", crc32fast::hash(lines.as_bytes())) {
         Ok(lines)
     } else {
-        Err("its checksum does not hold")
+        Err("checksum mismatch")
     }
 }

@@ -1,13 +1,12 @@
-//! What a node keeps: one write-ahead log for all its groups, snapshots, blobs
-//! and the identity of its directory, all over the `Disk` seam.
+//! A node's persistent storage: one write-ahead log for all its groups, snapshots, blobs and the
+//! identity of its data directory, all on top of the `Disk` trait.
 //!
-//! An acknowledgement from this room means *fsynced*. What was not acknowledged
-//! may be there or not after a crash; what was acknowledged is there, or the
-//! directory is refused by name. Damage is never served and never repaired by
-//! guessing.
+//! An acknowledgement from this crate means *fsynced*. After a crash, an unacknowledged write may
+//! or may not be present. An acknowledged write is present, or opening fails with an error that
+//! names the file. Corrupt data is never served and never repaired by guessing.
 //!
-//! Nothing here names a file system or a runtime: the same code runs over files
-//! on tokio and over a simulated disk under a seed.
+//! The crate is generic over the file system and the async runtime, so the same code runs on real
+//! files with tokio and on a simulated disk with the deterministic runtime.
 
 #![forbid(unsafe_code)]
 

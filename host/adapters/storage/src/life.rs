@@ -1,9 +1,7 @@
-//! How often a directory was started. The file `life` is text: `life N`, then the
-//! checksum of that line. Bumped durably before a node speaks to anyone, so that
-//! two copies of a directory cannot both go on from where they parted unnoticed:
-//! peers remember the highest number that they have met ([`Directories`]).
-//!
-//! [`Directories`]: crate::Directories
+//! The boot counter of a data directory. The file `life` is text: `life N`, then the checksum of
+//! that line. A node increments the counter durably before it contacts any peer, and peers remember
+//! the highest count that they have seen ([`VoterDirectories`](crate::VoterDirectories)). So two
+//! copies of a directory cannot diverge unnoticed.
 
 use quorate_types::{Disk, DiskFile};
 
@@ -15,21 +13,21 @@ const FILE: &str = "life";
 const TEMPORARY: &str = "life.tmp";
 const FILE_BYTES_MAX: usize = 256;
 
-/// Why a directory's life cannot begin.
+/// An error from reading or incrementing the boot counter.
 #[derive(Debug, thiserror::Error)]
 pub enum LifeError {
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The number cannot be read.
-    #[error("`life` is damaged: {reason}. Restore that file from a copy; without one: {JOIN_ANEW}")]
+    /// The file is corrupt.
+    #[error("`life` is corrupt: {reason}. Restore it from a copy. Otherwise, {JOIN_ANEW}")]
     Damaged {
-        /// In what way.
+        /// The check that failed.
         reason: &'static str,
     },
 }
 
-/// Begins the next life of the directory: its number, from 1, durable when this returns.
+/// Durably increments the boot count and returns it. The first boot is 1.
 pub async fn begin_life<D: Disk>(disk: &D) -> Result<u64, LifeError> {
     let life = lives(disk).await? + 1;
     let text = with_checksum(format!("life {life}\n"));
@@ -37,14 +35,14 @@ pub async fn begin_life<D: Disk>(disk: &D) -> Result<u64, LifeError> {
     Ok(life)
 }
 
-/// How many lives the directory has had.
+/// Reads the boot count, which is 0 for a new directory.
 pub async fn lives<D: Disk>(disk: &D) -> Result<u64, LifeError> {
     let Some(file) = open_if_there(disk, FILE).await? else { return Ok(0) };
     let bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
     let bad = |reason| LifeError::Damaged { reason };
     let line = checked(&bytes).map_err(bad)?;
     let number = line.strip_prefix("life ").and_then(|rest| rest.trim_end().parse().ok());
-    number.ok_or_else(|| bad("it has no number"))
+    number.ok_or_else(|| bad("no boot count"))
 }
 
 #[cfg(test)]
@@ -56,18 +54,18 @@ mod tests {
     use crate::MemoryDisk;
 
     #[test]
-    fn each_life_has_the_next_number_whatever_ended_the_last() {
+    fn boot_count_increments_across_crashes_and_kills() {
         SimRuntime::with_seed(1).block_on(async {
             let mut disk = MemoryDisk::new();
             for life in 1..=6 {
-                assert_eq!(begin_life(&disk).await.expect("begun"), life);
+                assert_eq!(begin_life(&disk).await.expect("incremented"), life);
                 disk = if life % 2 == 0 { disk.crash() } else { disk.kill() };
             }
             disk.fail_syncs_after(0);
             assert!(begin_life(&disk).await.is_err());
             let disk = disk.crash();
-            assert_eq!(lives(&disk).await.expect("sound"), 6);
-            let length = disk.bytes(FILE).expect("there").len();
+            assert_eq!(lives(&disk).await.expect("valid"), 6);
+            let length = disk.bytes(FILE).expect("exists").len();
             for bit in 0..length * 8 {
                 disk.tamper(FILE, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
                 assert!(matches!(lives(&disk).await, Err(LifeError::Damaged { .. })), "{bit}");

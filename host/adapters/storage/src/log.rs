@@ -1,19 +1,17 @@
-//! The write-ahead log: one a node, shared by all its groups.
+//! The write-ahead log. Each node has one, shared by all its groups.
 //!
-//! Promises: what `done(Ok)` was told is on the disk; operations are durable in
-//! the order in which they were taken, so that a crash leaves a prefix; a read
-//! sees an operation as soon as it is taken. Damage is refused at the start
-//! ([`OpenError`]), never skipped.
+//! An operation that completed with `done(Ok)` is on disk. Operations become durable in submission
+//! order, so a crash leaves a prefix. Reads see an operation as soon as it is accepted. Corruption
+//! makes opening fail ([`OpenError`]) and is never skipped.
 //!
-//! All live entries stay in memory, for reads and for writing them again when
-//! their segment is recycled. What bounds them is the raft room's snapshot
-//! policy, which purges; nothing here does.
+//! All live entries stay in memory, to serve reads and to be relocated when their segment is
+//! recycled. Only the raft crate's snapshot policy, which purges entries, bounds that memory.
 //!
-//! Parts: `frame` specifies the bytes, `segments` the files, `space` what happens
-//! on a full disk, `pen` puts the one into the other, `queue` holds what waits and what readers see, `writer` is
-//! the one task that writes, `recover` and `replay` read it all back. The shape
-//! is that of ARIES-style logs cut down to redo, with etcd's preallocated and
-//! RocksDB's recycled files; the witness that tells tearing from rot is ours.
+//! `frame` specifies the bytes, `segments` the files and `space` the behaviour on a full disk.
+//! `segment_writer` packs frames into segments, `queue` holds pending operations and the readers'
+//! view, `writer` is the single writing task, and `recover` and `replay` read the log back. The
+//! design is a redo-only ARIES-style log with etcd's preallocation and RocksDB's file recycling.
+//! Each frame also records where its write started, which distinguishes torn writes from bit rot.
 
 mod counters;
 mod error;
@@ -54,56 +52,56 @@ pub use survey::{LogSurvey, SegmentState, SegmentSurvey};
 use tail::Tail;
 use writer::{Live, Writer};
 
-/// The shortest segment, bytes: a few small records, for tests of rolling.
+/// Minimum segment size in bytes: a few small records, for tests of segment rolling.
 const SEGMENT_BYTES_MIN: u32 = 1024;
 
-/// How a log is laid out.
+/// Options for opening a log.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// The directory it belongs to; checksums cover it.
+    /// The data directory's ID, which seeds the checksums.
     pub directory: DirectoryId,
-    /// The length of segments made from now on, bytes. It also bounds a record.
+    /// Size of new segments in bytes. Also limits the size of a record.
     pub segment_bytes: u32,
 }
 
 impl LogOptions {
-    /// A roll every few seconds at full speed, and recovery reads one in 10 ms.
+    /// The default: a roll every few seconds at full speed, and 10 ms to recover one segment.
     pub const SEGMENT_BYTES: u32 = 16 << 20;
 
-    /// With segments of [`SEGMENT_BYTES`](Self::SEGMENT_BYTES).
+    /// Creates options with segments of [`SEGMENT_BYTES`](Self::SEGMENT_BYTES).
     pub fn new(directory: DirectoryId) -> Self {
         Self { directory, segment_bytes: Self::SEGMENT_BYTES }
     }
 }
 
-/// What was found when the log was opened.
+/// A summary of the state that was recovered on open.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Each group that has left something in the log.
+    /// Each group that has data in the log.
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
-    /// Bytes from the end of the log to the last frame that an unfinished write left readable
-    /// behind it; they were erased and never acknowledged.
+    /// Bytes from the end of the log to the end of the last readable frame of a torn write. They
+    /// were never acknowledged and have been erased.
     pub torn_bytes: u64,
-    /// Whether the last life closed the log; false after a crash, and for a new log.
+    /// Whether the log was closed cleanly. False after a crash and for a new log.
     pub sealed: bool,
 }
 
-/// One group as recovered.
+/// The recovered state of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredGroup {
-    /// Its newest vote.
+    /// The latest vote.
     pub vote: Option<Bytes>,
-    /// Its newest committed mark.
+    /// The latest committed mark.
     pub committed: Option<Bytes>,
-    /// Up to where it was purged.
+    /// The last purged position.
     pub purged: Option<(Index, Term)>,
-    /// Its last entry, or where it was purged.
+    /// The position of the last entry, or else the last purged position.
     pub last: Option<(Index, Term)>,
-    /// Live entries.
+    /// Number of live entries.
     pub entries: usize,
 }
 
-/// A function that is told once how an operation ended, on the writer's task: it must not wait.
+/// An operation's completion callback. Runs once, on the writer task, and must not block.
 pub trait OnDone: FnOnce(Result<(), Arc<LogError>>) + Send + 'static {}
 impl<F: FnOnce(Result<(), Arc<LogError>>) + Send + 'static> OnDone for F {}
 
@@ -121,8 +119,8 @@ impl<RT: AsyncRuntime> Drop for Handle<RT> {
     }
 }
 
-/// A node's write-ahead log. Clones share it; when the last is dropped, what was taken is still
-/// written and the writer ends.
+/// A handle to a node's write-ahead log. When the last clone is dropped, the writer finishes the
+/// accepted operations and exits.
 pub struct Log<RT: AsyncRuntime, D: Disk>(Arc<Handle<RT>>, PhantomData<fn() -> D>);
 
 impl<RT: AsyncRuntime, D: Disk> Clone for Log<RT, D> {
@@ -138,8 +136,8 @@ impl<RT: AsyncRuntime, D: Disk> fmt::Debug for Log<RT, D> {
 }
 
 impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
-    /// Recovers the log in `log/` of `disk` and starts its writer on `RT`. Called within a task. In
-    /// one life of a process a log is opened again only after [`close`](Self::close).
+    /// Recovers the log in `log/` and spawns its writer on `RT`. Must be called within a task. A
+    /// process may reopen a log only after [`close`](Self::close).
     pub async fn open(
         disk: D,
         options: LogOptions,
@@ -180,8 +178,8 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         Ok((Self(Arc::new(handle), PhantomData), recovered))
     }
 
-    /// Appends entries that follow the group's last one. Into an empty log the first may have any
-    /// index above what was purged.
+    /// Appends entries directly after the group's last entry. In an empty log, the first may have
+    /// any index above the purged position.
     pub fn append(
         &self,
         group: GroupId,
@@ -208,14 +206,14 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         Ok(())
     }
 
-    /// Replaces the group's committed mark. Lazy: written with the next other operation (or
-    /// `close`) and never ahead of entries submitted before it; a crash may bring an older one back.
+    /// Replaces the group's committed mark lazily: it is written with the next operation or
+    /// `close`, and never before earlier entries. A crash may restore an older mark.
     pub fn save_committed(&self, group: GroupId, mark: Bytes) -> Result<(), SubmitError> {
         self.check_size(&mark)?;
         self.0.shared.lock().submit_mark(group, mark)
     }
 
-    /// Removes entries above `index`, which must not lie below what was purged.
+    /// Removes entries above `index`, which must not be below the purged position.
     pub fn truncate_after(
         &self,
         group: GroupId,
@@ -225,8 +223,8 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         self.submit(group, Act::Truncate(index), Box::new(done))
     }
 
-    /// Removes entries up to `index`, which a snapshot holds; it may lie beyond the last one. Below
-    /// an earlier purge it changes nothing.
+    /// Removes entries up to `index`, which a snapshot covers and which may be past the last entry.
+    /// Has no effect below an earlier purge.
     pub fn purge_upto(
         &self,
         group: GroupId,
@@ -237,7 +235,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         self.submit(group, Act::Purge(index, term), Box::new(done))
     }
 
-    /// Every group that has left something in the log.
+    /// Every group that has data in the log.
     pub fn groups(&self) -> Vec<GroupId> {
         self.0.shared.lock().view.keys().copied().collect()
     }
@@ -247,12 +245,12 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         self.look(group, |tail| tail.read(&range)).unwrap_or_default()
     }
 
-    /// The last entry's position, or where the group was purged.
+    /// The position of the last entry, or else the last purged position.
     pub fn last(&self, group: GroupId) -> Option<(Index, Term)> {
         self.look(group, Tail::last).flatten()
     }
 
-    /// Up to where the group was purged.
+    /// The group's last purged position.
     pub fn purged(&self, group: GroupId) -> Option<(Index, Term)> {
         self.look(group, Tail::purged).flatten()
     }
@@ -267,19 +265,19 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         self.look(group, |tail| tail.committed().cloned()).flatten()
     }
 
-    /// What it has done since it was opened.
+    /// The writer's counters since the log was opened.
     pub fn counts(&self) -> LogCounts {
         self.0.shared.counters.read()
     }
 
-    /// Whether the disk is full. What was taken is kept and votes go on, but the caller should
-    /// refuse work now: there is room for little more, and then appends are refused here.
+    /// Whether the disk is full. Accepted operations and votes continue, but the caller should
+    /// reject new work: little space remains before appends fail.
     pub fn is_full(&self) -> bool {
         self.0.shared.space.is_full()
     }
 
-    /// Waits until an append of these would not be refused as [`SubmitError::Busy`] or
-    /// [`SubmitError::Full`]; returns at once when the log has failed or was closed.
+    /// Waits until appending `records` would not fail with [`SubmitError::Busy`] or
+    /// [`SubmitError::Full`]. Returns immediately if the log has failed or is closed.
     pub async fn room(&self, records: &[Record]) {
         let mut progress = self.0.progress.clone();
         while self.0.shared.lock().busy(records) {
@@ -289,8 +287,8 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         }
     }
 
-    /// Takes nothing more, waits until all that was taken is durable, and seals the log so that
-    /// the next start can tell rot in its last write from an interrupted one.
+    /// Stops accepting operations, waits until the accepted ones are durable, and writes a close
+    /// marker so that recovery can distinguish bit rot in the last write from a torn write.
     pub async fn close(&self) -> Result<(), Arc<LogError>> {
         self.0.shared.lock().closing = true;
         self.0.shared.space.desert();
@@ -300,7 +298,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         self.failure().map_or(Ok(()), Err)
     }
 
-    /// Why it takes nothing any more, if a write has failed: also one that nobody waited for.
+    /// The error that stopped the log, if any, even if no caller was waiting for that write.
     pub fn failure(&self) -> Option<Arc<LogError>> {
         self.0.shared.lock().failed.clone()
     }
@@ -318,7 +316,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
 
     fn wake(&self) {
         let wake = self.0.wake.lock().unwrap_or_else(PoisonError::into_inner);
-        // The writer only wants to know that there is something, not how much.
+        // The writer needs only a notification, so the value stays unchanged.
         wake.send_if_modified(|_unchanged| true);
     }
 
@@ -327,7 +325,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
     }
 }
 
-/// Live bodies must fit the segments to come, since they may have to be written again.
+/// Checks that every live body fits a new segment, because it may have to be relocated.
 fn check_fits(live: &Live, options: &LogOptions) -> Result<(), OpenError> {
     let largest = live.values().map(Tail::largest_body).max().unwrap_or(0);
     let limit = body_bytes_max(options.segment_bytes);

@@ -1,9 +1,8 @@
-//! A disk in memory for tests: every write is pending until its file is synced
-//! and every name until its folder is, and `crash` drops what is pending.
+//! An in-memory disk for tests. A write is pending until its file is synced, and a directory entry
+//! until its directory is synced. `crash` drops everything that is pending.
 //!
-//! Deterministic and immediate: no call waits, and chance is the caller's. A
-//! crash fences all handles of the life before it; only the disk that `crash`
-//! returns can be used.
+//! The disk is deterministic: no call waits, and the caller supplies any randomness. A crash
+//! invalidates all existing handles; only the disk that `crash` returns is usable.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,21 +12,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quorate_types::{Disk, DiskFile, Open};
 
-/// What a disk writes at once or not at all, bytes.
+/// Size of an atomic write in bytes.
 const SECTOR: usize = 512;
 
-/// A change since the file was last synced, and how to undo it.
+/// An unsynced change, with the data needed to undo it.
 struct Change {
     offset: usize,
     old: Vec<u8>,
     old_len: usize,
     new: Bytes,
-    /// A sync of it has failed: it can be read, and no later sync makes it durable.
+    /// Whether a sync of this change failed. It stays readable, but never becomes durable.
     doomed: bool,
 }
 
 impl Change {
-    /// What was written here later is durable: whoever undoes this must leave that.
+    /// Adjusts the undo data so that undoing this change preserves a later durable write.
     fn yield_to(&mut self, durable: &Self) {
         let from = self.offset.max(durable.offset);
         let to = (self.offset + self.new.len()).min(durable.offset + durable.new.len());
@@ -55,7 +54,7 @@ struct State {
     syncs: u64,
     syncs_left: Option<u64>,
     space_left: Option<usize>,
-    /// How much that was when it was limited.
+    /// The capacity that was set by `fill_after`.
     space: usize,
 }
 
@@ -84,13 +83,13 @@ impl MemoryDisk {
         Self { state: Arc::default(), life: 0 }
     }
 
-    /// Power loss: what was not synced is gone, and with it every handle of this life.
+    /// Simulates a power loss, which drops unsynced data and invalidates all handles.
     pub fn crash(&self) -> Self {
         self.crash_keeping(|| false)
     }
 
-    /// Power loss in which each 512-byte sector of an unsynced write reached the disk if `keep`
-    /// says so, asked in the order of the writes. Unsynced names are gone.
+    /// Simulates a power loss in which `keep`, called in write order, decides whether each 512-byte
+    /// sector of an unsynced write survives. Unsynced directory entries are lost.
     pub fn crash_keeping(&self, mut keep: impl FnMut() -> bool) -> Self {
         let mut state = lock(&self.state);
         state.life += 1;
@@ -114,8 +113,7 @@ impl MemoryDisk {
         Self { state: Arc::clone(&self.state), life: state.life }
     }
 
-    /// The process is killed, the machine goes on: handles are fenced, what was written stays, and
-    /// what was not synced is still pending.
+    /// Simulates a process kill: handles are invalidated, and unsynced writes stay pending.
     pub fn kill(&self) -> Self {
         let mut state = lock(&self.state);
         state.life += 1;
@@ -129,19 +127,19 @@ impl MemoryDisk {
         lock(&self.state).syncs
     }
 
-    /// Lets `count` more syncs succeed; those after fail until a crash or a kill. As on Linux what was
-    /// to be synced can be read from then on, and is lost with the power.
+    /// Lets `count` more syncs succeed, then fails all until a crash or kill. As on Linux, the data
+    /// of a failed sync stays readable but is lost on power loss.
     pub fn fail_syncs_after(&self, count: u64) {
         lock(&self.state).syncs_left = Some(count);
     }
 
-    /// Lets files grow by `bytes` more; then the disk is full. What is overwritten needs no space.
+    /// Lets files grow by `bytes` more before the disk is full. Overwrites need no space.
     pub fn fill_after(&self, bytes: usize) {
         let mut state = lock(&self.state);
         (state.space_left, state.space) = (Some(bytes), bytes);
     }
 
-    /// There is space again.
+    /// Removes the space limit.
     pub fn free_up(&self) {
         lock(&self.state).space_left = None;
     }
@@ -153,7 +151,7 @@ impl MemoryDisk {
         Some(now)
     }
 
-    /// Changes a file behind everybody's back, durably: bit rot, or a test's scissors.
+    /// Edits a file directly and durably, to simulate corruption. Returns whether it exists.
     pub fn tamper(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) -> bool {
         let content = lock(&self.state).names.get(path).map(Arc::clone);
         content.is_some_and(|content| {
@@ -169,7 +167,7 @@ impl MemoryDisk {
         lock(&self.state).names.keys().cloned().collect()
     }
 
-    /// A disk of its own with the same files, all of them durable: one past for many futures.
+    /// Returns an independent copy of the disk in which all files are durable.
     pub fn fork(&self) -> Self {
         let from = lock(&self.state);
         let names: Names = from
@@ -289,7 +287,7 @@ impl DiskFile for MemoryFile {
         if let Some(left) = state.syncs_left.as_mut() {
             *left = left.checked_sub(1).ok_or_else(|| {
                 content.pending.iter_mut().for_each(|change| change.doomed = true);
-                io::Error::other("a planted sync error")
+                io::Error::other("injected sync error")
             })?;
         }
         state.syncs += 1;
@@ -333,7 +331,7 @@ fn live(state: &Mutex<State>, life: u64) -> io::Result<MutexGuard<'_, State>> {
     if state.life == life {
         Ok(state)
     } else {
-        Err(io::Error::other("this handle's life has ended"))
+        Err(io::Error::other("the handle was invalidated by a crash or kill"))
     }
 }
 
@@ -352,7 +350,7 @@ fn join(dir: &str, name: &str) -> String {
     if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") }
 }
 
-/// What lies beneath `dir`, by the path from there.
+/// Lists the files under `dir`, with paths relative to it.
 fn within<'a>(
     names: &'a Names,
     dir: &str,
@@ -384,7 +382,7 @@ fn undo(bytes: &mut Vec<u8>, change: &Change) {
     put(bytes, change.offset, &change.old);
 }
 
-/// A change by the sectors it touches.
+/// Splits a change at sector boundaries.
 fn sectors(change: &Change) -> impl Iterator<Item = (usize, &[u8])> {
     let mut at = change.offset;
     let mut rest: &[u8] = &change.new;

@@ -1,15 +1,15 @@
-//! An entry of a group's log, as this room sees it: a position and opaque bytes.
+//! A log entry as storage sees it: a position and an opaque payload.
 
 use bytes::Bytes;
 use quorate_types::{Index, Term};
 
-/// One entry.
+/// One entry of a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its position; the first is 1.
+    /// The log index, from 1.
     pub index: Index,
-    /// The term in which it was proposed.
+    /// The term in which the entry was proposed.
     pub term: Term,
-    /// Its body, opaque here.
+    /// The opaque body.
     pub payload: Bytes,
 }

@@ -1,7 +1,6 @@
-//! Snapshots: a group's whole state at one index, one file each, written beside
-//! the log and shown whole or not at all. The newest one counts and the others
-//! go once it is durable. A damaged snapshot is refused, and an older one never
-//! stands in for it, since the log behind that was purged.
+//! The snapshot store. A snapshot is a group's whole state at one index, in one atomically written
+//! file. Older snapshots are removed once a newer one is durable. A corrupt snapshot is an error,
+//! with no fallback to an older one, because the log that followed the older one has been purged.
 //!
 //! Files are `snapshots/gN-INDEX-TERM.snap` (decimal, 20 digits each). Format 2,
 //! little-endian:
@@ -18,9 +17,9 @@
 //! | 48 | 4 | CRC-32 of the 48 bytes above |
 //! | 52 | … | membership, then body, each in blocks |
 //!
-//! A block is up to 64 KiB of content and the CRC-32 of the head's checksum, its
-//! number (u64, counted through both) and content: one block can be checked
-//! without the rest, and one of another snapshot or place is none here.
+//! A block is up to 64 KiB of content, then a CRC-32 of the header's checksum, the block number
+//! (u64, counted across membership and body) and the content. So each block can be verified alone,
+//! and a block from another snapshot or offset is rejected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,89 +40,90 @@ const FORMAT: u32 = 2;
 const HEAD_BYTES: usize = 52;
 const BLOCK_BYTES: usize = 64 << 10;
 const SUM_BYTES: usize = 4;
-/// One read: 16 blocks with their sums.
+/// Bytes per read: 16 blocks with their checksums.
 const READ_BYTES: usize = 16 * (BLOCK_BYTES + SUM_BYTES);
 
-/// What a snapshot holds.
+/// A snapshot's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {
-    /// The last entry in it.
+    /// Index of the last included entry.
     pub index: Index,
     /// That entry's term.
     pub term: Term,
-    /// The membership there, opaque here.
+    /// The opaque membership at that index.
     pub membership: Bytes,
 }
 
 impl SnapshotMeta {
-    /// Whether no log that leads to this snapshot has this entry, which then was never committed.
+    /// Whether `entry` conflicts with this snapshot, which proves that it was never committed.
     pub fn contradicts(&self, entry: &Record) -> bool {
         let is_too_new = entry.index <= self.index && entry.term > self.term;
         is_too_new || entry.index == self.index && entry.term != self.term
     }
 }
 
-/// A snapshot by its name.
+/// A snapshot file, as described by its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Its path.
+    /// The file's path.
     pub file: String,
-    /// Whose it is.
+    /// The group.
     pub group: GroupId,
-    /// The last entry in it.
+    /// Index of the last included entry.
     pub index: Index,
     /// That entry's term.
     pub term: Term,
-    /// Its length, bytes.
+    /// The file's length in bytes.
     pub bytes: u64,
 }
 
-/// A group's newest snapshot, which cannot be read.
+/// A group's latest snapshot that failed verification.
 #[derive(Debug)]
 pub struct DamagedSnapshot {
-    /// Whose it is.
+    /// The group.
     pub group: GroupId,
-    /// The last entry that was in it, by its name.
+    /// Index of the last included entry, according to the file name.
     pub index: Index,
-    /// What is wrong with it.
+    /// The verification error.
     pub damage: SnapshotError,
 }
 
-/// Why a snapshot cannot be written or read.
+/// An error from writing or reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The newest snapshot cannot be read.
+    /// The snapshot failed verification.
     #[error(
-        "`{file}` is damaged at byte {offset}: {reason}. A node that starts fetches another member's; \
-         where that cannot be, {JOIN_ANEW}"
+        "`{file}` is corrupt at byte {offset}: {reason}. On start, the node fetches another \
+         member's snapshot. If that is not possible, {JOIN_ANEW}"
     )]
     Damaged {
         /// The file.
         file: String,
-        /// Where in it, bytes.
+        /// The byte offset.
         offset: usize,
-        /// In what way.
+        /// The check that failed.
         reason: &'static str,
     },
-    /// Another format.
+    /// The format version is not supported.
     #[error(
-        "`{file}` has snapshot format {found}, this program reads {known}; start the one that wrote it"
+        "`{file}` has unsupported snapshot format {found} (expected {known}); use the release \
+         that wrote it"
     )]
     Format {
         /// The file.
         file: String,
-        /// Its format.
+        /// The file's version.
         found: u32,
-        /// Ours.
+        /// The supported version.
         known: u32,
     },
 }
 
 impl SnapshotError {
-    /// Whether there was no space. What was there counts as before, and the same may work later.
+    /// Whether the disk was full. The previous snapshot is intact, and a retry may succeed.
     pub fn is_full(&self) -> bool {
         match self {
             Self::Disk(error) => error.is_full(),
@@ -141,9 +141,9 @@ pub struct Snapshots<D> {
 }
 
 impl<D: Disk> Snapshots<D> {
-    /// Snapshots in `snapshots/`; removes what unfinished writes left. What is there is durable when
-    /// this returns: a process may have ended between a snapshot's renaming and the sync of its name,
-    /// and the log behind it is cut as soon as it counts.
+    /// Opens the store in `snapshots/`, removes temporary files and syncs the directory. The sync
+    /// is needed because a process may have died just after a rename, and the log is purged as soon
+    /// as a snapshot is visible.
     pub async fn open(disk: D) -> Result<Self, SnapshotError> {
         make_dir(&disk, "", DIR).await?;
         for name in disk.list(DIR).await.map_err(failed("list", DIR))? {
@@ -156,8 +156,8 @@ impl<D: Disk> Snapshots<D> {
         Ok(Self { disk, writes: Arc::default() })
     }
 
-    /// Makes `body` the group's snapshot, durable when this returns, and removes older ones. Where
-    /// one of a later index is there already, nothing is written: that one counts.
+    /// Durably stores `body` as the group's snapshot and removes older ones. Does nothing if a
+    /// later snapshot exists.
     pub async fn write(
         &self,
         group: GroupId,
@@ -182,13 +182,13 @@ impl<D: Disk> Snapshots<D> {
         Ok(())
     }
 
-    /// The group's snapshot, verified.
+    /// Reads and verifies the group's latest snapshot.
     pub async fn latest(
         &self,
         group: GroupId,
     ) -> Result<Option<(SnapshotMeta, Bytes)>, SnapshotError> {
         while let Some(name) = self.names(group).await?.pop() {
-            // One that was removed since it was listed has a successor.
+            // A file that was removed since the listing has a successor, so list again.
             if let Some(found) = self.read(group, &name).await? {
                 return Ok(Some(found));
             }
@@ -196,12 +196,12 @@ impl<D: Disk> Snapshots<D> {
         Ok(None)
     }
 
-    /// Snapshots as they lie there, in order; nothing is made or removed.
+    /// Opens the store for inspection, without creating or removing anything.
     pub fn as_they_lie(disk: D) -> Self {
         Self { disk, writes: Arc::default() }
     }
 
-    /// Reads the newest snapshot of every group, and gives those that are damaged.
+    /// Verifies the latest snapshot of every group and returns the corrupt ones.
     pub async fn damaged(&self) -> Result<Vec<DamagedSnapshot>, SnapshotError> {
         let files = self.list().await?.into_iter();
         let newest: BTreeMap<GroupId, Index> = files.map(|file| (file.group, file.index)).collect();
@@ -217,7 +217,7 @@ impl<D: Disk> Snapshots<D> {
         Ok(found)
     }
 
-    /// Removes the group's snapshots that cannot be read, for one that takes their place.
+    /// Removes the group's corrupt snapshots, so that a replacement can be installed.
     pub async fn discard_damaged(&self, group: GroupId) -> Result<(), SnapshotError> {
         for name in self.names(group).await? {
             match self.read(group, &name).await {
@@ -234,7 +234,7 @@ impl<D: Disk> Snapshots<D> {
         Ok(())
     }
 
-    /// Every snapshot of every group, in order of their names.
+    /// Lists all snapshots of all groups, sorted by file name.
     pub async fn list(&self) -> Result<Vec<SnapshotFile>, SnapshotError> {
         let mut files = Vec::new();
         for name in self.disk.list(DIR).await.map_err(failed("list", DIR))? {
@@ -247,7 +247,7 @@ impl<D: Disk> Snapshots<D> {
         Ok(files)
     }
 
-    /// One of these, verified.
+    /// Reads and verifies a listed snapshot. Returns `None` if it has been removed.
     pub async fn read_file(
         &self,
         file: &SnapshotFile,
@@ -267,7 +267,7 @@ impl<D: Disk> Snapshots<D> {
         let bytes = file.read_at(0, HEAD_BYTES).await.map_err(failed("read", &path))?;
         let head = Head::parse(&bytes, &path)?;
         if head.group != group || name != name_of(group, head.index, head.term) {
-            return Err(damaged(&path, 0, "its name and its content differ"));
+            return Err(damaged(&path, 0, "the header does not match the file name"));
         }
         let (membership, body) = read_blocks(&file, &path, &head).await?;
         Ok(Some((SnapshotMeta { index: head.index, term: head.term, membership }, body)))
@@ -314,7 +314,7 @@ fn head_of(group: GroupId, meta: &SnapshotMeta, body: &Bytes) -> Bytes {
     head.freeze()
 }
 
-/// The checksum at the end of a head.
+/// Returns the checksum at the end of a header.
 fn head_sum(head: &[u8]) -> u32 {
     u32_at(head, HEAD_BYTES - SUM_BYTES)
 }
@@ -327,7 +327,7 @@ fn sum_of(head: u32, number: u64, content: &[u8]) -> u32 {
     sum.finalize()
 }
 
-/// Membership and body as they lie in the file: each block is content, then its sum.
+/// Encodes the membership and body as blocks, each followed by its checksum.
 fn blocks(head: u32, membership: &Bytes, body: &Bytes) -> impl Iterator<Item = Bytes> + Send {
     let (membership, body) = (membership.clone(), body.clone());
     let contents = [membership, body].into_iter().flat_map(|whole| {
@@ -352,17 +352,19 @@ struct Head {
 impl Head {
     fn parse(bytes: &[u8], path: &str) -> Result<Self, SnapshotError> {
         let bad = |reason| damaged(path, 0, reason);
-        let bytes = bytes.first_chunk::<HEAD_BYTES>().ok_or_else(|| bad("it is too short"))?;
+        let bytes =
+            bytes.first_chunk::<HEAD_BYTES>().ok_or_else(|| bad("the header is truncated"))?;
         if bytes[..8] != MAGIC[..] || crc32fast::hash(&bytes[..48]) != u32_at(bytes, 48) {
-            return Err(bad("its head does not hold"));
+            return Err(bad("invalid header"));
         }
         let format = u32_at(bytes, 8);
         if format != FORMAT {
             let file = path.to_owned();
             return Err(SnapshotError::Format { file, found: format, known: FORMAT });
         }
-        let length =
-            |at| usize::try_from(u64_at(bytes, at)).map_err(|_source| bad("it is too long"));
+        let length = |at| {
+            usize::try_from(u64_at(bytes, at)).map_err(|_source| bad("the length is out of range"))
+        };
         Ok(Self {
             sum: head_sum(bytes),
             group: GroupId(u32_at(bytes, 12)),
@@ -398,7 +400,7 @@ impl<F: DiskFile> Source<'_, F> {
             self.ahead = read.map_err(failed("read", self.path))?;
         }
         if self.ahead.len() < len {
-            return Err(damaged(self.path, self.offset, "the file ends too early"));
+            return Err(damaged(self.path, self.offset, "the file is truncated"));
         }
         self.offset += len;
         Ok(self.ahead.split_to(len))
@@ -414,14 +416,14 @@ async fn read_blocks<F: DiskFile>(
     let mut number = 0;
     let mut wholes = [Bytes::new(), Bytes::new()];
     for (whole, bytes) in wholes.iter_mut().zip([head.membership_bytes, head.body_bytes]) {
-        // Grown as blocks prove sound, not by what a head claims.
+        // Allocate as blocks are verified, because the header's lengths are untrusted.
         let mut content = BytesMut::new();
         while content.len() < bytes {
             let offset = source.offset;
             let block = source.take((bytes - content.len()).min(BLOCK_BYTES)).await?;
             let sum = source.take(SUM_BYTES).await?;
             if sum[..] != sum_of(head.sum, number, &block).to_le_bytes() {
-                return Err(damaged(path, offset, "a block's checksum does not hold"));
+                return Err(damaged(path, offset, "block checksum mismatch"));
             }
             content.put_slice(&block);
             number += 1;

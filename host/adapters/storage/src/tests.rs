@@ -1,5 +1,5 @@
-//! What holds of this room whatever is kept: a disk that fails is no thing that is
-//! absent, a bound is a bound, and what was written once is read for ever.
+//! Crate-wide tests: disk errors are not mistaken for absent data, limits are enforced, and stored
+//! formats stay readable.
 
 mod backups;
 mod crashes;

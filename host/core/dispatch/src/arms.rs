@@ -1,4 +1,4 @@
-//! How the calls that each version of a policy decided went at this node.
+//! Per-version statistics of the calls that this node routed, for canary analysis and metrics.
 
 use std::collections::BTreeMap;
 
@@ -10,48 +10,48 @@ use crate::pool::Choice;
 use crate::source::PolicyRef;
 use crate::versions::Versions;
 
-/// Calls of one version that are counted; beyond them what is old counts half.
+/// A version's statistics are halved when they reach this many calls.
 const CALLS_MAX: u64 = 100_000;
 
-/// Versions whose counts since the node's start are kept, the newest and those in use.
+/// Number of versions whose totals are retained: the newest and those in use.
 const TOLLS_MAX: usize = 4;
 
-/// Of a key for which no call has worked so many are counted and no more: who asks for nonsense again and
-/// again is always sent by one version, which is not to blame.
+/// Errors counted for a key that has never succeeded. A caller that repeats a bad request is always
+/// routed by the same version, which is not to blame.
 const ERRORS_OF_ONE: u8 = 3;
-/// Keys of which it is known how their calls went; beyond them all are forgotten.
+/// Limit of tracked keys. On overflow, all are forgotten.
 const KEYS_MAX: usize = 4096;
 
-/// One arm a version, by its epoch.
+/// Statistics for each policy version, by epoch.
 #[derive(Clone, Debug, Default)]
 pub struct Arms {
     table: BTreeMap<PolicyEpoch, Arm>,
-    /// How often calls of a key have failed before one worked; none once one has.
+    /// For each key, the number of errors so far, or `None` once a call has succeeded.
     failed: BTreeMap<u64, Option<u8>>,
     tolls: BTreeMap<PolicyEpoch, Toll>,
 }
 
-/// What a version has decided here since the node's start.
+/// A version's totals since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Toll {
-    /// Choices for calls and for tasks.
+    /// Decisions for calls and tasks.
     pub decisions: u64,
-    /// Of those for calls, how many of them failed or ran out of time.
+    /// Calls that failed or timed out.
     pub errors: u64,
 }
 
 impl Arms {
-    /// All of them.
+    /// The canary statistics of the versions in use.
     pub const fn all(&self) -> &BTreeMap<PolicyEpoch, Arm> {
         &self.table
     }
 
-    /// What the newest versions have decided since the node's start.
+    /// The totals of the newest versions since the node started.
     pub const fn tolls(&self) -> &BTreeMap<PolicyEpoch, Toll> {
         &self.tolls
     }
 
-    /// Counts a choice for the versions that were asked.
+    /// Records a choice for each version that was consulted.
     pub fn chose(&mut self, choice: &Choice) {
         self.tolls.entry(choice.epoch).or_default().decisions += 1;
         let differed = u64::from(choice.beside.is_some_and(|said| !said.same));
@@ -65,7 +65,7 @@ impl Arms {
         }
     }
 
-    /// A call of this key, which this version decided, has ended.
+    /// Records the end of a call with this key that version `epoch` routed.
     pub(crate) fn ended(&mut self, epoch: PolicyEpoch, key: u64, took_us: u64, outcome: Outcome) {
         let failed = u64::from(outcome != Outcome::Ok);
         if let Some(toll) = self.tolls.get_mut(&epoch) {
@@ -90,8 +90,8 @@ impl Arms {
         }
     }
 
-    /// Forgets all but these; all of them where two are to be compared of which one is new: what was
-    /// before says nothing of the same time.
+    /// Drops the statistics of unused versions. Resets all of them when a comparison with a new
+    /// version starts, because both samples must cover the same period.
     pub(crate) fn keep(&mut self, versions: &Versions) {
         let mut spare = self.tolls.len().saturating_sub(TOLLS_MAX);
         self.tolls.retain(|epoch, _toll| {
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_callers_show_that_a_version_fails_and_one_who_asks_for_nonsense_does_not() {
+    fn errors_are_capped_for_keys_that_never_succeeded() {
         let [old, new] = [1, 2].map(PolicyEpoch);
         let mut arms = Arms::default();
         for epoch in [old, new] {
@@ -129,11 +129,11 @@ mod tests {
         for _call in 0..99 {
             end(new, 7, Outcome::Error);
         }
-        assert_eq!(end(new, 7, Outcome::Error), (100, 100), "it worked for this caller before");
+        assert_eq!(end(new, 7, Outcome::Error), (100, 100), "this key has succeeded before");
         for _call in 0..99 {
             end(new, 8, Outcome::Error);
         }
-        assert_eq!(end(new, 8, Outcome::Error), (103, 103), "nothing has ever worked for this one");
+        assert_eq!(end(new, 8, Outcome::Error), (103, 103), "this key has never succeeded");
         assert_eq!(end(new, 8, Outcome::Ok), (104, 103));
         assert_eq!(end(new, 8, Outcome::Timeout), (105, 104));
     }

@@ -1,18 +1,16 @@
-//! Calls in flight. A call is routed, never logged: each attempt is sent at most
-//! once, and the caller always hears an end, an answer or a typed refusal, within
-//! its deadline.
+//! The state machine for in-flight calls. Calls are routed and never logged. Each attempt is sent
+//! at most once, and the caller always gets a reply or a typed error by the deadline.
 //!
-//! Order of use: `start`, `deliver`, `lost_node` and `cancel` as things happen,
-//! `tick` when the time of `poll_timeout` has come; then `poll_effect` until none.
+//! Call `start`, `deliver`, `lost_node` and `cancel` as events occur, and `tick` at the time that
+//! `poll_timeout` returns. Then drain `poll_effect`.
 //!
-//! * A host that has no room answers `Busy` before the work begins: the router
-//!   picks again, and when all are busy the call waits `BUSY_WAIT`.
-//! * A node lost during an attempt leaves open whether the work ran: an idempotent
-//!   call goes to another agent as long as no part of its reply was passed on, any
-//!   other call ends with a refusal that says so.
-//! * A frame may be lost while its lane goes on (a full queue drops it), so the end
-//!   of a reply says how long the whole is, and one with a gap is no reply: it is
-//!   dealt with as if its node had been lost.
+//! * A node without capacity answers `Busy` before the work starts. The router picks again, and if
+//!   all agents are busy, the call waits for `BUSY_WAIT`.
+//! * If a node is lost during an attempt, the work may have run. An idempotent call is retried
+//!   unless part of its reply was already forwarded. Any other call fails with an error that says
+//!   so.
+//! * A full queue can drop a frame without closing its lane. So the end of a reply states the total
+//!   length, and a reply with a gap is treated like a lost node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,30 +38,29 @@ mod routing;
 
 use routing::{choose_but, key_of, pool_for};
 
-/// Calls in flight at one node. 10,000 bodies of 1 KiB are 10 MiB; a caller above
-/// it is told to come back.
+/// Limit of in-flight calls per node: 10 MiB of 1 KiB bodies. Further callers are told to retry.
 const CALLS_MAX: usize = 10_000;
-/// How long a call waits when every agent is busy or none is there.
+/// Delay before rerouting when every agent is busy or none is available.
 const BUSY_WAIT: Duration = Duration::from_millis(5);
-/// Picks leased from a policy at a time; few, since a table changes with each reading.
+/// Picks leased from a policy at a time. Small, because each load sample replaces the table.
 const PICKS_LEASED: u32 = 8;
 
-/// What the hosting node says of an attempt.
+/// The hosting node's response to an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
     /// A part of the reply.
     Chunk(Bytes),
-    /// The end of the reply, which has so many bytes.
+    /// The end of the reply, with its total length in bytes.
     Done(u64),
-    /// No room; nothing was begun.
+    /// The agent has no capacity. The work did not start.
     Busy,
-    /// No such agent here, or an earlier life of it; nothing was begun.
+    /// The node does not host this agent or incarnation. The work did not start.
     Unknown,
     /// The agent failed.
     Failed(String),
 }
 
-/// What must be done about a call.
+/// An action for the kernel to perform for a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum CallEffect {
@@ -71,33 +68,33 @@ pub enum CallEffect {
     Dispatch {
         /// The call.
         call: CallId,
-        /// Which attempt, from 1.
+        /// The attempt number, from 1.
         attempt: u32,
-        /// To whom.
+        /// The chosen agent.
         agent: AgentId,
-        /// Which life of it.
+        /// The agent's incarnation.
         incarnation: Incarnation,
-        /// Where.
+        /// The node that hosts the agent.
         node: NodeId,
-        /// What remains of the deadline.
+        /// Time remaining until the deadline.
         within: Duration,
         /// The call itself.
         spec: Box<CallSpec>,
     },
-    /// Tell the node that nobody waits for this attempt any more.
+    /// Notify the node that the attempt's reply is no longer needed.
     Abandon {
         /// The call.
         call: CallId,
-        /// Which attempt.
+        /// The attempt number.
         attempt: u32,
-        /// Where it was sent.
+        /// The node that received the attempt.
         node: NodeId,
     },
-    /// Tell the caller.
+    /// Send an event to the caller.
     Tell {
         /// The call.
         call: CallId,
-        /// What; a `Done` or a refusal is the last.
+        /// The event. `Done` and errors are final.
         event: Result<CallEvent, Refusal>,
     },
 }
@@ -110,27 +107,27 @@ struct Attempt {
     decided: Decided,
     begun: Time,
     epoch: PolicyEpoch,
-    /// Where the decision is on record.
+    /// The decision's number in the recorder, if it was sampled.
     recorded: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Call {
     spec: CallSpec,
-    /// What it has in common with others that a policy may keep together.
+    /// The affinity key, which a policy may use to keep related calls together.
     key: u64,
     wanted: Arc<Wanted>,
-    /// The makeup of the registry in which no agent was able.
+    /// The registry's membership revision at which no agent was eligible.
     barren: Option<u64>,
     deadline: Time,
     attempts: u32,
     now_at: Option<Attempt>,
     /// Agents that were busy in this round.
     refused_by: BTreeSet<AgentId>,
-    /// Bytes of the reply that the caller has.
+    /// Bytes of the reply that were forwarded to the caller.
     passed_on: u64,
     begun: Time,
-    /// The version that decided last.
+    /// The version that made the latest decision.
     decided_by: Option<PolicyEpoch>,
 }
 
@@ -138,19 +135,19 @@ struct Call {
 pub struct Calls {
     calls: BTreeMap<CallId, Call>,
     deadlines: Clocks<CallId>,
-    /// Until when calls wait to be routed again.
+    /// The time at which each waiting call is rerouted.
     waiting: Clocks<CallId>,
     pools: Pools,
     memory: Memory,
-    /// How the calls of each version went.
+    /// Call statistics for each policy version.
     pub arms: Arms,
-    /// What was decided, and how that went.
+    /// A sample of recent decisions and their outcomes.
     pub recorder: Recorder,
     seed: u64,
     effects: VecDeque<CallEffect>,
-    /// Calls begun since the start.
+    /// Calls started since the node started.
     pub begun: u64,
-    /// Attempts beyond the first since the start.
+    /// Retries since the node started.
     pub retried: u64,
 }
 
@@ -161,7 +158,7 @@ impl std::fmt::Debug for Calls {
 }
 
 impl Calls {
-    /// No calls yet, to be routed by this policy.
+    /// Creates an empty call table that routes with `policy`.
     pub fn new(policy: PolicyRef, seed: u64) -> Self {
         Self {
             calls: BTreeMap::new(),
@@ -178,17 +175,17 @@ impl Calls {
         }
     }
 
-    /// Goes on from what [`Calls::learnt`] gave in an earlier life of the node.
+    /// Restores the policy state that [`Calls::poll_saved_state`] returned before a restart.
     ///
     /// # Errors
-    /// It is something else; nothing was learnt then.
+    /// The bytes are not valid saved state. Nothing is restored.
     pub fn remember(&mut self, learnt: &[u8]) -> Result<(), DecodeError> {
         self.memory = Memory::read(learnt)?;
         Ok(())
     }
 
-    /// What the policies have learnt, where it is time to keep that. At each look one pool is asked: its
-    /// policy may take as long to say it as to open.
+    /// Returns the encoded policy state when it is due to be persisted. Each call saves at most one
+    /// pool, because saving may take as long as opening a policy.
     pub fn learnt(&mut self, now: Time) -> Option<Vec<u8>> {
         if self.memory.is_due(now) {
             self.memory.ask(self.pools.each_mut().map(|(wanted, ..)| Arc::clone(wanted)));
@@ -206,21 +203,21 @@ impl Calls {
         self.memory.answered(now, learnt).then(|| self.memory.write())
     }
 
-    /// What the policy in the slot has learnt from the calls of some pool, for whoever may take its place.
-    /// One is asked and no more: its policy may take as long to say it as to open.
+    /// Returns the active policy's state from one pool, to warm up a successor. Only one pool is
+    /// saved, because saving may take as long as opening a policy.
     pub fn learnt_last(&mut self) -> Option<Snapshot> {
         let (_wanted, _id, pool) = self.pools.each_mut().next()?;
         pool.learnt(std::iter::empty()).map(|learnt| learnt.state)
     }
 
-    /// Routes by these versions from now on; calls in flight end on the version that sent them.
+    /// Routes new calls with `versions`. In-flight calls finish on the version that routed them.
     pub fn follow(&mut self, now: Time, versions: &Versions) {
         self.pools.follow(now, versions);
         self.arms.keep(versions);
     }
 
-    /// The component of a version in use has come, which its native fallback stood in for: pools are
-    /// opened anew. What that one has learnt is not of its kind.
+    /// Reopens all pools, because a component has arrived to replace its native fallback. The
+    /// fallback's state is incompatible and is dropped.
     pub fn reopen(&mut self) {
         self.pools.clear();
     }
@@ -230,18 +227,18 @@ impl Calls {
         self.calls.len()
     }
 
-    /// What must be done, until none.
+    /// Returns the next effect. Call until it returns `None`.
     pub fn poll_effect(&mut self) -> Option<CallEffect> {
         self.effects.pop_front()
     }
 
-    /// When `tick` has something to do.
+    /// The time at which `tick` must next be called.
     pub fn poll_timeout(&self) -> Option<Time> {
         let clocks = [self.deadlines.first(), self.waiting.first(), self.pools.poll_timeout()];
         clocks.into_iter().flatten().min()
     }
 
-    /// Begins a call.
+    /// Starts a call.
     pub fn start(
         &mut self,
         now: Time,
@@ -251,8 +248,7 @@ impl Calls {
         source: &dyn PolicySource,
     ) {
         if self.calls.len() >= CALLS_MAX {
-            let busy =
-                Refusal::Busy { what: "the node's table of calls".into(), retry_after_ms: 50 };
+            let busy = Refusal::Busy { what: "the node's call table".into(), retry_after_ms: 50 };
             self.effects.push_back(CallEffect::Tell { call: id, event: Err(busy) });
             return;
         }
@@ -277,14 +273,14 @@ impl Calls {
         self.route(now, id, registry, source);
     }
 
-    /// The caller went away.
+    /// Cancels a call whose caller has gone away.
     pub fn cancel(&mut self, now: Time, id: CallId) {
         self.abandon(now, id, Outcome::Unused);
         self.remove(id);
     }
 
-    /// Word from the node that has this attempt. Words of an older attempt are late, and those of
-    /// any other node are not about it: both are ignored.
+    /// Handles a response to an attempt. Ignores responses to older attempts and from any node
+    /// other than the one that received the attempt.
     pub fn deliver(
         &mut self,
         now: Time,
@@ -306,7 +302,8 @@ impl Calls {
             }
             Delivery::Done(bytes) if bytes != call.passed_on => {
                 if self.close(now, id, Outcome::Error).is_some() {
-                    let why = "a part of its reply was lost on its way".to_owned();
+                    let why =
+                        "part of the reply was lost in transit; the call may have run".to_owned();
                     self.lost_attempt(now, id, why, registry, source);
                 }
             }
@@ -332,7 +329,7 @@ impl Calls {
         }
     }
 
-    /// A node is gone: its attempts are over, and nobody knows whether they ran.
+    /// Ends all attempts on a lost node. They may or may not have run.
     pub fn lost_node(
         &mut self,
         now: Time,
@@ -347,13 +344,13 @@ impl Calls {
             if self.close(now, id, Outcome::Error).is_none() {
                 continue;
             }
-            let why = format!("node {node} was lost while it had the call; it may have run");
+            let why = format!("node {node} was lost during the call; it may have run");
             self.lost_attempt(now, id, why, registry, source);
         }
     }
 
-    /// An attempt is over and its reply, if there was one, is not whole: an idempotent call of
-    /// which the caller has nothing yet is made again.
+    /// Handles an attempt that ended without a complete reply. Retries an idempotent call if the
+    /// caller has received nothing yet.
     fn lost_attempt(
         &mut self,
         now: Time,
@@ -371,7 +368,7 @@ impl Calls {
         }
     }
 
-    /// Time has passed. Whether a pool took up another policy, which may have taken long.
+    /// Handles expired timers. Returns whether a pool switched policy, which may have been slow.
     pub fn tick(&mut self, now: Time, registry: &Registry, source: &dyn PolicySource) -> bool {
         let followed =
             self.pools.settle(now, |policy, learnt| source.open(policy, self.seed, learnt));
@@ -444,7 +441,7 @@ impl Calls {
         };
         let took = if ran { now.since(attempt.begun) } else { Duration::ZERO };
         let took_us = micros(took);
-        // A choice of a pool that was closed has none to learn from it.
+        // If the pool has been closed, no policy is left to observe the outcome.
         if let Some(pool) = self.pools.of(&call.wanted, attempt.pool) {
             pool.close(attempt.decided, took_us, outcome);
         }
@@ -468,7 +465,7 @@ impl Calls {
         } else if let Some(call) = self.calls.get(&id)
             && let Some(epoch) = call.decided_by.filter(|_epoch| outcome == Outcome::Timeout)
         {
-            // Whoever was chosen had no room, and the caller waited in vain.
+            // The chosen agents were busy until the deadline, which counts against the version.
             self.arms.ended(epoch, call.key, micros(now.since(call.begun)), outcome);
         }
     }

@@ -1,6 +1,6 @@
-//! The table a router chooses from: immutable, replaced whole when an agent comes,
-//! goes or has new readings. In-flight counts are shared atomics that survive the
-//! replacement, so that every worker of a node counts into the same numbers.
+//! The immutable endpoint table that a router chooses from. It is replaced when an agent joins,
+//! leaves or reports new load. In-flight counts are shared atomics that survive the replacement, so
+//! all workers of a node update the same counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,26 +9,26 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use quorate_policy::{Feature, Slot};
 use quorate_types::{AgentId, Incarnation, LoadReading, NodeId};
 
-/// An agent that may be chosen, and what is known of it.
+/// An agent that can be chosen, with its routing inputs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// Who.
+    /// The agent's ID.
     pub agent: AgentId,
-    /// Which life.
+    /// The agent's incarnation.
     pub incarnation: Incarnation,
-    /// Where.
+    /// The node that hosts the agent.
     pub node: NodeId,
-    /// How many at once it takes.
+    /// The agent's concurrency limit.
     pub capacity: u32,
     /// Configured weight, 1 when unset.
     pub weight: u32,
-    /// Its newest load reading, late as gossip is.
+    /// The latest load sample, which is delayed by gossip.
     pub reading: LoadReading,
 }
 
 #[cfg(test)]
 impl Candidate {
-    /// An agent that has said nothing yet, with four slots on the first node.
+    /// Creates an agent on node 1 with a capacity of four and no load sample.
     pub(crate) fn plain(agent: u64) -> Self {
         Self {
             agent: AgentId(agent),
@@ -44,16 +44,15 @@ impl Candidate {
 /// A row of the table.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// Its place in the policy's pool.
+    /// The endpoint's index in the policy's pool.
     pub slot: Slot,
-    /// What it is.
+    /// The agent.
     pub candidate: Candidate,
-    /// Picks that are not closed, by this node's own count.
+    /// Open picks, as counted by this node.
     pub in_flight: Arc<AtomicI64>,
 }
 
-/// Gives each agent a slot for as long as it is known, and carries its count from
-/// table to table.
+/// Assigns each known agent a stable slot, and carries its in-flight count across tables.
 #[derive(Debug, Default)]
 pub struct SlotTable {
     slots: BTreeMap<AgentId, (Slot, Arc<AtomicI64>)>,
@@ -63,7 +62,7 @@ pub struct SlotTable {
 }
 
 impl SlotTable {
-    /// The seats as they were in another life of the node.
+    /// Restores the slot assignments that were saved before a restart.
     pub fn seated(seats: &[(AgentId, Slot)]) -> Self {
         let own = |(agent, slot): &(AgentId, Slot)| (*agent, (*slot, Arc::default()));
         let slots: BTreeMap<_, (Slot, Arc<AtomicI64>)> = seats.iter().map(own).collect();
@@ -73,12 +72,12 @@ impl SlotTable {
         Self { slots, vacant, next, revision: 0 }
     }
 
-    /// Whose slot is which.
+    /// Each agent with its slot.
     pub fn seats(&self) -> impl Iterator<Item = (AgentId, Slot)> + '_ {
         self.slots.iter().map(|(agent, (slot, _count))| (*agent, *slot))
     }
 
-    /// A new table of these candidates, which must be in order of their agents.
+    /// Builds a new table from `candidates`, which must be sorted by agent.
     pub fn table(&mut self, candidates: Vec<Candidate>) -> Endpoints {
         self.revision += 1;
         let mut rows: Vec<Endpoint> =
@@ -93,7 +92,7 @@ impl SlotTable {
         Endpoints { revision: self.revision, rows, position, counts }
     }
 
-    /// States this agent's count, where the ledger knows it better than this node.
+    /// Overrides an agent's in-flight count, for work that the ledger counts more accurately.
     pub fn set_in_flight(&mut self, agent: AgentId, count: u32) {
         let (_slot, own) = self.seat(agent);
         own.store(i64::from(count), Ordering::Relaxed);
@@ -107,7 +106,7 @@ impl SlotTable {
         counts
     }
 
-    /// Forgets an agent that will not return; its slot may go to another.
+    /// Forgets an agent that will not return, so that its slot can be reused.
     pub fn forget(&mut self, agent: AgentId) {
         if let Some((slot, _count)) = self.slots.remove(&agent) {
             self.vacant.push(slot);
@@ -119,7 +118,7 @@ impl SlotTable {
         self.slots.keys().copied()
     }
 
-    /// Picks of this agent that are not closed.
+    /// The agent's number of open picks.
     pub fn in_flight(&self, agent: AgentId) -> i64 {
         self.slots.get(&agent).map_or(0, |(_slot, count)| count.load(Ordering::Relaxed))
     }
@@ -147,20 +146,20 @@ impl SlotTable {
 pub struct Endpoints {
     revision: u64,
     rows: Vec<Endpoint>,
-    /// Where each slot's row is.
+    /// The row index of each slot.
     position: Vec<Option<usize>>,
-    /// The counts of every known slot, also of those that this table leaves out:
-    /// a pick may end after its endpoint has left.
+    /// The counts of all known slots, including those without a row: a pick may end after its
+    /// endpoint has left.
     counts: Vec<Option<Arc<AtomicI64>>>,
 }
 
 impl Endpoints {
-    /// The count of picks of this slot that are not closed.
+    /// The slot's counter of open picks.
     pub fn count(&self, slot: Slot) -> Option<&AtomicI64> {
         self.counts.get(index(slot))?.as_deref()
     }
 
-    /// Grows with each table of one `SlotTable`.
+    /// A number that increases with each table built by the same `SlotTable`.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -170,7 +169,7 @@ impl Endpoints {
         &self.rows
     }
 
-    /// How many places it takes in memory: rows, and counts of who is not in it.
+    /// The table's size in entries, including the counts of slots without a row.
     pub fn width(&self) -> usize {
         self.rows.len().max(self.counts.len())
     }
@@ -192,13 +191,13 @@ impl Endpoints {
 }
 
 impl Endpoint {
-    /// One number of this endpoint, in the unit that `Feature` states.
+    /// The value of `feature` for this endpoint, in the unit that `Feature` documents.
     pub fn value(&self, feature: Feature) -> i64 {
         let own = self.in_flight.load(Ordering::Relaxed);
         let reading = &self.candidate.reading;
         match feature {
             Feature::InFlight => own,
-            // A gossiped load is late; the node's own count is not. The larger is nearer the truth.
+            // Gossiped load is delayed and the local count is partial, so use the larger.
             Feature::Load => {
                 i64::from(reading.load).max(10 * own / i64::from(self.candidate.capacity.max(1)))
             }

@@ -1,17 +1,15 @@
-//! Which agent should do it, and what becomes of a call meanwhile.
+//! Load balancing: chooses an agent for each call or task, and tracks in-flight calls.
 //!
-//! * [`source`]: where a policy's instances come from, with their fallback.
+//! * [`policy_loader`]: opens policy instances, each with a native fallback.
 //! * [`endpoints`]: the immutable table of agents that a router chooses from.
-//! * [`router`]: picks through a policy instance, in leased batches that a new
-//!   table voids; each pick is closed by exactly one observation.
-//! * [`pool`]: slots, table and router of one set of interchangeable agents.
+//! * [`router`]: leases batches of picks from a policy instance, and reports each outcome once.
+//! * [`pool`], [`pools`]: the table and routers of each set of interchangeable agents.
 //! * [`registry`]: the live index of agents by namespace and capability.
-//! * [`versions`], [`mod@verdict`]: a policy that takes the place of another, and whether it does
-//!   worse.
-//! * [`calls`]: calls in flight: attempts, deadlines, retries; [`recorder`]: what was decided.
-//! * `memory`: what its policies have learnt, across restarts.
+//! * [`versions`], [`version_stats`], [`canary_analysis`]: rollouts of a new policy version.
+//! * [`calls`]: attempts, deadlines and retries; [`recorder`]: a sample of recent decisions.
+//! * `policy_state`: saves policy state across restarts.
 //!
-//! Nothing here knows of Raft, sockets or clocks.
+//! The crate does not depend on Raft, sockets or clocks.
 
 #![forbid(unsafe_code)]
 

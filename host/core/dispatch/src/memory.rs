@@ -1,17 +1,13 @@
-//! What the policies of calls have learnt, so that a node that is started again need not
-//! learn it anew.
+//! Saves the state of call-routing policies, so that a restarted node need not relearn it.
 //!
-//! After every thousand calls, yet once a second at most, the state of each pool is saved, one
-//! after the other, with the seats of its agents, and the node keeps all of it. The pool that is
-//! opened for the same work after a restart goes on from there.
-//! Calls that were open then have ended with the process; the policy is told that its picks
-//! were not used.
+//! After every thousand calls, at most once a second, the pools are saved one at a time with their
+//! slot assignments, and the node persists the result. After a restart, the pool for the same
+//! requirements resumes from that state. Picks that were open at the save are reported as unused.
 //!
-//! A policy forgets who leaves its pool, and after a restart agents come one by one. So a
-//! pool is opened anew when one comes for the first time whom its memory knows, until
-//! something newer has been saved.
+//! A policy forgets agents that leave its pool, and after a restart agents return one by one. So
+//! until the next save, a pool is reopened whenever an agent in its saved state first returns.
 //!
-//! Pools of tasks begin with nothing: while a node was away, another has led.
+//! Task pools start empty, because another node was the leader in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,49 +20,48 @@ use serde::{Deserialize, Serialize};
 use crate::endpoints::Candidate;
 use crate::pools::POOLS_MAX;
 
-/// Ends of calls after which what was learnt is saved.
+/// Number of completed calls between saves.
 const ENDS: u32 = 1000;
-/// So long after a start agents may still return that somebody has learnt of: nothing is saved without them.
+/// No save happens this soon after a start, because known agents may still be returning.
 const RETURNED: Time = Time::from_millis(10_000);
-/// It is not saved more often than this,
+/// Minimum interval between saves.
 const REST_MIN: Duration = Duration::from_secs(1);
-/// nor so often that more is written in a second, bytes: each time it is all of it.
+/// Limit of the average write rate. Each save writes the whole state.
 const BYTES_PER_SECOND: usize = 400 << 10;
-/// All of it together, bytes; pools whose state does not fit begin anew. A table of Q-learning has
-/// some 400 an agent.
+/// Size limit of the saved state. Pools that do not fit start empty after a restart. Q-learning
+/// needs about 400 bytes per agent.
 const BYTES_MAX: usize = 4 << 20;
 
-/// The state of one pool.
+/// The saved state of one pool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Learnt {
     pub(crate) seats: Vec<(AgentId, Slot)>,
-    /// Picks that had not ended.
+    /// Picks that were still open.
     pub(crate) open: Vec<Slot>,
     pub(crate) state: Snapshot,
 }
 
-/// The pools are asked one after the other.
+/// A save in progress, which visits one pool at a time.
 #[derive(Debug, Default)]
 struct Asked {
     left: Vec<Arc<Wanted>>,
     said: BTreeMap<Arc<Wanted>, Learnt>,
 }
 
-/// All of it.
+/// The saved state of all pools, and the schedule for saving it.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     learnt: BTreeMap<Arc<Wanted>, Learnt>,
     ends: u32,
-    /// When it may be saved again.
+    /// The earliest time of the next save.
     due: Time,
-    /// Who is asked what it has learnt, where somebody is.
     asked: Option<Asked>,
-    /// Whom an earlier life knew and no pool has been shown yet.
+    /// Agents in the restored state that have not yet returned.
     awaited: BTreeMap<Arc<Wanted>, BTreeSet<AgentId>>,
 }
 
 impl Memory {
-    /// What an earlier life has left.
+    /// Decodes the state that was saved before a restart.
     pub(crate) fn read(bytes: &[u8]) -> Result<Self, cbor::DecodeError> {
         let learnt = cbor::decode::<Vec<(Wanted, Learnt)>>(bytes, 2 * BYTES_MAX)?;
         let learnt = learnt.into_iter().map(|(wanted, learnt)| (Arc::new(wanted), learnt));
@@ -78,7 +73,6 @@ impl Memory {
         Ok(Self { awaited: awaited.collect(), learnt, due: RETURNED, ..Self::default() })
     }
 
-    /// A call has ended.
     pub(crate) fn count_end(&mut self) {
         self.ends = self.ends.saturating_add(1);
     }
@@ -87,22 +81,21 @@ impl Memory {
         self.asked.is_none() && self.ends >= ENDS && now >= self.due
     }
 
-    /// These pools are asked, one after the other.
+    /// Starts a save of `pools`.
     pub(crate) fn ask(&mut self, pools: impl Iterator<Item = Arc<Wanted>>) {
         self.asked = Some(Asked { left: pools.collect(), said: BTreeMap::new() });
     }
 
-    /// Whether some are asked.
     pub(crate) const fn asks(&self) -> bool {
         self.asked.is_some()
     }
 
-    /// Whose turn it is.
+    /// Returns the next pool to save.
     pub(crate) fn next_asked(&mut self) -> Option<Arc<Wanted>> {
         self.asked.as_mut()?.left.pop()
     }
 
-    /// What one has said, unless it was closed meanwhile. True where it was the last.
+    /// Records one pool's state, or `None` if it was closed. Returns whether the save is complete.
     pub(crate) fn answered(&mut self, now: Time, learnt: Option<(Arc<Wanted>, Learnt)>) -> bool {
         let Some(asked) = &mut self.asked else { return false };
         asked.said.extend(learnt);
@@ -114,7 +107,7 @@ impl Memory {
         true
     }
 
-    /// Takes in the state of all pools that are open; of others as many stay as there is room for.
+    /// Stores the state of all open pools, and retains that of closed pools up to `POOLS_MAX`.
     fn save(&mut self, now: Time, open: BTreeMap<Arc<Wanted>, Learnt>) {
         self.ends = 0;
         self.awaited.clear();
@@ -128,7 +121,7 @@ impl Memory {
         self.due = now + REST_MIN.max(Duration::from_secs(seconds));
     }
 
-    /// All of it, as [`Memory::read`] takes it.
+    /// Encodes the state for [`Memory::read`].
     pub(crate) fn write(&self) -> Vec<u8> {
         let mut left = BYTES_MAX;
         let fits = self.learnt.iter().filter(|(_wanted, learnt)| {
@@ -144,7 +137,7 @@ impl Memory {
         self.learnt.get(wanted)
     }
 
-    /// Whether somebody who is `able` was awaited, and is not any more.
+    /// Marks the `able` agents as returned. Returns whether any of them was awaited.
     pub(crate) fn welcome(&mut self, wanted: &Wanted, able: &[Candidate]) -> bool {
         let Some(awaited) = self.awaited.get_mut(wanted) else { return false };
         let before = awaited.len();

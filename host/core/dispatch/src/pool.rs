@@ -1,5 +1,5 @@
-//! One set of interchangeable agents with the router that chooses among them, and, while a
-//! policy takes the place of another, a second one beside it.
+//! A pool: a set of interchangeable agents and the router that chooses among them. During a
+//! rollout, a second router runs the secondary policy version.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,41 +15,40 @@ use crate::router::{Pick, Router};
 use crate::source::{Guarded, PolicyRef};
 use crate::versions::{Versions, is_within};
 
-/// Who decided, to close the choice with.
+/// A token that identifies a choice, for closing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decided {
     slot: Slot,
     by: u32,
-    /// The version beside, where it would have chosen the same.
+    /// The other version's mark, if it would have made the same choice.
     also: Option<u32>,
 }
 
-/// Who was chosen, and what was known when it was.
+/// A chosen agent and the context of the decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// The one.
+    /// The chosen agent.
     pub candidate: Candidate,
-    /// To close it with.
+    /// The token for closing the choice.
     pub decided: Decided,
     /// The epoch of the version that decided.
     pub epoch: PolicyEpoch,
     /// Whether that version's native fallback answered.
     pub fallback: bool,
-    /// Whether it has failed for this choice, and not for one before that it answered together with
-    /// this.
+    /// Whether the version failed on this choice. A failed batch counts only for its first choice.
     pub failed: bool,
-    /// What the version beside it said.
+    /// The answer of the version that did not decide.
     pub beside: Option<Said>,
-    /// Among how many.
+    /// Number of candidates.
     pub candidates: u32,
-    /// What the policy knew of it, its own count included.
+    /// The agent's load as the policy saw it, with this node's in-flight count.
     pub reading: LoadReading,
 }
 
-/// What a version said that did not decide.
+/// The answer of a version that was consulted but did not decide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Said {
-    /// Its epoch.
+    /// The version's epoch.
     pub epoch: PolicyEpoch,
     /// Whether it would have chosen the same agent.
     pub same: bool,
@@ -59,16 +58,16 @@ pub struct Said {
     pub failed: bool,
 }
 
-/// Marks whose choices a version knows of, besides those that it makes. One mark comes with each
-/// successor: a choice that is still open after so many of them is closed without the newest.
+/// Limit of earlier marks per version. Each successor adds one. A choice that stays open across
+/// more successors is closed without notifying the newest version.
 const MARKS_MAX: usize = 256;
 
 #[derive(Debug)]
 struct Version {
-    /// What its choices are marked with. It is another one after each `save`, since a successor knows
-    /// of the choices before that, and of none behind it.
+    /// The mark on this version's choices. Changes at each `save`, because the successor knows only
+    /// the choices made before it.
     id: u32,
-    /// The marks of earlier choices that it knows of: its own, and those of whom it goes on from.
+    /// Earlier marks that this version knows: its own and those of its predecessors.
     earlier: BTreeSet<u32>,
     policy: PolicyRef,
     router: Router,
@@ -79,12 +78,12 @@ impl Version {
         self.id == mark || self.earlier.contains(&mark)
     }
 
-    /// Whether a choice is in its state, whoever made it.
+    /// Whether this version's state includes the choice, whichever version made it.
     fn knows_of(&self, choice: &Decided) -> bool {
         self.knows(choice.by) || choice.also.is_some_and(|also| self.knows(also))
     }
 
-    /// What it has learnt, for a successor; the choices that follow are marked anew.
+    /// Saves the state for a successor, and marks later choices with `next`.
     fn save(&mut self, next: u32) -> Option<Snapshot> {
         let learnt = self.router.save()?;
         self.earlier.insert(std::mem::replace(&mut self.id, next));
@@ -100,18 +99,18 @@ impl Version {
 pub struct Pool {
     slots: SlotTable,
     table: Arc<Endpoints>,
-    /// The one in the slot, then the one beside it.
+    /// The active version, then the secondary one.
     versions: Vec<Version>,
-    /// The keys that the second one decides.
+    /// The share of keys that the secondary version decides.
     share: Range<u32>,
-    /// Marks given so far.
+    /// Number of marks issued.
     marks: u32,
     batch: u32,
     shown: Vec<Candidate>,
 }
 
 impl Pool {
-    /// An empty pool; `batch` picks are leased at a time, and `open` gives an instance of a policy.
+    /// Creates an empty pool that leases `batch` picks at a time. `open` instantiates a policy.
     pub fn new(
         versions: &Versions,
         batch: u32,
@@ -122,7 +121,7 @@ impl Pool {
         pool
     }
 
-    /// Without agents, and without anybody to choose.
+    /// Creates a pool without agents or routers.
     fn bare(batch: u32) -> Self {
         Self {
             slots: SlotTable::default(),
@@ -135,7 +134,7 @@ impl Pool {
         }
     }
 
-    /// A pool that goes on where one of an earlier life was, with the agents that are there by now.
+    /// Restores a pool from the state saved before a restart, with the agents that are present now.
     pub(crate) fn resumed(
         versions: &Versions,
         batch: u32,
@@ -152,7 +151,7 @@ impl Pool {
         for policy in versions.all() {
             let mut version = pool.begin(policy, Some(&state), &open);
             if version.knows(before) {
-                // Their calls have ended with the process.
+                // These calls ended with the previous process.
                 learnt.open.iter().for_each(|slot| version.router.learn(*slot, 0, Outcome::Unused));
             }
             pool.versions.push(version);
@@ -160,8 +159,8 @@ impl Pool {
         pool
     }
 
-    /// What the one in the slot has learnt, with those of its choices that are `open`; none while its
-    /// native fallback answers, which knows something else.
+    /// Saves the active version's state and those `open` choices that it knows. Returns `None`
+    /// while the native fallback answers, because its state is not the component's.
     pub(crate) fn learnt(&mut self, open: impl Iterator<Item = Decided>) -> Option<Learnt> {
         let active = self.versions.first_mut().filter(|active| !active.router.stands_in())?;
         let state = active.router.save()?;
@@ -170,8 +169,8 @@ impl Pool {
         Some(Learnt { seats: self.slots.seats().collect(), open, state })
     }
 
-    /// Decides by these versions from now on. One that is here goes on as it is; one that is not
-    /// begins with what the one in the slot has learnt.
+    /// Switches to `versions`. A version that is already open keeps its instance; a new one starts
+    /// from the active version's state.
     pub fn follow(
         &mut self,
         versions: &Versions,
@@ -196,8 +195,8 @@ impl Pool {
         self.share = versions.share();
     }
 
-    /// A version that was not here. Where it reads what another has learnt, it is told how the choices
-    /// end that are in that.
+    /// Opens a new version. If it restores a predecessor's state, it also inherits the open choices
+    /// in that state and will observe their outcomes.
     fn begin(
         &mut self,
         policy: &PolicyRef,
@@ -217,7 +216,7 @@ impl Pool {
         self.marks
     }
 
-    /// The agents from now on, in order of their ids. Nothing happens where nothing changed.
+    /// Replaces the agents, which must be sorted by ID. Does nothing if they are unchanged.
     pub fn set(&mut self, candidates: Vec<Candidate>) {
         if candidates == self.shown {
             return;
@@ -234,12 +233,12 @@ impl Pool {
         &self.table
     }
 
-    /// Grows with each table that was made.
+    /// The current table's revision.
     pub fn revision(&self) -> u64 {
         self.table.revision()
     }
 
-    /// As many choices will be asked for one after the other: the policy is asked once for all.
+    /// Sets the batch size, so that the next `choices` choices need only one policy call.
     pub fn expect(&mut self, choices: usize) {
         self.batch = u32::try_from(choices).unwrap_or(u32::MAX);
         for version in &mut self.versions {
@@ -247,7 +246,7 @@ impl Pool {
         }
     }
 
-    /// Forgets agents that are not of `known`, which is told how many choices of each are open.
+    /// Forgets the agents for which `known`, given the number of open choices, returns false.
     pub fn forget_but(&mut self, known: impl Fn(AgentId, i64) -> bool) {
         let is_gone = |agent: &AgentId| !known(*agent, self.slots.in_flight(*agent));
         let gone: Vec<AgentId> = self.slots.agents().filter(is_gone).collect();
@@ -256,30 +255,31 @@ impl Pool {
         }
     }
 
-    /// States an agent's count of work in hand, where the ledger knows it; the choices that follow
-    /// count themselves. Before `set`, so that the table is made of it.
+    /// Overrides an agent's in-flight count with the ledger's. Later choices add to it. Call this
+    /// before `set`, so that the new table uses the count.
     pub fn set_in_flight(&mut self, agent: AgentId, count: u32) {
         self.slots.set_in_flight(agent, count);
     }
 
-    /// Picks of this agent that are not closed.
+    /// The agent's number of open picks.
     pub fn in_flight(&self, agent: AgentId) -> i64 {
         self.slots.in_flight(agent)
     }
 
-    /// Chooses one, or none where the pool is empty. The version beside the one in the slot decides
-    /// for its share of the keys, and for none where there is no key. A policy that keeps work of one
-    /// key together is asked for another place after each that was `passed` over.
+    /// Chooses an agent, or `None` if the pool is empty. The secondary version decides for its
+    /// share of keys, and never without a key. `passed` counts the choices already skipped and
+    /// offsets the key, so that a policy with key affinity picks another agent.
     pub fn choose(&mut self, key: Option<u64>, passed: u64) -> Option<Choice> {
         let apart = key.is_some_and(|key| is_within(key, &self.share));
         let (by, other) = match self.versions.as_mut_slice() {
             [active, beside] if apart => (beside, Some(active)),
             [active, beside, ..] => (active, Some(beside)),
             [active] => (active, None),
-            [] => unreachable!("a pool has the version in the slot"),
+            [] => unreachable!("a pool always has an active version"),
         };
         let key = key.map(|key| key.wrapping_add(passed));
-        // Before the other one's choice counts as in flight, or whoever goes by that would always differ.
+        // Ask before the pick counts as in flight, or policies that use the count would always
+        // differ.
         let said = other.and_then(|other| Some((other.router.suggest(key)?, other)));
         let picked = by.router.pick(key);
         let beside = said.map(|(said, other)| {
@@ -308,7 +308,7 @@ impl Pool {
         })
     }
 
-    /// Ends a choice. Each version that knows of it is told once, whoever made it.
+    /// Closes a choice. Each version that knows the choice observes its outcome once.
     pub fn close(&mut self, decided: Decided, latency_us: u64, outcome: Outcome) {
         if let Some(count) = self.table.count(decided.slot) {
             count.fetch_sub(1, Ordering::Relaxed);

@@ -1,10 +1,8 @@
-//! The pools that are open, one for each set of agents that work was wanted of.
-//! Who asks chooses the set, so their number is bounded: the pool that was used
-//! least lately makes room, and what it had learned is gone with it.
+//! The cache of open pools, one for each set of requirements. Callers choose the requirements, so
+//! the cache is bounded: the least recently used pool is evicted, and its policy state is lost.
 //!
-//! A policy that takes the place of another is opened once a pool, and may take its time for that
-//! within its budget. So the pools do not follow all at once: each does when it is used next, or
-//! when its turn comes.
+//! A new policy version is opened once per pool, and each open may use its whole budget. So pools
+//! switch gradually: each on its next use, or one at a time on a timer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,17 +15,16 @@ use crate::pool::Pool;
 use crate::source::{Guarded, PolicyRef};
 use crate::versions::Versions;
 
-/// Pools open at once. Each holds an instance of the policy's component, and of another while that
-/// takes its place; a node has 128, and when they are out pools answer by their fallback. A node
-/// that leads has two tables, one of calls and one of tasks of all its shards: with 24 in each, 32
-/// instances are left for trying components out. A pool that was closed too early costs a new instance, some 30 µs.
+/// Limit of open pools. Each holds one component instance, or two during a rollout. A node has 128
+/// instances, and pools use their fallback when those run out. A leader has two caches, for calls
+/// and for the tasks of all its shards, so 24 each leaves 32 instances for checking components. A
+/// premature eviction costs a new instance, about 30 µs.
 pub const POOLS_MAX: usize = 24;
 
-/// Between two pools that follow without being used; whatever else the thread has to do is done then.
+/// Interval between the switches of idle pools, which lets the thread do other work.
 const FOLLOW_EVERY: Duration = Duration::from_millis(5);
 
-/// Which pool a pick is of. A pool that is opened again is another one, which knows nothing of the
-/// picks of the first.
+/// Identifies the pool that made a pick. A reopened pool has a new ID and knows no earlier picks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolId(u64);
 
@@ -37,20 +34,20 @@ struct Opened {
     id: PoolId,
     used: u64,
     seen: u64,
-    /// Which versions it decides by.
+    /// The revision of the versions that the pool uses.
     turn: u64,
 }
 
-/// Pools by what is wanted of their agents.
+/// Open pools, keyed by their requirements.
 #[derive(Debug, Default)]
 pub struct Pools {
     pools: BTreeMap<Arc<Wanted>, Opened>,
-    /// Grows with each use, so that no two are alike.
+    /// A logical clock that increases with each use.
     uses: u64,
     versions: Versions,
-    /// Grows with each change of the versions.
+    /// Increases with each change of the versions.
     turn: u64,
-    /// When the next pool that still decides by others follows; none where all do.
+    /// The time at which the next outdated pool switches, or `None` if none is outdated.
     next: Option<Time>,
 }
 
@@ -61,40 +58,40 @@ impl From<Versions> for Pools {
 }
 
 impl Pools {
-    /// How many are open.
+    /// Number of open pools.
     pub fn len(&self) -> usize {
         self.pools.len()
     }
 
-    /// Whether none is.
+    /// Whether no pool is open.
     pub fn is_empty(&self) -> bool {
         self.pools.is_empty()
     }
 
-    /// Closes all of them.
+    /// Closes all pools.
     pub fn clear(&mut self) {
         self.pools.clear();
     }
 
-    /// Closes one.
+    /// Closes the pool for `wanted`.
     pub fn close(&mut self, wanted: &Wanted) {
         self.pools.remove(wanted);
     }
 
-    /// All that decide by the versions in use, by whom they are for.
+    /// Iterates over the pools that use the current versions.
     pub fn each_mut(&mut self) -> impl Iterator<Item = (&Arc<Wanted>, PoolId, &mut Pool)> {
         let following = self.pools.iter_mut().filter(|(_wanted, opened)| opened.turn == self.turn);
         following.map(|(wanted, opened)| (wanted, opened.id, &mut opened.pool))
     }
 
-    /// What decides in a slot has changed: what is chosen from now on is chosen by these.
+    /// Sets the versions for all future choices, and schedules the pools to switch.
     pub fn follow(&mut self, now: Time, versions: &Versions) {
         self.versions.clone_from(versions);
         self.turn += 1;
         self.next = Some(now);
     }
 
-    /// A pool that is about to be used decides by the versions in use.
+    /// Switches the pool for `wanted` to the current versions. Call before using it.
     pub fn take_up(
         &mut self,
         wanted: &Wanted,
@@ -109,12 +106,12 @@ impl Pools {
         }
     }
 
-    /// When `settle` has something to do.
+    /// The time at which `tick` must next be called.
     pub const fn poll_timeout(&self) -> Option<Time> {
         self.next
     }
 
-    /// One more pool follows, if it is time: that which was used last. Whether one did.
+    /// Switches the most recently used outdated pool, if one is due. Returns whether it did.
     pub fn settle(
         &mut self,
         now: Time,
@@ -133,8 +130,7 @@ impl Pools {
         true
     }
 
-    /// The pool for such work, which has been shown the agents of this revision; none where it has
-    /// not, or is not open.
+    /// Returns the pool for `wanted` if it is open and up to date with registry `revision`.
     pub fn current(&mut self, wanted: &Wanted, revision: u64) -> Option<(PoolId, &mut Pool)> {
         let opened = self.pools.get_mut(wanted).filter(|opened| opened.seen == revision)?;
         self.uses += 1;
@@ -142,7 +138,7 @@ impl Pools {
         Some((opened.id, &mut opened.pool))
     }
 
-    /// The pool for such work, opened if need be, to be shown the agents of this revision.
+    /// Returns or opens the pool for `wanted`. The caller must set the agents of `revision`.
     pub fn open(
         &mut self,
         wanted: &Arc<Wanted>,
@@ -168,7 +164,7 @@ impl Pools {
         }
     }
 
-    /// The pool that a pick is of, if it is still open.
+    /// Returns the pool that made a pick, if it is still open.
     pub fn of(&mut self, wanted: &Wanted, id: PoolId) -> Option<&mut Pool> {
         let opened = self.pools.get_mut(wanted).filter(|opened| opened.id == id)?;
         Some(&mut opened.pool)
@@ -185,7 +181,7 @@ mod tests {
     use crate::source::{NativeSource, PolicySource as _};
 
     #[test]
-    fn a_pool_follows_when_it_is_used_and_the_others_one_after_the_other() {
+    fn pools_switch_version_on_use_or_one_at_a_time() {
         let opened = Cell::new(0);
         let open = |policy: &PolicyRef, learnt: Option<&Snapshot>| {
             opened.set(opened.get() + 1);
@@ -206,7 +202,7 @@ mod tests {
         assert_eq!(
             (opened.replace(0), pools.each_mut().count()),
             (3, 0),
-            "nobody has followed yet"
+            "no pool has switched yet"
         );
         pools.take_up(&wanted[0], open);
         pools.take_up(&wanted[0], open);

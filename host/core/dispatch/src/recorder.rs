@@ -1,9 +1,8 @@
-//! A bounded record of what a node's policy decided, for whoever asks why, and for trying
-//! another policy on it.
+//! A bounded sample of a node's routing decisions, for explaining them and for replaying them
+//! against another policy.
 //!
-//! It reaches back for ten minutes at any rate of calls: where there is no room for every
-//! decision, every second is kept, then every fourth. A table of endpoints is shared by the
-//! decisions that were taken from it.
+//! The sample covers ten minutes at any call rate: when it is full, it keeps every second decision,
+//! then every fourth, and so on. Decisions made from the same endpoint table share that table.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +15,10 @@ use quorate_types::{AgentId, PolicyEpoch, Time, Wanted};
 use crate::endpoints::Endpoints;
 use crate::pool::{Choice, Pool};
 
-/// How far back it reaches.
+/// The period that the sample covers.
 const SPAN: Duration = Duration::from_secs(600);
-/// Decisions.
 const RECORDS_MAX: usize = 2048;
-/// Places in the tables of all of them: at some 150 bytes each, 30 MiB where no table is shared.
+/// Limit of table entries across all records: 30 MiB at about 150 bytes each, if none is shared.
 const ROWS_MAX: usize = 200_000;
 
 #[derive(Debug)]
@@ -28,39 +26,39 @@ struct Record {
     at: Time,
     wanted: Arc<Wanted>,
     table: Arc<Endpoints>,
-    /// By row: what the shared counts were.
+    /// The in-flight count of each row at the time of the decision.
     in_flight: Vec<i64>,
     epoch: PolicyEpoch,
     chosen: AgentId,
     ended: Option<Ended>,
 }
 
-/// The record.
+/// A sample of recent decisions.
 #[derive(Debug, Default)]
 pub struct Recorder {
-    /// What the decisions are for.
+    /// Whether the decisions are for calls or tasks.
     work: Work,
-    /// By the decision's number.
+    /// Keyed by decision number.
     records: BTreeMap<u64, Record>,
     rows: usize,
     decisions: u64,
-    /// One in so many is kept, as a power of two.
+    /// One in 2^`thinned` decisions is sampled.
     thinned: u32,
     off: bool,
 }
 
 impl Recorder {
-    /// Of decisions for this.
+    /// Creates a recorder for one kind of work.
     pub fn of(work: Work) -> Self {
         Self { work, ..Self::default() }
     }
 
-    /// Keeps nothing from now on.
+    /// Drops all records and stops recording.
     pub fn switch_off(&mut self) {
         *self = Self { off: true, ..Self::of(self.work) };
     }
 
-    /// A decision was taken; its number, if it is kept.
+    /// Records a decision. Returns its number if it was sampled.
     pub fn decided(
         &mut self,
         at: Time,
@@ -71,7 +69,7 @@ impl Recorder {
         let number = self.decisions;
         self.decisions += 1;
         if self.age(at) > 3 * SPAN {
-            // Calls have become fewer.
+            // The call rate has dropped, so sample more densely.
             self.forget_oldest();
             self.thinned = self.thinned.saturating_sub(1);
         }
@@ -80,7 +78,7 @@ impl Recorder {
         }
         let table = Arc::clone(pool.table());
         let chosen = choice.candidate.agent;
-        // The choice counts itself already, and the policy did not know of it.
+        // The count already includes this choice, which the policy did not see.
         let shown = |row: &crate::endpoints::Endpoint| {
             row.value(Feature::InFlight) - i64::from(row.candidate.agent == chosen)
         };
@@ -95,7 +93,7 @@ impl Recorder {
         Some(number)
     }
 
-    /// A decision that may be kept has come to this, after so many microseconds.
+    /// Records the outcome and latency of a decision, if it is in the sample.
     pub fn ended(&mut self, number: Option<u64>, took_us: u64, outcome: Outcome) {
         let record = number.and_then(|number| self.records.get_mut(&number));
         let Some(record) = record else { return };
@@ -113,7 +111,7 @@ impl Recorder {
         number.trailing_zeros() >= self.thinned
     }
 
-    /// How long ago the oldest decision was that is kept.
+    /// The age of the oldest record.
     fn age(&self, now: Time) -> Duration {
         let oldest = self.records.first_key_value();
         oldest.map_or(Duration::ZERO, |(_number, record)| now.since(record.at))
@@ -135,7 +133,7 @@ impl Recorder {
         self.rows = self.records.values().map(|record| record.table.width()).sum();
     }
 
-    /// The newest decisions, as many at most, the oldest of them first.
+    /// Returns up to `most` of the newest decisions, oldest first.
     pub fn newest(&self, now: Time, most: usize) -> Vec<Recorded> {
         let passed = self.records.len().saturating_sub(most);
         self.records.values().skip(passed).map(|record| record.told(self.work, now)).collect()
@@ -180,13 +178,13 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_is_told_with_what_was_known_before_it() {
+    fn record_holds_inputs_from_before_decision() {
         let (mut pool, mut recorder) = (pool(), Recorder::default());
         let wanted = Arc::new(Wanted { namespace: "n".to_owned(), ..Wanted::default() });
-        let first = pool.choose(None, 0).expect("there are three");
+        let first = pool.choose(None, 0).expect("non-empty pool");
         let number = recorder.decided(Time(0), &wanted, &pool, &first);
         recorder.ended(number, 70, Outcome::Ok);
-        let second = pool.choose(None, 0).expect("there are three");
+        let second = pool.choose(None, 0).expect("non-empty pool");
         recorder.decided(Time(2_000_000), &wanted, &pool, &second);
         let told = recorder.newest(Time(3_000_000), 9);
         let in_flight = |at: usize| told[at].endpoints.iter().map(|seen| seen.in_flight);
@@ -203,11 +201,11 @@ mod tests {
     }
 
     #[test]
-    fn it_reaches_back_ten_minutes_whatever_the_rate_and_is_bounded() {
+    fn sample_is_bounded_and_covers_ten_minutes() {
         let (mut pool, mut recorder) = (pool(), Recorder::default());
         let wanted = Arc::new(Wanted { namespace: "n".to_owned(), ..Wanted::default() });
-        let choice = pool.choose(None, 0).expect("there are three");
-        // A hundred a second for twenty minutes, then one in ten seconds for two hours.
+        let choice = pool.choose(None, 0).expect("non-empty pool");
+        // A hundred decisions a second for twenty minutes, then one per ten seconds for two hours.
         let busy = (0..120_000).map(|nth| Time(nth * 10_000));
         let calm = (0..720).map(|nth| Time(1_200_000_000 + nth * 10_000_000));
         for at in busy.chain(calm) {
@@ -216,7 +214,7 @@ mod tests {
             assert!(recorder.records.len() <= RECORDS_MAX);
             assert!(at <= Time(600_000_000) || reached >= SPAN, "{reached:?} at {at:?}");
         }
-        assert_eq!(recorder.thinned, 0, "each counts where calls are few");
+        assert_eq!(recorder.thinned, 0, "low rates are not sampled");
         assert_eq!(recorder.rows, 3 * recorder.records.len());
     }
 }

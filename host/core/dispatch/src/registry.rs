@@ -1,6 +1,5 @@
-//! The live index: which agents can be given work now, by namespace and
-//! capability. The ledger says who exists, membership who is reachable, gossip
-//! how they fare; the kernel joins the three and puts the outcome here.
+//! The live index of agents that can take work, by namespace and capability. The kernel fills it by
+//! joining the ledger's agents with reachability from membership and load from gossip.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +10,15 @@ use crate::endpoints::Candidate;
 /// An agent that can be given work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Whose it is.
+    /// The agent's namespace.
     pub namespace: String,
-    /// What it can do.
+    /// The agent's capabilities.
     pub capabilities: CapabilitySet,
-    /// What a policy sees of it.
+    /// The agent's routing inputs.
     pub candidate: Candidate,
 }
 
-/// The index.
+/// The index of available agents.
 #[derive(Clone, Debug, Default)]
 pub struct Registry {
     entries: BTreeMap<AgentId, Entry>,
@@ -28,17 +27,17 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Grows whenever the content changes.
+    /// A number that increases with every change.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Grows whenever agents come, go or change, but not with their readings.
+    /// A number that increases when agents join, leave or change, but not with load samples.
     pub fn makeup(&self) -> u64 {
         self.makeup
     }
 
-    /// The whole content from now on.
+    /// Replaces all entries.
     pub fn set(&mut self, entries: BTreeMap<AgentId, Entry>) {
         if self.entries != entries {
             self.entries = entries;
@@ -47,7 +46,7 @@ impl Registry {
         }
     }
 
-    /// Newer readings of some agents; of those that are not in the index nothing is kept.
+    /// Updates load samples, ignoring agents that are not in the index.
     pub fn set_readings(&mut self, readings: impl IntoIterator<Item = (AgentId, LoadReading)>) {
         let mut changed = false;
         for (agent, reading) in readings {
@@ -69,7 +68,7 @@ impl Registry {
         self.entries.get(&agent)
     }
 
-    /// Those that may be given such work, in order of their ids.
+    /// The agents that meet the requirements, sorted by ID.
     pub fn able<'a>(&'a self, wanted: &'a Wanted) -> impl Iterator<Item = &'a Candidate> + 'a {
         let Wanted { namespace, capabilities, elsewhere } = wanted;
         self.entries

@@ -1,11 +1,10 @@
-//! The hot path: one router a worker, one policy instance a router.
+//! The routing hot path. Each worker has one router, and each router has one policy instance.
 //!
-//! A router takes picks from its policy in batches and hands them out one by one;
-//! a batch is void when the table changes. Before each batch the in-flight column
-//! is patched from the shared counts, so that other workers' picks and voided
-//! batches are seen (design, section 7). Picks of a batch are numbered; a policy that
-//! takes one at a time is given the key of the work that it is for instead. Every pick is closed once, by `close` or,
-//! for what was leased and never handed out, as `Unused`.
+//! A router leases picks from its policy in batches and hands them out one by one. A new table
+//! voids the batch. Before each batch, the in-flight column is patched from the shared counts, so
+//! the policy sees other workers' picks and voided batches. Batched picks get sequential keys; a
+//! policy with a batch size of one gets the work's own key. Every pick is closed exactly once: by
+//! `close`, or as `Unused` if it was leased but never handed out.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,29 +13,28 @@ use crate::endpoints::Endpoints;
 use crate::source::Guarded;
 use quorate_policy::{Descriptor, Feature, Observation, Outcome, Slot, Snapshot};
 
-/// An answer.
+/// One pick from a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pick {
-    /// The slot, to close the pick with.
+    /// The chosen slot, needed to close the pick.
     pub slot: Slot,
-    /// Whether the policy's native fallback gave it.
+    /// Whether the policy's native fallback made the pick.
     pub fallback: bool,
-    /// Whether the component failed when it was asked for this. What it gives together with others
-    /// counts once.
+    /// Whether the component failed on this request. A failed batch counts only for its first pick.
     pub failed: bool,
 }
 
-/// Observations wait until this many are there, or until the next batch.
+/// Observations are buffered up to this count, or until the next batch.
 const OBSERVE_BATCH: usize = 64;
 
 /// A policy instance over a table.
 pub struct Router {
     policy: Box<dyn Guarded>,
-    /// What the policy says of itself, asked once.
+    /// The policy's descriptor, cached at creation.
     descriptor: Descriptor,
     table: Arc<Endpoints>,
     batch: u32,
-    /// Picks in hand, the next one last.
+    /// Leased picks in reverse order.
     leased: Vec<Slot>,
     leased_by_fallback: bool,
     key: u64,
@@ -52,7 +50,7 @@ impl std::fmt::Debug for Router {
 }
 
 impl Router {
-    /// A router that leases `batch` picks at a time (at least 1).
+    /// Creates a router that leases `batch` picks at a time (at least 1).
     pub fn new(mut policy: Box<dyn Guarded>, batch: u32) -> Self {
         let descriptor = policy.balancer().describe().clone();
         let mut router = Self {
@@ -71,7 +69,7 @@ impl Router {
         router
     }
 
-    /// Leases `batch` picks at a time from now on, within what the policy gives.
+    /// Sets the batch size, limited to the policy's maximum.
     pub fn set_batch(&mut self, batch: u32) {
         self.batch = batch.clamp(1, self.descriptor.batch_max.max(1));
     }
@@ -81,17 +79,17 @@ impl Router {
         &self.descriptor.name
     }
 
-    /// Whether its native fallback answers in the policy's place.
+    /// Whether the native fallback is answering for the policy.
     pub fn stands_in(&self) -> bool {
         self.policy.fell_back()
     }
 
-    /// The table that picks are from.
+    /// The current endpoint table.
     pub fn table(&self) -> &Arc<Endpoints> {
         &self.table
     }
 
-    /// Takes a newer table, if it is one. What was leased from the old one is void.
+    /// Switches to `table` if it differs from the current one, which voids all leased picks.
     #[inline]
     pub fn refresh(&mut self, table: &Arc<Endpoints>) {
         if !Arc::ptr_eq(&self.table, table) {
@@ -112,12 +110,12 @@ impl Router {
         let revision = self.table.revision();
         let replaced = self.policy.balancer().replace(revision, &self.slots, &self.columns);
         if let Err(fault) = replaced {
-            // A guarded policy has already fallen back; the pick that follows is the fallback's.
-            tracing::warn!(policy = self.policy(), %fault, "the policy did not take its endpoints");
+            // The policy has already fallen back, so the fallback makes the next pick.
+            tracing::warn!(policy = self.policy(), %fault, "the policy failed to replace its endpoints");
         }
     }
 
-    /// The next endpoint, or none in an empty table; `key` is that of the work, if it has one.
+    /// Picks an endpoint, or `None` if the table is empty. `key` is the work's affinity key.
     #[inline]
     pub fn pick(&mut self, key: Option<u64>) -> Option<Pick> {
         let pick = self.suggest(key)?;
@@ -127,8 +125,8 @@ impl Router {
         Some(pick)
     }
 
-    /// What [`Router::pick`] would give, while another decides: nothing is counted as in flight. To be
-    /// ended by [`Router::learn`].
+    /// Picks like [`Router::pick`] without counting the pick as in flight, for a version that does
+    /// not decide. Close the pick with [`Router::observe`].
     #[inline]
     pub fn suggest(&mut self, key: Option<u64>) -> Option<Pick> {
         let mut failed = false;
@@ -153,7 +151,7 @@ impl Router {
         self.key = self.key.wrapping_add(u64::from(self.batch));
         self.leased_by_fallback = self.policy.fell_back();
         if let Err(fault) = answered {
-            tracing::warn!(policy = self.policy(), %fault, "the policy did not pick");
+            tracing::warn!(policy = self.policy(), %fault, "the policy failed to pick an endpoint");
         }
         self.leased.reverse();
     }
@@ -167,11 +165,11 @@ impl Router {
         if let Err(fault) =
             self.policy.balancer().patch(Feature::InFlight, &self.slots, &self.columns)
         {
-            tracing::warn!(policy = self.policy(), %fault, "the policy did not take a column");
+            tracing::warn!(policy = self.policy(), %fault, "the policy failed to update a column");
         }
     }
 
-    /// Ends one pick of this router.
+    /// Closes a pick and decrements its in-flight count.
     pub fn close(&mut self, slot: Slot, latency_us: u64, outcome: Outcome) {
         if let Some(count) = self.table.count(slot) {
             count.fetch_sub(1, Ordering::Relaxed);
@@ -179,7 +177,7 @@ impl Router {
         self.learn(slot, latency_us, outcome);
     }
 
-    /// Tells the policy how a pick ended that others count.
+    /// Reports a pick's outcome to the policy without changing the in-flight count.
     pub fn learn(&mut self, slot: Slot, latency_us: u64, outcome: Outcome) {
         self.ended.push(Observation { slot, latency_us, outcome });
         if self.ended.len() >= OBSERVE_BATCH {
@@ -187,7 +185,7 @@ impl Router {
         }
     }
 
-    /// What the policy has learnt, for its successor; none where it does not say.
+    /// Saves the policy's state for a successor. Returns `None` if saving fails.
     pub fn save(&mut self) -> Option<Snapshot> {
         self.void();
         self.flush();
@@ -208,7 +206,7 @@ impl Router {
             return;
         }
         if let Err(fault) = self.policy.balancer().observe(&self.ended) {
-            tracing::warn!(policy = self.policy(), %fault, "the policy did not take observations");
+            tracing::warn!(policy = self.policy(), %fault, "the policy failed to observe outcomes");
         }
         self.ended.clear();
     }

@@ -1,20 +1,19 @@
-//! Where policies come from. The kernel asks for an instance by digest; the node
-//! answers with a component behind its native fallback, the simulator with the
-//! native answer or a component, as the scenario says.
+//! The interface for instantiating policies. The kernel requests an instance by digest. The node
+//! supplies a component with a native fallback; the simulator supplies either kind.
 
 use quorate_policy::{Balancer, Snapshot};
 use quorate_types::{Digest, PolicyEpoch};
 
-/// What is plugged into a slot.
+/// A reference to the policy that is activated in a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PolicyRef {
-    /// Its name, for people and for the native fallback.
+    /// The name, which also selects the native fallback.
     pub name: String,
-    /// The component.
+    /// The component's digest.
     pub digest: Digest,
-    /// The activation.
+    /// The epoch of the activation.
     pub epoch: PolicyEpoch,
-    /// As given at activation.
+    /// The configuration given at activation.
     pub config: Vec<u8>,
 }
 
@@ -25,41 +24,39 @@ impl PolicyRef {
     }
 }
 
-/// A balancer that always answers: what the component cannot say, its native
-/// fallback does.
+/// A balancer that always answers, using its native fallback when the component cannot.
 pub trait Guarded: Send {
-    /// What to ask.
+    /// The balancer to call.
     fn balancer(&mut self) -> &mut dyn Balancer;
 
     /// Whether the last answer was the fallback's.
     fn fell_back(&self) -> bool;
 
-    /// Whether it was because the component failed, and not because it is not here.
+    /// Whether the fallback answered because the component failed, rather than being absent.
     fn failed(&self) -> bool {
         self.fell_back()
     }
 
-    /// Whether it goes on from what it was opened with. If so, it waits for the ends of the picks that
-    /// are in that; if not, it has never heard of them.
+    /// Whether the instance restored the state that it was opened with. Only then does it expect
+    /// the outcomes of the open picks in that state.
     fn goes_on(&self) -> bool;
 }
 
-/// Gives instances of policies.
+/// A factory for policy instances.
 pub trait PolicySource: Send {
-    /// An instance of this policy with this seed, which goes on from what another has learnt where it
-    /// can read that. Where the component is not here or not fit, its native fallback, which says so
-    /// by `fell_back`.
+    /// Opens `policy` with `seed`, restoring `learnt` if it is compatible. If the component is
+    /// absent or unusable, returns the native fallback, for which `fell_back` is true.
     fn open(&self, policy: &PolicyRef, seed: u64, learnt: Option<&Snapshot>) -> Box<dyn Guarded>;
 
-    /// Whether the component itself would answer.
+    /// Whether the component itself is ready to answer.
     fn ready(&self, digest: &Digest) -> bool;
 }
 
-/// What answers where a policy has no native answer of its own name.
+/// The fallback for a policy without a native implementation of the same name.
 const LAST_RESORT: &str = "round-robin";
 
-/// The native reference answers as they are: what the simulator runs, and the
-/// last resort everywhere.
+/// Opens the native reference implementations: the simulator's policies and every node's last
+/// resort.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NativeSource;
 
@@ -81,7 +78,7 @@ impl PolicySource for NativeSource {
     }
 }
 
-/// A native answer in its own right, so nothing falls back; and whether it goes on from another's.
+/// A native policy, which never falls back, and whether it restored saved state.
 struct Native(Box<dyn Balancer>, bool);
 
 impl Guarded for Native {

@@ -1,26 +1,25 @@
-//! Whether a new version of a policy does worse than the one before.
+//! Canary analysis: decides whether a new policy version performs worse than the previous one.
 //!
-//! Both are seen at the same time, on calls that chance has parted, so what happens to all
-//! speaks against neither. Either may have had few of them, so that its own figures are in doubt as well:
-//! parts of both are compared as two samples. Looked at again and again, chance alone would condemn
-//! anyone in the end: on the way only what is far beyond chance counts, and at the end of a stage
-//! what is beyond it.
+//! Both versions run at the same time on randomly split calls, so a general disturbance counts
+//! against neither. Either may have few calls, so their rates are compared as two samples. Repeated
+//! testing would eventually fail any version by chance, so the significance threshold is much
+//! stricter during a stage than at its end.
 
 use quorate_types::rollout::{Arm, CALLS_FOR_TAIL, Limits, share_text};
 
-/// Standard deviations that count as beyond chance: on the way; and at the end of a stage, for errors and
-/// for latencies, which an equal version reaches more seldom.
+/// Significance thresholds in standard deviations: during a stage, and at its end for errors and
+/// for tail latency. The last is lower because an equal version reaches it less often.
 const ON_THE_WAY: f64 = 5.0;
 const ERRORS_AT_THE_END: f64 = 3.0;
 const TAIL_AT_THE_END: f64 = 2.3;
-/// Fewer than these say nothing, however few calls there were.
+/// Fewer events than this are never significant.
 const FEWEST: f64 = 5.0;
-/// So many calls of the version before are taken for granted, which failed no more often than the limit
-/// allows: where it has none a new one can be condemned all the same.
+/// A prior of this many baseline calls at the allowed error rate, so that a new version can fail
+/// even if the baseline has no calls.
 const GRANTED: f64 = 30.0;
 const P99_PPM: u32 = 990_000;
 
-/// What speaks against a new version, in words; `ends` where its stage is over.
+/// Returns the reason to roll the new version back, if any. `ends` is true at the end of a stage.
 pub fn verdict(limits: &Limits, before: &Arm, new: &Arm, ends: bool) -> Option<String> {
     if let Some(most) = limits.traps
         && new.traps > most
@@ -35,7 +34,7 @@ pub fn verdict(limits: &Limits, before: &Arm, new: &Arm, ends: bool) -> Option<S
         .or_else(|| tail(limits, before, new, doubt(TAIL_AT_THE_END)))
 }
 
-/// Whether there were calls enough of both versions to say that the new one keeps its limits.
+/// Whether both versions have enough calls to conclude that the new one meets its limits.
 pub fn is_judged(limits: &Limits, before: &Arm, new: &Arm) -> bool {
     limits.calls_missing(before.calls, new.calls) == [0, 0]
 }
@@ -43,7 +42,7 @@ pub fn is_judged(limits: &Limits, before: &Arm, new: &Arm) -> bool {
 fn errors(limits: &Limits, before: &Arm, new: &Arm, doubt: f64) -> Option<String> {
     let most = f64::from(limits.error_ppm?) / 1e6;
     let found = Part { some: wide(new.errors), all: wide(new.calls) };
-    // The version before may fail as often: then it is not the policy.
+    // If the previous version fails as often, the policy is not the cause.
     let usual =
         Part { some: wide(before.errors) + most * GRANTED, all: wide(before.calls) + GRANTED };
     let expected = found.all * most;
@@ -54,8 +53,8 @@ fn errors(limits: &Limits, before: &Arm, new: &Arm, doubt: f64) -> Option<String
     })
 }
 
-/// Of all calls, those of the new version shortened by what it may take longer, the hundredth that took
-/// longest: each version has its share of them, or the new one is slower than it may be.
+/// Scales the new version's latencies down by the allowed slowdown, and takes the slowest 1 % of
+/// all calls. The new version is too slow if it has significantly more than its share of them.
 fn tail(limits: &Limits, before: &Arm, new: &Arm, doubt: f64) -> Option<String> {
     let allowed = 100 + u64::from(limits.p99_percent?);
     if before.calls < CALLS_FOR_TAIL {
@@ -70,7 +69,7 @@ fn tail(limits: &Limits, before: &Arm, new: &Arm, doubt: f64) -> Option<String> 
     let (mut usual, mut found) =
         (Part { some: 0.0, all: wide(before.calls) }, Part { some: 0.0, all: wide(new.calls) });
     for (_us, before, new) in all.iter().rev() {
-        // Of a bucket that is not in the tail as a whole, a part of both.
+        // A bucket that is only partly in the tail counts proportionally for both versions.
         let part = (left / wide(before + new)).min(1.0);
         usual.some += wide(*before) * part;
         found.some += wide(*new) * part;
@@ -87,15 +86,15 @@ fn tail(limits: &Limits, before: &Arm, new: &Arm, doubt: f64) -> Option<String> 
     })
 }
 
-/// Some of all calls.
+/// A sample proportion.
 struct Part {
     some: f64,
     all: f64,
 }
 
 impl Part {
-    /// Whether it is larger than another by so many of the standard deviations that two samples of one kind
-    /// differ by (the two-proportion z-test).
+    /// Whether this proportion exceeds `other` by `doubt` standard deviations (the two-proportion
+    /// z-test).
     fn is_beyond(&self, other: &Self, doubt: f64) -> bool {
         let both = (self.some + other.some + 1.0) / (self.all + other.all + 2.0);
         let chance = (both * (1.0 - both) * (1.0 / self.all + 1.0 / other.all)).sqrt();
@@ -108,7 +107,7 @@ fn percent(some: u64, all: u64) -> String {
     share_text(u32::try_from(ppm / 100 * 100).unwrap_or(u32::MAX))
 }
 
-#[expect(clippy::cast_precision_loss, reason = "of counts above 2^53 the last digits say nothing")]
+#[expect(clippy::cast_precision_loss, reason = "the low digits of counts above 2^53 do not matter")]
 const fn wide(count: u64) -> f64 {
     count as f64
 }
@@ -125,28 +124,28 @@ mod tests {
         "error>0.5%,p99>+20%,traps>0".parse().expect("limits")
     }
 
-    /// A duration, microseconds: exponentially distributed with a mean of a millisecond.
+    /// Samples a latency in microseconds, exponentially distributed with a mean of 1 ms.
     fn exponential(rng: &mut Rng) -> f64 {
         -(wide(rng.below(1 << 52) + 1) / wide(1 << 52)).ln() * 1000.0
     }
 
-    /// Some fifteen in a thousand take ten times as long as the others: a 99th percentile is one of them.
+    /// Samples a latency that is ten times higher for 1.5 % of calls, so the p99 is a slow call.
     fn two_peaked(rng: &mut Rng) -> f64 {
         let spread = 0.9 + wide(rng.below(1 << 20)) / wide(5 << 20);
         spread * if rng.chance(15_000) { 10_000.0 } else { 1000.0 }
     }
 
-    /// A new version beside the one before, from its first call to the end of its soak.
+    /// A simulated rollout, from its first call to the end of its soak.
     struct Rollout {
-        /// What a call takes.
+        /// The latency distribution.
         took: fn(&mut Rng) -> f64,
-        /// As many times as long with the new version.
+        /// The new version's slowdown factor.
         slower: f64,
-        /// What fails with the one before, and with the new one, parts in a million.
+        /// Error rates of the previous and the new version, in parts per million.
         errors_ppm: [u32; 2],
     }
 
-    /// As `--canary 5%,25%,100%` has it, and at once.
+    /// The shares for `--canary 5%,25%,100%` and for a direct activation.
     const STAGED: &[u32] = &[50_000, 250_000, WHOLE_PPM - CONTROL_PPM, WHOLE_PPM - CONTROL_PPM];
     const DIRECT: &[u32] = &[WHOLE_PPM - CONTROL_PPM];
 
@@ -156,15 +155,15 @@ mod tests {
             #[expect(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
-                reason = "it is small"
+                reason = "the value is small"
             )]
             arm.latencies.note(us as u64);
             arm.calls += 1;
             arm.errors += u64::from(rng.chance(self.errors_ppm[usize::from(is_new)]));
         }
 
-        /// Whether it is taken back: a minute for each stage, at 300 calls a second, looked at three times a
-        /// second as it begins, and then every five seconds.
+        /// Whether the rollout is rolled back. Each stage lasts a minute at 300 calls a second, and
+        /// is analysed three times a second at first, then every five seconds.
         fn is_taken_back(&self, seed: u64, stages: &[u32]) -> bool {
             let mut rng = Rng::new(seed);
             let (mut before, mut new) = (Arm::default(), Arm::default());
@@ -183,14 +182,14 @@ mod tests {
             false
         }
 
-        /// Of a thousand.
+        /// Counts the rollbacks in a thousand seeds.
         fn taken_back(&self, stages: &[u32]) -> usize {
             (0..1000).filter(|seed| self.is_taken_back(*seed, stages)).count()
         }
     }
 
     #[test]
-    fn one_that_is_slower_by_thirty_per_cent_is_caught_and_an_equal_one_is_not() {
+    fn thirty_percent_slowdown_is_rolled_back() {
         let equal = Rollout { took: exponential, slower: 1.0, errors_ppm: [1000, 1000] };
         let slower = Rollout { slower: 1.3, ..equal };
         let (slower, equal) = (slower.taken_back(STAGED), equal.taken_back(STAGED));
@@ -198,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn an_equal_one_survives_whatever_its_calls_are_like_and_however_it_comes() {
+    fn equal_version_survives_any_workload_and_staging() {
         for (took, errors_ppm) in [(two_peaked as fn(&mut Rng) -> f64, 1000), (exponential, 20_000)]
         {
             let equal = Rollout { took, slower: 1.0, errors_ppm: [errors_ppm; 2] };
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_fails_more_often_is_caught_however_it_comes() {
+    fn higher_error_rate_is_rolled_back() {
         let worse = Rollout { took: exponential, slower: 1.0, errors_ppm: [0, 20_000] };
         for stages in [STAGED, DIRECT] {
             let back = worse.taken_back(stages);
@@ -219,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stage_with_few_calls_proves_nothing() {
+    fn too_few_calls_are_inconclusive() {
         let arm = |calls| Arm { calls, ..Arm::default() };
         let judged = |limits: &str, before, new| {
             is_judged(&limits.parse().expect("limits"), &arm(before), &arm(new))
@@ -230,18 +229,19 @@ mod tests {
                 .map(|(before, new)| judged("p99>+20%", before, new)),
             [false, false, true]
         );
-        assert!(judged("error>1%", 0, 100), "how many fail is no matter of the other");
+        assert!(judged("error>1%", 0, 100), "the error limit needs no baseline calls");
     }
 
     #[test]
-    fn a_trap_is_told_at_once_and_few_calls_say_nothing() {
+    fn trap_fails_immediately_but_few_errors_do_not() {
         let mut new = Arm { traps: 1, ..Arm::default() };
-        let why = verdict(&limits(), &Arm::default(), &new, false).expect("one is too many");
+        let why =
+            verdict(&limits(), &Arm::default(), &new, false).expect("one trap exceeds the limit");
         assert!(why.contains("failed 1 times"), "{why}");
         (new.traps, new.calls, new.errors) = (0, 4, 4);
         assert_eq!(verdict(&limits(), &Arm::default(), &new, true), None);
         (new.calls, new.errors) = (200, 150);
-        let why = verdict(&limits(), &Arm::default(), &new, false).expect("most of them failed");
+        let why = verdict(&limits(), &Arm::default(), &new, false).expect("most calls failed");
         assert!(why.starts_with("75% of its calls failed"), "{why}");
     }
 }

@@ -1,29 +1,29 @@
-//! A balancer: endpoints live in it as slots with columns of numbers; it is asked
-//! with scalars which slot to use, and told once for each answer how that went.
+//! The balancer interface. A balancer holds endpoints as slots with columns of numeric features,
+//! picks a slot for each request, and observes the outcome of each pick exactly once.
 //!
-//! The same contract stands in `wit/balancer.wit`; a component and a native
-//! answer are both this trait, so that whoever routes cannot tell them apart.
+//! `wit/balancer.wit` defines the same contract. Components and native policies both implement this
+//! trait, so routers treat them alike.
 
 use serde::{Deserialize, Serialize};
 
-/// An endpoint's place in a pool. The host gives slots and may reuse one after `replace` left it out.
+/// An endpoint's index in a pool. The host assigns slots, and may reuse one that `replace` omitted.
 pub type Slot = u32;
 
-/// What a policy may ask to be told about each slot; each is one column of `i64`.
+/// A per-slot input that a policy can request. Each is one column of `i64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Feature {
     /// Picks not yet observed, by this node's own count, plus leases of record.
     InFlight,
-    /// The requirement's load: 10 · in-flight / slots, rounded down.
+    /// Load: 10 · in-flight / capacity, rounded down.
     Load,
     /// Exponentially weighted latency, microseconds.
     LatencyUs,
-    /// Exponentially weighted success, parts in a million.
+    /// Exponentially weighted success rate, in parts per million.
     SuccessPpm,
     /// Configured weight, 1 when unset.
     Weight,
-    /// How many at once the endpoint takes.
+    /// The endpoint's concurrency limit.
     Capacity,
 }
 
@@ -50,108 +50,107 @@ impl Feature {
         }
     }
 
-    /// The feature of this name.
+    /// Looks up a feature by name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|feature| feature.name() == name)
     }
 }
 
-/// What a policy says of itself.
+/// A policy's self-description.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Descriptor {
-    /// Its name.
+    /// The policy's name.
     pub name: String,
-    /// The schema number of what `save` writes.
+    /// The schema of the state that `save` writes.
     pub state_schema: u32,
     /// The schema numbers that it can restore.
     pub reads_schemas: Vec<u32>,
-    /// The columns it wants, in this order.
+    /// The requested columns, in order.
     pub features: Vec<Feature>,
-    /// Most picks in one batch.
+    /// Maximum number of picks in one batch.
     pub batch_max: u32,
 }
 
-/// How one pick ended. Each pick is closed by exactly one of these.
+/// The outcome of a pick. Each pick has exactly one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It answered.
+    /// The endpoint succeeded.
     Ok,
-    /// It answered with an error.
+    /// The endpoint returned an error.
     Error,
-    /// It did not answer in time.
+    /// The endpoint did not answer in time.
     Timeout,
-    /// It had no room.
+    /// The endpoint had no capacity.
     Refused,
     /// The pick was never used (a leased batch became void).
     Unused,
 }
 
-/// The end of one pick.
+/// A report of one finished pick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observation {
     /// The slot that was picked.
     pub slot: Slot,
-    /// How long it took, microseconds; 0 for `Refused` and `Unused`.
+    /// Latency in microseconds; 0 for `Refused` and `Unused`.
     pub latency_us: u64,
-    /// How it ended.
+    /// The pick's outcome.
     pub outcome: Outcome,
 }
 
-/// A policy's state, to be carried into its successor.
+/// A policy's saved state, which a successor can restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// Its schema.
+    /// The schema of `body`.
     pub schema: u32,
-    /// Observations that are in it.
+    /// Number of observations included.
     pub applied: u64,
-    /// Its bytes.
+    /// The encoded state.
     #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,
 }
 
-/// Why a policy did not answer. The caller falls back; nothing is lost.
+/// An error from a policy. The caller uses the fallback, so no work is lost.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The input was refused.
+    /// The input was invalid.
     #[error("the policy refused its input: {0}")]
     Invalid(String),
-    /// A snapshot of a schema that it does not read.
+    /// The snapshot's schema is not supported.
     #[error("the policy does not read state of schema {0}")]
     UnsupportedSchema(u32),
     /// Fuel or time ran out.
     #[error("the policy ran over its budget")]
     OverBudget,
-    /// It cannot answer now.
+    /// The policy is unavailable for this many milliseconds.
     #[error("the policy is unavailable for {0} ms")]
     Unavailable(u64),
-    /// It trapped, or answered with something that is not a slot of the pool.
+    /// The policy trapped, or picked a slot that is not in the pool.
     #[error("the policy failed: {0}")]
     Internal(String),
 }
 
-/// One pool of endpoints under one policy. Single-threaded; the order of calls is
-/// `replace` once, then any of the others.
+/// A policy instance for one pool of endpoints. Single-threaded. `replace` must be called before
+/// the other methods that change state.
 ///
-/// Equal calls in equal order give equal answers: a policy has no clock and no
-/// entropy beyond the seed it was opened with.
+/// A policy is deterministic: it has no clock, and no randomness other than its seed.
 pub trait Balancer: Send {
-    /// What it says of itself.
+    /// Returns the policy's descriptor.
     fn describe(&self) -> &Descriptor;
 
-    /// The endpoints from now on. `columns` holds one value a slot for each feature
-    /// of `describe`, feature by feature: `columns[f * slots.len() + i]` is feature
-    /// `f` of `slots[i]`. `slots` is ascending. State about slots that remain stays.
+    /// Replaces the endpoints. `slots` is ascending. `columns` holds one column for each feature of
+    /// `describe`: `columns[f * slots.len() + i]` is feature `f` of `slots[i]`. State about the
+    /// remaining slots is kept.
     fn replace(&mut self, revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault>;
 
-    /// New values of one feature for some slots of the pool.
+    /// Updates one feature for some slots of the pool.
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault>;
 
-    /// The slot to use for this key, or none in an empty pool. `cost` is a hint of the
-    /// work's size, 1 for a unit.
+    /// Picks a slot for `key`, or `None` if the pool is empty. `cost` is a hint of the work's size,
+    /// where 1 is a unit of work.
     fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault>;
 
-    /// `count` picks at once, as if `pick` had been called for `first_key`, `first_key + 1`, …;
-    /// appended to `out`. Fewer only when the pool is empty.
+    /// Appends `count` picks to `out`, as if `pick` were called for `first_key`, `first_key + 1`,
+    /// and so on. Appends fewer only if the pool is empty.
     fn pick_batch(&mut self, first_key: u64, count: u32, out: &mut Vec<Slot>) -> Result<(), Fault> {
         for nth in 0..count {
             out.extend(self.pick(first_key.wrapping_add(nth.into()), 1)?);
@@ -159,9 +158,9 @@ pub trait Balancer: Send {
         Ok(())
     }
 
-    /// How earlier picks ended.
+    /// Reports the outcomes of earlier picks.
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault>;
 
-    /// Its state.
+    /// Saves the policy's state.
     fn save(&mut self) -> Result<Snapshot, Fault>;
 }

@@ -1,52 +1,51 @@
-//! A bandit for endpoints that change, as `plugins/bandit/README.md` has it: discounted UCB
-//! (Garivier, Moulines, ALT 2011) over the logarithm of how long an answer takes.
+//! A bandit for non-stationary endpoints, specified in `plugins/bandit/README.md`: discounted UCB
+//! (Garivier, Moulines, ALT 2011) over the logarithm of latency.
 //!
-//! What is known of a slot fades, so its estimate is trusted less and less and the slot is
-//! tried again. Picks in flight make a slot dearer and count as if they had been seen.
+//! Observation counts decay, so confidence in a slot's estimate falls until the slot is tried
+//! again. In-flight picks raise a slot's price and count as observations.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Outcome, Slot, Snapshot};
 use crate::native::Config;
 use crate::seats::{Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length};
 
-/// The schema of its state: "BA", version 1.
+/// The schema of the saved state: "BA", version 1.
 pub const STATE_SCHEMA: u32 = 0x4241_0001;
 
 const WINDOW_DEFAULT: u64 = 32;
 const WINDOW_MAX: u64 = 1_024;
 const IN_FLIGHT_MAX: u64 = 65_535;
 const CAPACITY_MAX: u64 = 16;
-/// Costs are logarithms; this is what twice the time costs more.
+/// Costs are logarithms. Doubling the latency adds this much.
 const DOUBLING: u64 = 65_536;
 const COST_MAX: u64 = 32 * DOUBLING;
-/// What the usual cost is taken to be before any success: about a second.
+/// The typical cost before any success: about one second.
 const USUAL_FIRST: u64 = 20 * DOUBLING;
-/// A failure costs as much as an answer that takes 256 times as long as usual.
+/// A failure costs as much as 256 times the typical latency.
 const FAILURE: u64 = 8 * DOUBLING;
-/// Counts fade, so they have fractions; this is one observation.
+/// One observation in fixed point, because decayed counts are fractional.
 const ONE: u64 = 1_024;
-/// Bytes in a snapshot before the slots, and for each of them.
+/// Snapshot sizes in bytes: the header, and each slot.
 const HEAD_LEN: usize = 16;
 const SEAT_LEN: usize = 12;
 
-/// What has been learned of one slot, and what is there now.
+/// The estimate and current load of one slot.
 #[derive(Clone, Copy, Debug)]
 struct Arm {
     in_flight: u64,
     capacity: u64,
-    /// The discounted mean of what its picks have cost.
+    /// The discounted mean cost of the slot's picks.
     cost: u64,
-    /// The discounted count of them.
+    /// The discounted number of observations.
     seen: u64,
 }
 
 impl Arm {
-    /// Nothing known, so it is taken to be as usual.
+    /// Creates an unobserved arm with the typical cost.
     fn unseen(usual: u64) -> Self {
         Self { in_flight: 0, capacity: 1, cost: usual, seen: 0 }
     }
 
-    /// What one more pick would cost here at best. `spread` is the logarithm of how much is
-    /// known of the whole pool.
+    /// The optimistic cost of one more pick. `spread` is the logarithm of the pool's horizon.
     fn price(&self, spread: u64) -> i64 {
         let crowd = log(self.capacity + self.in_flight) - log(self.capacity);
         let seen = (self.seen + ONE * self.in_flight).max(1);
@@ -54,7 +53,7 @@ impl Arm {
         signed(self.cost + crowd) - signed(doubt)
     }
 
-    /// Takes in one more cost; no more than `window` of them are ever counted.
+    /// Adds a cost sample. The count is capped at `window` observations.
     fn learn(&mut self, cost: u64, window: u64) {
         let step = (signed(cost) - signed(self.cost)) * signed(ONE);
         self.cost = self.cost.saturating_add_signed(step.div_euclid(signed(self.seen + ONE)));
@@ -68,7 +67,7 @@ fn log(number: u64) -> u64 {
     DOUBLING * power + (((number - (1 << power)) * DOUBLING) >> power)
 }
 
-/// Costs and counts have 32 bits at most.
+/// Converts losslessly, because costs and counts have at most 32 bits.
 fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
@@ -84,21 +83,21 @@ impl Row for Arm {
     }
 }
 
-/// The slot that may be the cheapest.
+/// Picks the slot with the lowest optimistic cost.
 #[derive(Debug)]
 pub struct Bandit {
     descriptor: Descriptor,
     seats: Seats<Arm>,
     window: u64,
-    /// What a success costs of late, whichever slot it is from.
+    /// The moving average cost of a success, over all slots.
     usual: u64,
-    /// Observations since counts last faded.
+    /// Observations since the last decay.
     fresh: u64,
     applied: u64,
 }
 
 impl Bandit {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &Config, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let features = [Feature::InFlight, Feature::Capacity];
         let mut policy = Self {
@@ -143,12 +142,12 @@ impl Bandit {
         Ok(())
     }
 
-    /// Observations that the pool's counts hold when they neither grow nor fade.
+    /// The pool's total observation count in the steady state.
     fn horizon(&self) -> u64 {
         self.window * u64::try_from(self.seats.rows().len()).unwrap_or(u64::MAX)
     }
 
-    /// What the end of a pick cost. None where it was never used.
+    /// The cost of a finished pick, or `None` if it was unused.
     fn cost(&mut self, latency_us: u64, outcome: Outcome) -> Option<u64> {
         let cost = log(latency_us.clamp(1, u32::MAX.into()));
         match outcome {
@@ -164,7 +163,7 @@ impl Bandit {
         }
     }
 
-    /// An eighth of all that is known fades whenever an eighth of the horizon has been seen.
+    /// Decays all counts by an eighth after each eighth of the horizon.
     fn fade(&mut self) {
         self.fresh = self.fresh.saturating_add(1);
         if self.fresh >= self.horizon().div_ceil(8) {
@@ -238,7 +237,7 @@ mod tests {
         policy
     }
 
-    /// So many slots with room for one each, all idle.
+    /// Sets `slots` idle slots with a capacity of one.
     fn admit(policy: &mut Bandit, slots: Slot) {
         let slots: Vec<Slot> = (0..slots).collect();
         let columns = [0, 1].map(|value| vec![value; slots.len()]).concat();
@@ -249,14 +248,14 @@ mod tests {
         policy.observe(&[Observation { slot, latency_us: 10_000, outcome }]).unwrap();
     }
 
-    /// All slots answer alike for a while.
+    /// Feeds equal latencies for all slots.
     fn settle(policy: &mut Bandit, slots: Slot) {
         for nth in 0..40 * slots {
             end(policy, nth % slots, Outcome::Ok);
         }
     }
 
-    /// How often each slot is picked in a batch of this length.
+    /// Counts the picks of each slot in a batch of `count`.
     fn batch(policy: &mut Bandit, count: u32) -> Vec<usize> {
         let mut picked = Vec::new();
         policy.pick_batch(0, count, &mut picked).unwrap();
@@ -265,14 +264,14 @@ mod tests {
     }
 
     #[test]
-    fn costs_are_logarithms_with_straight_lines_between() {
+    fn log_is_piecewise_linear() {
         let logs = [1, 2, 3, 4, 7, 1 << 31].map(log);
         assert_eq!(logs, [0, 65_536, 98_304, 131_072, 180_224, 31 * 65_536]);
         assert!(log(u32::MAX.into()) < COST_MAX);
     }
 
     #[test]
-    fn picks_that_nobody_has_seen_end_do_not_pile_up() {
+    fn in_flight_picks_spread_evenly() {
         let mut policy = pool(10);
         assert_eq!(batch(&mut policy, 100), [10; 10], "nothing known");
         admit(&mut policy, 10);
@@ -281,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_gets_little_more_than_its_share() {
+    fn new_slot_gets_little_more_than_its_share() {
         let mut policy = pool(4);
         settle(&mut policy, 4);
         admit(&mut policy, 5);
@@ -290,16 +289,16 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_with_room_is_not_crowded() {
+    fn picks_follow_capacity() {
         let mut policy = pool(2);
         settle(&mut policy, 2);
-        assert_eq!(batch(&mut policy, 17), [9, 8], "room for one each");
+        assert_eq!(batch(&mut policy, 17), [9, 8], "equal capacities");
         policy.replace(1, &[0, 1], &[0, 0, 16, 1]).unwrap();
-        assert_eq!(batch(&mut policy, 17), [15, 2], "room for sixteen and for one");
+        assert_eq!(batch(&mut policy, 17), [15, 2], "capacities 16 and 1");
     }
 
     #[test]
-    fn a_failing_slot_is_left_tried_again_and_taken_back() {
+    fn failing_slot_is_avoided_retried_and_readmitted() {
         let mut policy = pool(2);
         settle(&mut policy, 2);
         for _ in 0..40 {
@@ -317,11 +316,11 @@ mod tests {
         let [first, second] = [Outcome::Error, Outcome::Ok].map(&mut picks_until);
         assert!((100..1_000).contains(&first), "{first}");
         assert!((50..first).contains(&second), "one more failure, shorter: {second}");
-        assert_eq!([(); 5].map(|()| picks_until(Outcome::Ok)), [0; 5], "a success is, too");
+        assert_eq!([(); 5].map(|()| picks_until(Outcome::Ok)), [0; 5], "readmitted after success");
     }
 
     #[test]
-    fn a_restored_policy_decides_as_the_saved_one_would() {
+    fn restored_policy_makes_same_picks() {
         let mut first = pool(3);
         settle(&mut first, 3);
         end(&mut first, 1, Outcome::Timeout);
@@ -334,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_state_is_refused() {
+    fn corrupt_state_is_rejected() {
         let saved = pool(2).save().unwrap();
         for (place, byte) in [(11, 1), (12, 3), (16, 1), (23, 1)] {
             let mut broken = saved.clone();

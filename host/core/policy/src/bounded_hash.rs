@@ -1,6 +1,6 @@
-//! Consistent hashing with bounded loads, as `plugins/bounded-hash/README.md` has it.
-//! The component keeps a ring in order and walks it; here each slot says how far behind
-//! the key its next point lies, and the nearest with room wins.
+//! Consistent hashing with bounded loads, specified in `plugins/bounded-hash/README.md`. The
+//! component walks a sorted ring. This implementation computes each slot's distance from the key to
+//! its next point, and picks the nearest slot that is below the load bound.
 
 use quorate_types::rng::Rng;
 
@@ -8,7 +8,7 @@ use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, S
 use crate::native::Config;
 use crate::seats::{Row, Seats, counted, descriptor, invalid, wrong_length};
 
-/// The schema of its state, which is empty: "BH", version 1.
+/// The schema of the saved state, which is empty: "BH", version 1.
 pub const STATE_SCHEMA: u32 = 0x4248_0001;
 
 const ARCS: u64 = 150;
@@ -38,7 +38,7 @@ fn hash(number: u64) -> u64 {
     Rng::new(number).next_u64()
 }
 
-/// Somewhere on the ring.
+/// A position on the ring.
 #[derive(Clone, Copy, Debug)]
 struct Position {
     arc: u64,
@@ -51,7 +51,7 @@ impl Position {
         Self { arc: ((hash >> 32) * ARCS) >> 32, within: hash & 0xffff_ffff }
     }
 
-    /// How many arcs on the next point of a slot is, and where in that arc.
+    /// Returns the distance in arcs to the slot's next point, and the point's offset in its arc.
     fn next_point(self, slot: Slot) -> (u64, u64) {
         let point = |arc: u64| hash((arc << 32) + u64::from(slot)) >> 32;
         let here = point(self.arc);
@@ -59,7 +59,7 @@ impl Position {
     }
 }
 
-/// One slot for one key, while there is room.
+/// Maps each key to one slot, as long as that slot is below the load bound.
 #[derive(Debug)]
 pub struct BoundedHash {
     descriptor: Descriptor,
@@ -69,16 +69,16 @@ pub struct BoundedHash {
 }
 
 impl BoundedHash {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &Config, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let load_factor = config.number("load-factor", LOAD_FACTOR_DEFAULT, LOAD_FACTOR_MAX)?;
         if load_factor < LOAD_FACTOR_MIN {
-            return Err(invalid("a load factor below 100 percent leaves work without a slot"));
+            return Err(invalid("`load-factor` must be at least 100 percent"));
         }
         if prior.is_some_and(|prior| !prior.body.is_empty()) {
             return Err(wrong_length());
         }
-        // Asked for one pick at a time, since each has a key of its own.
+        // Batching is disabled, because each pick has its own key.
         let descriptor = Descriptor {
             batch_max: 1,
             ..descriptor("bounded-hash", STATE_SCHEMA, &[Feature::InFlight])
@@ -91,7 +91,7 @@ impl BoundedHash {
         })
     }
 
-    /// How many a slot may have in flight once one more is picked; `slots` is not zero.
+    /// The in-flight limit per slot, counting the next pick. `slots` must not be zero.
     fn room(&self, slots: u64) -> u64 {
         let total: u64 = self.seats.rows().iter().map(|(_, in_flight)| in_flight.0).sum();
         (self.load_factor * (total + 1)).div_ceil(100 * slots)
@@ -153,7 +153,7 @@ mod tests {
         policy
     }
 
-    /// Where each key goes while nothing else is in flight.
+    /// Returns each key's slot in an idle pool.
     fn homes(policy: &mut BoundedHash, keys: u64) -> Vec<Slot> {
         let mut home = |key| {
             let slot = policy.pick(key, 1).unwrap().unwrap();
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_stays_where_it_is_and_keys_are_spread() {
+    fn keys_are_stable_and_spread() {
         let mut policy = pool(&[0, 1, 2, 3, 4, 5, 6, 7]);
         let before = homes(&mut policy, 8_000);
         assert_eq!(homes(&mut policy, 8_000), before);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn when_a_slot_leaves_only_its_keys_move_and_come_back_with_it() {
+    fn removing_slot_moves_only_its_keys() {
         let mut policy = pool(&[0, 1, 2, 3, 4, 5, 6, 7]);
         let before = homes(&mut policy, 4_000);
         policy.replace(2, &[0, 1, 2, 4, 5, 6, 7], &[0; 7]).unwrap();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn one_hot_key_fills_its_slot_to_the_bound_and_goes_on_to_the_next() {
+    fn hot_key_overflows_at_load_bound() {
         let mut policy = pool(&[0, 1, 2, 3]);
         policy.patch(Feature::InFlight, &[0, 1, 2, 3], &[10; 4]).unwrap();
         let mut held = [10_u64; 4];
@@ -207,12 +207,12 @@ mod tests {
             let bound = (125 * (40_u64 + picked)).div_ceil(400);
             assert!(held.iter().all(|count| *count <= bound), "{held:?} above {bound}");
         }
-        assert_eq!(order[..3], [order[0]; 3], "there is room for three at first");
+        assert_eq!(order[..3], [order[0]; 3], "three picks fit the initial bound");
         assert!(order.iter().any(|slot| *slot != order[0]));
     }
 
     #[test]
-    fn someone_always_has_room() {
+    fn some_slot_is_always_below_bound() {
         let config = Config::parse(br#"{"load-factor": 100}"#, &["load-factor"]).unwrap();
         let mut policy = BoundedHash::open(&config, None).unwrap();
         policy.replace(1, &[0, 1, 2], &[i64::MAX, i64::MAX, 5]).unwrap();

@@ -1,5 +1,4 @@
-//! A few distinct places of a pool, drawn at random, as
-//! `plugins/least-connections/README.md` has it.
+//! Samples a few distinct rows of a pool, as specified in `plugins/least-connections/README.md`.
 
 use quorate_types::rng::Rng;
 
@@ -9,7 +8,7 @@ use crate::seats::wrong_length;
 
 const CHOICES_MAX: u64 = 16;
 
-/// Who draws: for a policy whose only own state is the generator.
+/// A sampler for policies whose only saved state is the random generator.
 #[derive(Debug)]
 pub(crate) struct Choices {
     rng: Rng,
@@ -17,7 +16,8 @@ pub(crate) struct Choices {
 }
 
 impl Choices {
-    /// Draws `choices` of the configuration, else `default`; goes on where a predecessor ended.
+    /// Reads the sample size from `choices`, else `default`, and restores the generator from
+    /// `prior`.
     pub(crate) fn open(
         config: &Config,
         default: u64,
@@ -35,8 +35,7 @@ impl Choices {
         Ok(Self { rng: Rng::new(state), choices: usize::try_from(choices).unwrap_or(usize::MAX) })
     }
 
-    /// Distinct places below `count` in the order drawn: all of them where there are no more
-    /// than wanted.
+    /// Returns distinct indices below `count` in sampling order: all of them for a small pool.
     pub(crate) fn draw(&mut self, count: usize) -> Vec<usize> {
         if count == 0 {
             return Vec::new();
@@ -46,7 +45,8 @@ impl Choices {
         steps.into_iter().map(|step| (first + step) % count).collect()
     }
 
-    /// No step, and distinct ones below `count` by Floyd's algorithm (Bentley, CACM 30(9), 1987).
+    /// Returns 0 and distinct offsets below `count`, by Floyd's algorithm (Bentley, CACM 30(9),
+    /// 1987).
     fn steps(&mut self, count: usize) -> Vec<usize> {
         let mut steps = vec![0];
         for last in count - self.choices + 1..count {

@@ -1,5 +1,5 @@
-//! What a failure policy is asked: how surely a silent node is dead, and what to do after an
-//! attempt that came to nothing. `wit/failure` has the contract, which is not settled yet.
+//! The failure policy interface: how likely a silent node is to be dead, and what to do after a
+//! failed attempt. `wit/failure` defines the contract, which is not stable yet.
 
 mod adaptive;
 mod fixed;
@@ -10,93 +10,93 @@ pub use fixed::FixedRetry;
 use crate::balancer::{Fault, Snapshot};
 use crate::native::Config;
 
-/// How a node was heard of late, milliseconds.
+/// A node's recent heartbeat statistics, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heard {
-    /// Since its last sign of life.
+    /// Time since the last heartbeat.
     pub silent_ms: u32,
-    /// Between its signs of life, on average.
+    /// Mean interval between heartbeats.
     pub mean_ms: u32,
-    /// The standard deviation of that.
+    /// Standard deviation of the interval.
     pub deviation_ms: u32,
 }
 
-/// Why an attempt came to nothing.
+/// The cause of a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The endpoint said that it failed.
+    /// The endpoint returned an error.
     Error,
-    /// It did not answer in time.
+    /// The endpoint did not answer in time.
     Timeout,
-    /// It had no room, and began nothing.
+    /// The endpoint had no capacity and did not start the work.
     Refused,
-    /// It trapped, or its process ended.
+    /// The endpoint trapped, or its process exited.
     Crashed,
-    /// Its node is gone.
+    /// The endpoint's node was lost.
     Lost,
 }
 
-/// One attempt that came to nothing.
+/// A failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Whose it was.
+    /// The endpoint that was tried.
     pub endpoint: u64,
-    /// Why.
+    /// The cause of the failure.
     pub cause: Cause,
-    /// From 1.
+    /// The attempt number, from 1.
     pub attempt: u32,
-    /// As many may be made.
+    /// The attempt limit.
     pub attempts_max: u32,
-    /// Until it is too late, milliseconds.
+    /// Milliseconds until the deadline.
     pub left_ms: u32,
-    /// Whether it may run twice.
+    /// Whether the work is safe to run twice.
     pub repeatable: bool,
 }
 
 impl Failure {
-    /// Whether no other attempt may be made: this was the last, or it may have run and must not twice.
+    /// Whether a retry is forbidden: no attempts remain, or unrepeatable work may have run.
     pub fn is_over(&self) -> bool {
         let may_have_run = self.cause != Cause::Refused;
         self.attempt >= self.attempts_max || may_have_run && !self.repeatable
     }
 }
 
-/// What is to be done; spans are milliseconds.
+/// A response to a failure. Durations are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Again, at any endpoint, after this span.
+    /// Retry on any endpoint after this delay.
     RetryAfter(u32),
-    /// Back into its queue at once.
+    /// Return the work to its queue immediately.
     Requeue,
-    /// Nothing more for this endpoint for this span.
+    /// Send no work to this endpoint for this long.
     Eject(u32),
-    /// Its standby takes its place.
+    /// Replace the endpoint with its standby.
     Promote,
-    /// Its node is asked nothing for this span.
+    /// Send no work to the endpoint's node for this long.
     Isolate(u32),
-    /// Nothing, for this span.
+    /// Do nothing for this long.
     Wait(u32),
-    /// Whoever waits is told.
+    /// Report the failure to the caller.
     GiveUp,
 }
 
 /// A failure policy.
 pub trait FailurePolicy: Send {
-    /// How surely each of these nodes is dead, millionths, in their order.
+    /// Returns each node's probability of being dead, in parts per million and in input order.
     fn assess(&mut self, heard: &[Heard]) -> Result<Vec<u32>, Fault>;
-    /// What to do, in this order.
+    /// Returns the actions to take, in order.
     fn plan(&mut self, failure: &Failure) -> Result<Vec<Action>, Fault>;
-    /// Work of an endpoint went well.
+    /// Reports a success of `endpoint`.
     fn succeeded(&mut self, endpoint: u64) -> Result<(), Fault>;
-    /// What a successor can go on from.
+    /// Saves the state for a successor.
     fn save(&mut self) -> Result<Snapshot, Fault>;
 }
 
-/// The names of those that ship with the node.
+/// The names of the built-in failure policies.
 pub const NAMES: [&str; 2] = ["fixed-retry", "adaptive-retry"];
 
-/// The reference answer of this name, in the state that `prior` holds, where given. None where there
-/// is none of that name.
+/// Opens the native failure policy `name`, restoring `prior` if given. Returns `None` for an
+/// unknown name.
 pub fn open(
     name: &str,
     config: &[u8],
@@ -112,7 +112,7 @@ pub fn open(
     }
 }
 
-/// The configuration, and how many events the state has seen, where it is one of `schema`.
+/// Parses the configuration and checks the schema of `prior`. Also returns its event count.
 fn begin(
     config: &[u8],
     keys: &[&str],

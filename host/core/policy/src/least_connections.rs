@@ -1,28 +1,28 @@
-//! Least connections, as `plugins/least-connections/README.md` has it: of a few drawn
-//! slots the one with the fewest picks in flight.
+//! Least connections, specified in `plugins/least-connections/README.md`: samples a few slots and
+//! picks the one with the fewest picks in flight.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::choices::Choices;
 use crate::native::Config;
 use crate::seats::{Seats, counted, descriptor};
 
-/// The schema of its state: "LC", version 1.
+/// The schema of the saved state: "LC", version 1.
 pub const STATE_SCHEMA: u32 = 0x4c43_0001;
 
 const CHOICES_DEFAULT: u64 = 2;
 
-/// The least busy of a few.
+/// Picks the least busy slot of a random sample.
 #[derive(Debug)]
 pub struct LeastConnections {
     descriptor: Descriptor,
-    /// Numbers in flight, as least-used has them.
+    /// The in-flight count of each slot.
     seats: Seats<i64>,
     choices: Choices,
     applied: u64,
 }
 
 impl LeastConnections {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         Ok(Self {
             descriptor: descriptor("least-connections", STATE_SCHEMA, &[Feature::InFlight]),
@@ -77,7 +77,7 @@ mod tests {
         policy
     }
 
-    /// How often each slot is picked of so many picks that stay open.
+    /// Counts the picks of each slot, leaving all picks open.
     fn shares(policy: &mut LeastConnections, picks: u32) -> Vec<usize> {
         let mut picked = Vec::new();
         policy.pick_batch(0, picks, &mut picked).unwrap();
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn two_choices_keep_a_pool_almost_even_where_one_does_not() {
+    fn two_choices_balance_better_than_one() {
         let spread = |config| {
             let shares = shares(&mut pool(config, &[0; 100]), 10_000);
             shares.iter().max().unwrap() - shares.iter().min().unwrap()
@@ -96,14 +96,14 @@ mod tests {
     }
 
     #[test]
-    fn the_busiest_slot_gets_nothing_until_others_are_as_busy() {
+    fn busiest_slot_is_skipped_until_others_catch_up() {
         let mut policy = pool("", &[30, 0, 0, 0]);
         assert_eq!(shares(&mut policy, 60)[0], 0);
         assert!(shares(&mut policy, 200)[0] > 0);
     }
 
     #[test]
-    fn an_idle_pool_shares_evenly() {
+    fn idle_pool_is_shared_evenly() {
         for slots in [2, 10] {
             let mut policy = pool("", &vec![0; slots]);
             let mut times = vec![0_usize; slots];
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_draws_on() {
+    fn successor_restores_rng() {
         let mut first = pool("", &[0; 50]);
         shares(&mut first, 77);
         let saved = first.save().unwrap();

@@ -1,13 +1,13 @@
-//! Least used, as `plugins/least-used/README.md` has it: the slot with the fewest
-//! picks in flight, own picks counted at once.
+//! Least used, specified in `plugins/least-used/README.md`: picks the slot with the fewest picks in
+//! flight, counting its own picks immediately.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::seats::{Row, Seats, counted, descriptor, wrong_length};
 
-/// The schema of its state, which is empty: "LU", version 1.
+/// The schema of the saved state, which is empty: "LU", version 1.
 pub const STATE_SCHEMA: u32 = 0x4c55_0001;
 
-/// A row is the number in flight, never below zero.
+/// A row that is an in-flight count, never below zero.
 impl Row for i64 {
     fn set(&mut self, feature: Feature, value: i64) {
         match feature {
@@ -21,16 +21,15 @@ impl Row for i64 {
     }
 }
 
-/// Numbers in flight, own picks and their ends counted at once.
 impl Seats<i64> {
-    /// Picks the slot at this place.
+    /// Counts a pick of the row at `place` and returns its slot.
     pub(crate) fn begin(&mut self, place: Option<usize>) -> Option<Slot> {
         let (slot, in_flight) = self.row_mut(place?)?;
         *in_flight = in_flight.saturating_add(1);
         Some(*slot)
     }
 
-    /// These picks are no longer in flight.
+    /// Decrements the counts of finished picks.
     pub(crate) fn end(&mut self, ended: &[Observation]) {
         for end in ended {
             if let Some(in_flight) = self.get_mut(end.slot) {
@@ -40,7 +39,7 @@ impl Seats<i64> {
     }
 }
 
-/// The slot with the least in flight.
+/// Picks the slot with the fewest picks in flight.
 #[derive(Debug)]
 pub struct LeastUsed {
     descriptor: Descriptor,
@@ -49,7 +48,7 @@ pub struct LeastUsed {
 }
 
 impl LeastUsed {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(prior: Option<&Snapshot>) -> Result<Self, Fault> {
         if prior.is_some_and(|prior| !prior.body.is_empty()) {
             return Err(wrong_length());
@@ -96,7 +95,7 @@ mod tests {
     use crate::balancer::Outcome;
 
     #[test]
-    fn own_picks_count_at_once_and_ties_go_to_the_lowest_slot() {
+    fn own_picks_count_immediately_and_ties_go_to_lowest_slot() {
         let mut policy = LeastUsed::open(None).unwrap();
         policy.replace(1, &[3, 4, 7], &[2, 0, 0]).unwrap();
         let mut picked = Vec::new();
@@ -105,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_pick_makes_room() {
+    fn finished_pick_decrements_count() {
         let mut policy = LeastUsed::open(None).unwrap();
         policy.replace(1, &[0, 1], &[0, 0]).unwrap();
         assert_eq!(policy.pick(0, 1), Ok(Some(0)));
@@ -117,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_of_the_pool_is_refused_whole() {
+    fn invalid_update_changes_nothing() {
         let mut policy = LeastUsed::open(None).unwrap();
         policy.replace(1, &[0, 1], &[0, 5]).unwrap();
         for refused in [

@@ -1,9 +1,9 @@
-//! The questions a policy answers, and the native reference answers to them.
+//! The policy interfaces and their native reference implementations.
 //!
-//! A built-in policy exists twice: as a component under `plugins/`, which is what
-//! runs, and here, written for clarity from the same document
-//! (`plugins/<name>/README.md`) and sharing no source with the component. The two
-//! agree bit for bit; when a component fails, the answer here takes its place.
+//! Each built-in policy exists twice: as a component under `plugins/`, which normally runs, and
+//! here, written for clarity from the same specification (`plugins/<name>/README.md`) with no
+//! shared source. The two agree bit for bit, and the native one is the fallback when the component
+//! fails.
 
 #![forbid(unsafe_code)]
 

@@ -1,27 +1,27 @@
-//! The requirement's score, as `plugins/load-aware/README.md` has it:
-//! 0.5 · load / 10 + 0.3 · latency in ms / 1000 + 0.2 · (1 − success) · 10, lowest wins.
-//! Ten million times that is a whole number for every reading, so it is kept so.
+//! A weighted score, specified in `plugins/load-aware/README.md`. The lowest score wins:
+//! 0.5 · load / 10 + 0.3 · latency in ms / 1000 + 0.2 · (1 − success) · 10.
+//! Scores are scaled by ten million, which makes them exact integers.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::seats::{Row, Seats, counted, descriptor, wrong_length};
 
-/// The schema of its state, which is empty: "LA", version 1.
+/// The schema of the saved state, which is empty: "LA", version 1.
 pub const STATE_SCHEMA: u32 = 0x4c41_0001;
 
-/// One second's latency in the score weighs 3 · 10⁶; readings above 11 days are cut.
+/// Latencies are capped at about 11 days. One second adds 3 · 10⁶ to the score.
 const LATENCY_US_MAX: i64 = 1_000_000_000_000;
 const LOAD_MAX: i64 = 1_000_000;
 const CAPACITY_MAX: i64 = 1_000_000;
 const ONE_PPM: i64 = 1_000_000;
 
-/// What is known of one slot.
+/// The latest features of one slot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Reading {
     load: i64,
     latency_us: i64,
     success_ppm: i64,
     capacity: i64,
-    /// Own picks since `load` was read.
+    /// This policy's open picks since `load` was last set.
     since: i64,
 }
 
@@ -41,15 +41,14 @@ impl Row for Reading {
 }
 
 impl Reading {
-    /// Ten million times the requirement's score. The load is what was read, and what
-    /// this policy has itself put there since.
+    /// The score times ten million. The load includes this policy's picks since the last sample.
     fn score(&self) -> i64 {
         let load = self.load + 10 * self.since / self.capacity;
         500_000 * load + 3 * self.latency_us + 20 * (ONE_PPM - self.success_ppm)
     }
 }
 
-/// The slot with the lowest score.
+/// Picks the slot with the lowest score.
 #[derive(Debug)]
 pub struct LoadAware {
     descriptor: Descriptor,
@@ -58,7 +57,7 @@ pub struct LoadAware {
 }
 
 impl LoadAware {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(prior: Option<&Snapshot>) -> Result<Self, Fault> {
         if prior.is_some_and(|prior| !prior.body.is_empty()) {
             return Err(wrong_length());
@@ -116,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_score_is_the_requirements_at_ten_million() {
+    fn score_matches_formula() {
         assert_eq!(score(10, 0, ONE_PPM), 5_000_000, "0.5 at full load");
         assert_eq!(score(0, 1_000_000, ONE_PPM), 3_000_000, "0.3 for a second");
         assert_eq!(score(0, 0, 0), 20_000_000, "2.0 when nothing succeeds");
@@ -124,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_score_wins_and_one_millionth_decides() {
+    fn lowest_score_wins_at_full_precision() {
         let mut policy = LoadAware::open(None).unwrap();
         let columns = [
             2, 2, 2, /**/ 900, 901, 900, /**/ 999_999, 1_000_000, 999_999, /**/ 8,
@@ -137,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn own_picks_weigh_until_the_load_is_read_again() {
+    fn own_picks_count_until_next_load_sample() {
         let mut policy = LoadAware::open(None).unwrap();
         let columns = [0, 1, /**/ 0, 0, /**/ 1_000_000, 1_000_000, /**/ 10, 10];
         policy.replace(1, &[0, 1], &columns).unwrap();

@@ -1,4 +1,4 @@
-//! The reference answers by name, and the configuration they read.
+//! Opens the native balancers by name.
 
 use std::collections::BTreeMap;
 
@@ -31,17 +31,16 @@ pub const NAMES: [&str; 11] = [
     "bandit",
 ];
 
-/// The policy that routes where nothing else was asked for.
+/// The default routing policy.
 pub const DEFAULT: &str = "peak-ewma";
 
-/// The reference answer of this name, to stand in for its component. None when there is
-/// none or it refuses the configuration.
+/// Opens the native policy `name` as a fallback for its component. Returns `None` if the name is
+/// unknown or the configuration is invalid.
 pub fn by_name(name: &str, config: &[u8], seed: u64) -> Option<Box<dyn Balancer>> {
     open(name, config, seed, None)?.ok()
 }
 
-/// The reference answer of this name in the state that `prior` holds, where given. None
-/// when there is no such policy.
+/// Opens the native policy `name`, restoring `prior` if given. Returns `None` for an unknown name.
 pub fn open(
     name: &str,
     config: &[u8],
@@ -100,7 +99,7 @@ pub fn open(
     }
 }
 
-/// What every policy checks before it opens: the configuration, then the schema.
+/// Checks the configuration and then the schema of `prior`, before calling `open`.
 fn accept(
     config: &[u8],
     keys: &[&str],
@@ -119,12 +118,12 @@ fn boxed(policy: impl Balancer + 'static) -> Box<dyn Balancer> {
     Box::new(policy)
 }
 
-/// A policy's configuration: a flat JSON object of whole numbers, or nothing.
+/// A policy's configuration: a flat JSON object of unsigned integers, or empty.
 #[derive(Debug, Default)]
 pub struct Config(BTreeMap<String, u64>);
 
 impl Config {
-    /// Reads it and refuses any key but `keys`.
+    /// Parses a configuration, rejecting any key that is not in `keys`.
     pub fn parse(bytes: &[u8], keys: &[&str]) -> Result<Self, Fault> {
         if bytes.is_empty() {
             return Ok(Self::default());
@@ -140,7 +139,7 @@ impl Config {
         }
     }
 
-    /// The number under `key`, `default` where it is absent; it must be in `1..=max`.
+    /// Returns the value of `key`, or `default` if absent. The value must be in `1..=max`.
     pub fn number(&self, key: &str, default: u64, max: u64) -> Result<u64, Fault> {
         match self.0.get(key).copied().unwrap_or(default) {
             number if (1..=max).contains(&number) => Ok(number),
@@ -165,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_is_read_strictly() {
+    fn config_is_parsed_strictly() {
         let refusal = |config: &[u8]| match open("peak-ewma", config, 0, None).unwrap() {
             Ok(_) => String::new(),
             Err(fault) => fault.to_string(),
@@ -179,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn state_of_another_policy_is_refused_by_its_schema() {
+    fn state_with_other_schema_is_rejected() {
         let saved = by_name("round-robin", b"", 0).unwrap().save().unwrap();
         let refused = open("load-aware", b"", 0, Some(&saved)).unwrap().err();
         assert_eq!(refused, Some(Fault::UnsupportedSchema(round_robin::STATE_SCHEMA)));

@@ -1,9 +1,9 @@
-//! Peak-EWMA over d choices, as `plugins/peak-ewma/README.md` has it: of d slots drawn
-//! at random the one whose (in-flight + 1) · latency / success² is lowest. Latency and
-//! success are learned from how picks ended; without news they grow better again.
+//! Peak-EWMA over d choices, specified in `plugins/peak-ewma/README.md`: samples d slots and picks
+//! the lowest (in-flight + 1) · latency / success². Latency and success are learned from outcomes,
+//! and decay towards optimistic values without new observations.
 //!
-//! The document derives every rounding; this file follows it line by line and computes
-//! each price anew, where the component keeps what it can.
+//! The specification defines every rounding. This file follows it line by line and recomputes each
+//! price, whereas the component caches.
 
 use quorate_types::rng::Rng;
 
@@ -11,7 +11,7 @@ use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Outcome
 use crate::native::Config;
 use crate::seats::{Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length};
 
-/// The schema of its state: "PE", version 1.
+/// The schema of the saved state: "PE", version 1.
 pub const STATE_SCHEMA: u32 = 0x5045_0001;
 
 const CHOICES_DEFAULT: u64 = 5;
@@ -21,19 +21,19 @@ const HALF_LIFE_MAX: u64 = 1_000_000;
 const IN_FLIGHT_MAX: u64 = 65_535;
 const LATENCY_US_MAX: u64 = u32::MAX as u64;
 const ONE_PPM: u64 = 1_000_000;
-/// Success below a sixteenth counts as a sixteenth, so that a price has a bound.
+/// A floor of one sixteenth on the success rate, which bounds the price.
 const SUCCESS_PPM_MIN: u64 = 62_500;
 /// An estimate is not halved more often than it has bits.
 const HALVINGS_MAX: u64 = 31;
-/// Bytes in a snapshot before the slots, and for each of them.
+/// Snapshot sizes in bytes: the header, and each slot.
 const HEAD_LEN: usize = 20;
 const SEAT_LEN: usize = 20;
 
-/// What has been learned of one slot.
+/// The learned state of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Estimate {
     in_flight: u64,
-    /// None until a pick has shown it.
+    /// `None` until the first latency sample.
     latency_us: Option<u64>,
     success_ppm: u64,
     /// The tick of the last observation.
@@ -41,12 +41,12 @@ struct Estimate {
 }
 
 impl Estimate {
-    /// Nothing known, so all is hoped for.
+    /// Creates an optimistic estimate for an unobserved slot.
     fn unknown(at: u64) -> Self {
         Self { in_flight: 0, latency_us: None, success_ppm: ONE_PPM, at }
     }
 
-    /// As it stands after `halvings` half-lives without news.
+    /// Returns the estimate after `halvings` half-lives without observations.
     fn aged(self, halvings: u64) -> Self {
         Self {
             latency_us: self.latency_us.map(|latency| (latency >> halvings).max(1)),
@@ -55,8 +55,8 @@ impl Estimate {
         }
     }
 
-    /// What one more pick would cost here, where `best_us` is the lowest latency known
-    /// among the drawn: neither ignorance nor age makes a slot better than that.
+    /// The price of one more pick. `best_us`, the lowest known latency in the sample, is a floor
+    /// for unknown and decayed latencies.
     fn price(self, best_us: u64) -> u64 {
         let latency_us = self.latency_us.unwrap_or(best_us).max(best_us);
         let success_ppm = self.success_ppm.max(SUCCESS_PPM_MIN);
@@ -64,7 +64,7 @@ impl Estimate {
         (self.in_flight + 1) * latency_us * penalty
     }
 
-    /// Takes in how a pick ended.
+    /// Updates the estimate with an outcome.
     fn learn(&mut self, latency_us: u64, outcome: Outcome) {
         let sample = latency_us.clamp(1, LATENCY_US_MAX);
         match outcome {
@@ -75,7 +75,7 @@ impl Estimate {
                 });
                 self.success_ppm += (ONE_PPM - self.success_ppm).div_ceil(8);
             }
-            // A fast error says nothing of how long work takes; a slow one does.
+            // A fast error says nothing about the latency of real work, but a slow one does.
             Outcome::Error => {
                 self.latency_us = self.latency_us.map(|latency| latency.max(sample));
                 self.success_ppm -= self.success_ppm.div_ceil(8);
@@ -90,7 +90,7 @@ impl Estimate {
     }
 }
 
-/// The best of a few drawn slots.
+/// Picks the cheapest slot of a random sample.
 #[derive(Debug)]
 pub struct PeakEwma {
     descriptor: Descriptor,
@@ -98,13 +98,13 @@ pub struct PeakEwma {
     choices: u64,
     half_life: u64,
     rng: Rng,
-    /// Observations that taught something.
+    /// A logical clock that counts observations other than `Unused`.
     tick: u64,
     applied: u64,
 }
 
 impl PeakEwma {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let mut policy = Self {
             descriptor: descriptor("peak-ewma", STATE_SCHEMA, &[Feature::InFlight]),
@@ -154,16 +154,16 @@ impl PeakEwma {
         Ok(())
     }
 
-    /// How many half-lives have passed since tick `at`. A half-life is as many ticks as
-    /// give each slot `half_life` of them on average, rounded up to a power of two.
+    /// The number of half-lives since tick `at`. A half-life is `half_life` ticks per slot, with
+    /// the total rounded up to a power of two.
     fn halvings(&self, at: u64) -> u64 {
         let slots = u64::try_from(self.seats.rows().len()).unwrap_or(u64::MAX);
         let span = self.half_life.saturating_mul(slots).next_power_of_two();
         ((self.tick - at) / span).min(HALVINGS_MAX)
     }
 
-    /// The places of the drawn slots: all of a small pool, else `choices` distinct ones
-    /// by Floyd's algorithm (Bentley, CACM 30(9), 1987).
+    /// Samples row indices: all of a small pool, else `choices` distinct ones by Floyd's algorithm
+    /// (Bentley, CACM 30(9), 1987).
     fn draw(&mut self) -> Vec<usize> {
         let count = self.seats.rows().len();
         let choices = usize::try_from(self.choices).unwrap_or(usize::MAX);
@@ -179,7 +179,7 @@ impl PeakEwma {
         drawn
     }
 
-    /// Of the drawn places the one with the lowest price, then the lowest slot.
+    /// Returns the sampled index with the lowest price. Ties go to the lowest slot.
     fn best(&self, drawn: &[usize]) -> Option<usize> {
         let rows = self.seats.rows();
         let known = drawn.iter().filter_map(|place| rows.get(*place)?.1.latency_us);

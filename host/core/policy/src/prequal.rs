@@ -1,12 +1,12 @@
-//! Prequal's rule, as `plugins/prequal/README.md` has it: of a few drawn slots the
-//! fastest of those that are cold, or the least busy where all are hot.
+//! Prequal's hot-cold rule, specified in `plugins/prequal/README.md`: samples a few slots and picks
+//! the fastest cold one, or the least busy if all are hot.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::choices::Choices;
 use crate::native::Config;
 use crate::seats::{Row, Seats, counted, descriptor};
 
-/// The schema of its state: "PQ", version 1.
+/// The schema of the saved state: "PQ", version 1.
 pub const STATE_SCHEMA: u32 = 0x5051_0001;
 
 const CHOICES_DEFAULT: u64 = 3;
@@ -15,7 +15,7 @@ const QUANTILE_MAX: u64 = 99;
 const IN_FLIGHT_MAX: u64 = 65_535;
 const LATENCY_US_MAX: u64 = u32::MAX as u64;
 
-/// What is known of one slot.
+/// The latest features of one slot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Reading {
     in_flight: u64,
@@ -33,8 +33,7 @@ impl Row for Reading {
     }
 }
 
-/// How good a slot is, the best first: as derived, the order of the variants decides, then
-/// that of the fields.
+/// A slot's rank, best first. The derived order compares variants, then fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Cold { latency_us: u64, in_flight: u64 },
@@ -52,20 +51,20 @@ impl Reading {
     }
 }
 
-/// The fastest that is not too busy.
+/// Picks the fastest sampled slot that is not too busy.
 #[derive(Debug)]
 pub struct Prequal {
     descriptor: Descriptor,
     seats: Seats<Reading>,
     choices: Choices,
     quantile: u64,
-    /// None since the host last gave a reading.
+    /// The cached hot threshold, reset when the host updates a feature.
     threshold: Option<u64>,
     applied: u64,
 }
 
 impl Prequal {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let features = [Feature::InFlight, Feature::LatencyUs];
         Ok(Self {
@@ -78,7 +77,7 @@ impl Prequal {
         })
     }
 
-    /// The count in flight above which a slot is hot; 0 in an empty pool.
+    /// Computes the in-flight count above which a slot is hot; 0 for an empty pool.
     fn measure(&self) -> u64 {
         let rows = self.seats.rows();
         let mut counts: Vec<u64> = rows.iter().map(|(_, reading)| reading.in_flight).collect();
@@ -142,7 +141,7 @@ impl Balancer for Prequal {
 mod tests {
     use super::*;
 
-    /// Numbers of the paper, with which every slot of these pools is drawn.
+    /// The paper's parameters, which sample every slot of these small pools.
     const PAPER: &str = r#"{"choices": 16, "quantile": 84}"#;
 
     fn pool(config: &str, in_flight: &[i64], latency_us: &[i64]) -> Prequal {
@@ -160,27 +159,27 @@ mod tests {
     }
 
     #[test]
-    fn the_fastest_cold_slot_wins_though_it_is_not_the_emptiest() {
+    fn fastest_cold_slot_wins() {
         let mut policy = pool(PAPER, &[9, 4, 0, 4, 4], &[100, 200, 900, 300, 400]);
         assert_eq!(picks(&mut policy, 1), [1], "slot 0 is faster, and hot");
     }
 
     #[test]
-    fn a_fast_slot_takes_work_until_it_is_hot_and_a_batch_moves_on() {
+    fn fast_slot_takes_work_until_hot() {
         let mut policy = pool(PAPER, &[0, 2, 2, 2, 3], &[100, 200, 300, 400, 500]);
-        // The threshold is 2. Three picks bring slot 0 above it, one each of the next three.
-        // Then all are hot and level, and the fastest takes the first turn.
+        // The threshold is 2. Slot 0 exceeds it after three picks, and the next three slots after
+        // one each. Then all are equally hot, and the fastest is picked first.
         assert_eq!(picks(&mut policy, 7), [0, 0, 0, 1, 2, 3, 0]);
     }
 
     #[test]
-    fn where_all_are_hot_the_fewest_in_flight_win() {
+    fn least_busy_wins_when_all_are_hot() {
         let mut policy = pool(r#"{"quantile": 1}"#, &[0, 5, 6], &[900, 200, 100]);
         assert_eq!(picks(&mut policy, 6), [0, 0, 0, 0, 0, 1], "counts decide, then latency");
     }
 
     #[test]
-    fn the_busiest_of_two_is_never_the_measure_of_itself() {
+    fn busier_of_two_slots_does_not_set_threshold() {
         let mut policy = pool(PAPER, &[0, 0], &[100, 9_000]);
         let mut in_flight = [0, 0];
         for key in 0..100 {
@@ -188,11 +187,11 @@ mod tests {
             in_flight[usize::try_from(slot).unwrap()] += 1;
             policy.patch(Feature::InFlight, &[0, 1], &in_flight).unwrap();
         }
-        assert_eq!(in_flight, [50, 50], "a reading after each pick");
+        assert_eq!(in_flight, [50, 50], "patched after each pick");
     }
 
     #[test]
-    fn a_successor_draws_on() {
+    fn successor_restores_rng() {
         let slots: Vec<Slot> = (0..60).collect();
         let readings: Vec<i64> = (0..120).map(|value| value * 37 % 23).collect();
         let mut first = pool("", &readings[..60], &readings[60..]);

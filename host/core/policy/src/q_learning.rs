@@ -1,5 +1,5 @@
-//! Tabular Q-learning, as `plugins/q-learning/README.md` has it: 99 states of the whole
-//! pool, one action a slot, and now and then a slot at random.
+//! Tabular Q-learning, specified in `plugins/q-learning/README.md`: 99 states of the whole pool,
+//! one action per slot, and epsilon-greedy exploration.
 
 use quorate_types::rng::Rng;
 
@@ -7,22 +7,22 @@ use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, S
 use crate::reward::{approach, reward};
 use crate::seats::{Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length};
 
-/// The schema of its state: "QL", version 1.
+/// The schema of the saved state: "QL", version 1.
 pub const STATE_SCHEMA: u32 = 0x514c_0001;
 
-/// Loads 0 … 10 by three classes of success by three of latency.
+/// Eleven load levels times three success classes times three latency classes.
 const STATES: usize = 99;
 const LOAD_MAX: u64 = 10;
 const SUCCESS_PPM_MAX: u64 = 1_000_000;
 const LATENCY_US_MAX: u64 = 1_000_000_000;
-/// The chance of a random pick, in billionths: at first, and at last.
+/// The probability of a random pick, in billionths: its initial value and its floor.
 const EXPLORING_FIRST: u64 = 100_000_000;
 const EXPLORING_MIN: u64 = 10_000_000;
 const EXPLORING_ONE: u64 = 1_000_000_000;
-/// What a snapshot has in place of a state where a slot was not picked yet.
+/// The saved `picked_in` of a slot that has never been picked.
 const NEVER: u8 = u8::MAX;
 
-/// One action: its column of the table, and what is known of its slot.
+/// One slot's column of the Q-table, and its latest features.
 #[derive(Clone, Debug)]
 struct Action {
     load: u64,
@@ -30,7 +30,7 @@ struct Action {
     latency_us: u64,
     /// The state of the pool at the last pick of this slot.
     picked_in: Option<usize>,
-    /// Its value in each state, in millionths.
+    /// The Q-value in each state, in millionths.
     values: [i64; STATES],
 }
 
@@ -58,7 +58,7 @@ impl Row for Action {
     }
 }
 
-/// The slot with the highest value in the pool's state.
+/// Picks the slot with the highest Q-value in the pool's current state.
 #[derive(Debug)]
 pub struct QLearning {
     descriptor: Descriptor,
@@ -69,7 +69,7 @@ pub struct QLearning {
 }
 
 impl QLearning {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let features = [Feature::Load, Feature::SuccessPpm, Feature::LatencyUs];
         let mut policy = Self {
@@ -90,7 +90,7 @@ impl QLearning {
         self.rng = Rng::new(u64::from_le_bytes(*take(&mut rest)?));
         self.exploring = u32::from_le_bytes(*take(&mut rest)?).into();
         if !(EXPLORING_MIN..=EXPLORING_FIRST).contains(&self.exploring) {
-            return Err(invalid("the saved chance is out of range"));
+            return Err(invalid("the saved exploration rate is out of range"));
         }
         let count = u32::from_le_bytes(*take(&mut rest)?);
         let mut rows = Vec::new();
@@ -102,7 +102,7 @@ impl QLearning {
                 action.picked_in = Some(picked_in.into());
             }
             if action.picked_in.is_some_and(|state| state >= STATES) {
-                return Err(invalid("there is no such state of the pool"));
+                return Err(invalid("a saved pool state is out of range"));
             }
             for value in &mut action.values {
                 *value = i32::from_le_bytes(*take(&mut rest)?).into();
@@ -117,7 +117,7 @@ impl QLearning {
         Ok(())
     }
 
-    /// The state of the pool, from the means of its readings.
+    /// Computes the pool's state from its mean features.
     fn state(&self) -> usize {
         let rows = self.seats.rows();
         let count = u64::try_from(rows.len()).unwrap_or(u64::MAX).max(1);
@@ -172,7 +172,7 @@ impl Balancer for QLearning {
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
         self.applied = counted(self.applied, ended.len());
-        // Readings do not change meanwhile, so all ends lead into one state.
+        // Features do not change during this call, so all outcomes share one next state.
         let next = self.state();
         for end in ended {
             let Some(reward) = reward(end.latency_us, end.outcome) else { continue };
@@ -222,7 +222,7 @@ mod tests {
         policy.observe(&[Observation { slot, latency_us, outcome }]).unwrap();
     }
 
-    /// Picks and ends this often; slots from `bad` on fail. Gives how often those were picked.
+    /// Runs `picks` picks in which slots from `bad` on fail. Returns the number of failures.
     fn run(policy: &mut QLearning, picks: u32, bad: Slot) -> u32 {
         let mut failed = 0;
         for _ in 0..picks {
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_is_that_of_the_whole_pool() {
+    fn state_uses_pool_means() {
         let mut policy = pool(&[0, 1], None);
         assert_eq!(policy.state(), 6, "load 0, success 2, latency 0");
         policy.patch(Feature::LatencyUs, &[1], &[99_000]).unwrap();
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_moves_a_tenth_towards_reward_and_next_state() {
+    fn value_moves_a_tenth_towards_target() {
         let mut policy = pool(&[0, 1], None);
         end(&mut policy, 0, 10_000, Outcome::Ok);
         // 0.1 · 0.99, since all is zero yet; then 0.1 · (0.99 + 0.9 · 0.099) + 0.9 · 0.099.
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pick_teaches_the_state_that_it_was_made_in() {
+    fn outcome_updates_state_at_pick_time() {
         let mut policy = pool(&[4], None);
         assert_eq!(policy.pick(0, 1), Ok(Some(4)));
         policy.patch(Feature::Load, &[4], &[9]).unwrap();
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn it_explores_less_and_less_down_to_one_in_a_hundred() {
+    fn exploration_decays_to_one_percent() {
         let mut policy = pool(&[0], None);
         for updates in 1..=2_302 {
             assert!(policy.exploring > EXPLORING_MIN, "after {updates}");
@@ -283,11 +283,11 @@ mod tests {
     }
 
     #[test]
-    fn it_leaves_slots_that_fail_and_a_swap_does_not_forget_them() {
+    fn failing_slots_stay_avoided_after_restore() {
         let slots: Vec<Slot> = (0..10).collect();
         let mut policy = pool(&slots, None);
         run(&mut policy, 3_000, 5);
-        // One in a hundred is drawn among all, of which half fail.
+        // One pick in a hundred is random, and half of those fail.
         assert!(run(&mut policy, 2_000, 5) < 20);
         let saved = policy.save().unwrap();
         let mut successor = pool(&slots, Some(&saved));
@@ -295,7 +295,7 @@ mod tests {
         assert!(run(&mut successor, 2_000, 5) < 20);
     }
     #[test]
-    fn broken_state_is_refused() {
+    fn corrupt_state_is_rejected() {
         let saved = pool(&[0, 1], None).save().unwrap();
         for (place, byte) in [(11, 9), (12, 3), (16, 1), (20, 99)] {
             let mut broken = saved.clone();

@@ -1,14 +1,14 @@
-//! The requirement's reward, which `softmax` and `q_learning` learn by.
+//! The reward function that `softmax` and `q_learning` share.
 
 use crate::balancer::Outcome;
 
 /// A reward of 1.
 const ONE: i64 = 1_000_000;
-/// Slower successes count as this slow, so that every value fits 32 bits.
+/// A cap on latency, so that every value fits in 32 bits.
 const LATENCY_US_MAX: u64 = 100_000_000;
 
-/// What the end of a pick is worth, in millionths: minus its seconds, 1 more below 50 ms, 1
-/// less from 200 ms, and −10 for a failure. None where the pick was never used.
+/// The reward for an outcome, in millionths: minus the latency in seconds, plus 1 below 50 ms or
+/// minus 1 from 200 ms; −10 for a failure. Returns `None` for an unused pick.
 pub(crate) fn reward(latency_us: u64, outcome: Outcome) -> Option<i64> {
     match outcome {
         Outcome::Ok => {
@@ -18,7 +18,7 @@ pub(crate) fn reward(latency_us: u64, outcome: Outcome) -> Option<i64> {
                 50_000..200_000 => 0,
                 _ => -ONE,
             };
-            // A second has as many microseconds as a reward of 1 has millionths.
+            // One microsecond equals one millionth of a reward.
             Some(step - i64::try_from(latency_us).unwrap_or(i64::MAX))
         }
         Outcome::Error | Outcome::Timeout | Outcome::Refused => Some(-10 * ONE),
@@ -26,7 +26,7 @@ pub(crate) fn reward(latency_us: u64, outcome: Outcome) -> Option<i64> {
     }
 }
 
-/// A value after a tenth of the way to `goal`, rounded down.
+/// Moves `value` a tenth of the way to `goal`, rounding down.
 pub(crate) fn approach(value: i64, goal: i64) -> i64 {
     value + (goal - value).div_euclid(10)
 }
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reward_has_a_cliff_at_50_and_at_200_milliseconds() {
+    fn reward_steps_at_50_and_200_ms() {
         let ok = |latency_us| reward(latency_us, Outcome::Ok);
         assert_eq!([ok(0), ok(49_999)], [Some(1_000_000), Some(950_001)]);
         assert_eq!([ok(50_000), ok(199_999)], [Some(-50_000), Some(-199_999)]);

@@ -1,13 +1,13 @@
-//! Round robin, as `plugins/round-robin/README.md` has it: the next slot above the
-//! one picked last, or the lowest where there is none above.
+//! Round robin, specified in `plugins/round-robin/README.md`: picks the next slot above the
+//! previous pick, wrapping around to the lowest.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::seats::{Seats, counted, descriptor, wrong_length};
 
-/// The schema of its state: "RR", version 1.
+/// The schema of the saved state: "RR", version 1.
 pub const STATE_SCHEMA: u32 = 0x5252_0001;
 
-/// The slots in turn.
+/// Picks the slots in rotation.
 #[derive(Debug)]
 pub struct RoundRobin {
     descriptor: Descriptor,
@@ -17,7 +17,7 @@ pub struct RoundRobin {
 }
 
 impl RoundRobin {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let last = match prior.map_or(&[][..], |prior| &prior.body) {
             [] => None,
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_take_turns_and_a_change_of_the_pool_does_not_start_over() {
+    fn rotation_continues_after_pool_change() {
         let mut policy = RoundRobin::open(None).unwrap();
         assert_eq!(policy.pick(0, 1), Ok(None));
         policy.replace(1, &[2, 5, 9], &[]).unwrap();
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_goes_on_where_it_ended() {
+    fn successor_continues_rotation() {
         let mut first = RoundRobin::open(None).unwrap();
         first.replace(1, &[0, 1, 2], &[]).unwrap();
         assert_eq!(first.pick(0, 1), Ok(Some(0)));

@@ -1,26 +1,25 @@
-//! What the reference answers share: a pool's rows in order of their slots, and
-//! the checks that every `replace` and `patch` passes before it changes anything.
+//! The endpoint table that the native policies share, which validates `replace` and `patch` before
+//! changing anything, and functions for encoding and decoding saved state.
 
 use crate::balancer::{Descriptor, Fault, Feature, Slot, Snapshot};
 
-/// Most picks in one batch, of every built-in component; the answers here have no such bound.
+/// The batch limit of every built-in component. The native policies report it but do not need it.
 pub(crate) const BATCH_MAX: u32 = 1024;
 
-/// A snapshot's body is at most this long, bytes.
 const SNAPSHOT_BYTES_MAX: usize = 1 << 20;
 
-/// What a policy keeps of one slot.
+/// A policy's state for one slot.
 pub(crate) trait Row {
-    /// Takes the value of one feature that the policy asks for.
+    /// Sets the value of a feature that the policy requested.
     fn set(&mut self, feature: Feature, value: i64);
 }
 
-/// A policy that asks for nothing.
+/// The row of a policy without features.
 impl Row for () {
     fn set(&mut self, _feature: Feature, _value: i64) {}
 }
 
-/// One row a slot, ascending.
+/// One row per slot, sorted by slot.
 #[derive(Clone, Debug)]
 pub(crate) struct Seats<T> {
     rows: Vec<(Slot, T)>,
@@ -33,7 +32,7 @@ impl<T> Default for Seats<T> {
 }
 
 impl<T: Row> Seats<T> {
-    /// Seats as a predecessor saved them; their slots must ascend.
+    /// Restores a table from saved rows, whose slots must ascend.
     pub(crate) fn restored(rows: Vec<(Slot, T)>) -> Result<Self, Fault> {
         if rows.is_sorted_by(|(left, _), (right, _)| left < right) {
             Ok(Self { rows })
@@ -42,8 +41,8 @@ impl<T: Row> Seats<T> {
         }
     }
 
-    /// New slots. `seat` makes each row from the one that the slot had before; then the row
-    /// takes the slot's values, one a feature in the order of the descriptor.
+    /// Replaces the slots. `seat` builds each row from the slot's previous row, if any. The row
+    /// then receives its feature values in the descriptor's order.
     pub(crate) fn replace(
         &mut self,
         descriptor: &Descriptor,
@@ -55,7 +54,7 @@ impl<T: Row> Seats<T> {
             return Err(invalid("the slots do not ascend"));
         }
         if columns.len() != slots.len() * descriptor.features.len() {
-            return Err(invalid("the columns do not have one value a slot"));
+            return Err(invalid("the columns must have one value per slot"));
         }
         let mut before = std::mem::take(&mut self.rows).into_iter().peekable();
         for (place, &slot) in slots.iter().enumerate() {
@@ -71,8 +70,7 @@ impl<T: Row> Seats<T> {
         Ok(())
     }
 
-    /// New values of one feature; no row takes its own before all of them are known to be in
-    /// the pool.
+    /// Updates one feature. No row changes unless all slots are in the pool.
     pub(crate) fn patch(
         &mut self,
         descriptor: &Descriptor,
@@ -84,7 +82,7 @@ impl<T: Row> Seats<T> {
             return Err(invalid("the policy has no such feature"));
         }
         if slots.len() != values.len() {
-            return Err(invalid("there is not one value a slot"));
+            return Err(invalid("there must be one value per slot"));
         }
         if slots.iter().any(|slot| self.place(*slot).is_none()) {
             return Err(invalid("a slot is not in the pool"));
@@ -108,17 +106,16 @@ impl<T: Row> Seats<T> {
         &self.rows
     }
 
-    /// The same, to change them.
     pub(crate) fn rows_mut(&mut self) -> &mut [(Slot, T)] {
         &mut self.rows
     }
 
-    /// The row at a place in that order.
+    /// The row at an index into `rows`.
     pub(crate) fn row_mut(&mut self, place: usize) -> Option<&mut (Slot, T)> {
         self.rows.get_mut(place)
     }
 
-    /// The place of the row with the lowest price; of equal ones the lowest slot's.
+    /// The index of the row with the lowest price. Ties go to the lowest slot.
     pub(crate) fn cheapest<P: Ord>(&self, price: impl Fn(&T) -> P) -> Option<usize> {
         let places = self.rows.iter().enumerate();
         places.min_by_key(|(_, (_, row))| price(row)).map(|(place, _)| place)
@@ -129,12 +126,12 @@ impl<T: Row> Seats<T> {
     }
 }
 
-/// A refusal of the caller's input.
+/// Creates an invalid-input error.
 pub(crate) fn invalid(why: &str) -> Fault {
     Fault::Invalid(why.to_owned())
 }
 
-/// The descriptor of a policy that reads what it writes.
+/// Creates the descriptor of a policy that restores only its own schema.
 pub(crate) fn descriptor(name: &str, state_schema: u32, features: &[Feature]) -> Descriptor {
     Descriptor {
         name: name.to_owned(),
@@ -145,27 +142,27 @@ pub(crate) fn descriptor(name: &str, state_schema: u32, features: &[Feature]) ->
     }
 }
 
-/// The count of `observe`d picks as it stands in a snapshot.
+/// Adds `more` observations to a snapshot's `applied` count.
 pub(crate) fn counted(applied: u64, more: usize) -> u64 {
     applied.saturating_add(u64::try_from(more).unwrap_or(u64::MAX))
 }
 
-/// The next `N` bytes of a saved state, taken off the front.
+/// Splits the next `N` bytes off a saved state.
 pub(crate) fn take<'a, const N: usize>(rest: &mut &'a [u8]) -> Result<&'a [u8; N], Fault> {
     let (head, tail) = rest.split_first_chunk().ok_or_else(wrong_length)?;
     *rest = tail;
     Ok(head)
 }
 
-/// The refusal of a saved state that ends too early or too late.
+/// Creates the error for a saved state that is too short or too long.
 pub(crate) fn wrong_length() -> Fault {
     invalid("the saved state has another length")
 }
 
-/// A snapshot, unless it were larger than one may be.
+/// Creates a snapshot, unless `body` exceeds the size limit.
 pub(crate) fn snapshot(schema: u32, applied: u64, body: Vec<u8>) -> Result<Snapshot, Fault> {
     if body.len() > SNAPSHOT_BYTES_MAX {
-        return Err(Fault::Internal("the state is larger than a snapshot may be".to_owned()));
+        return Err(Fault::Internal("the state exceeds the snapshot size limit".to_owned()));
     }
     Ok(Snapshot { schema, applied, body })
 }

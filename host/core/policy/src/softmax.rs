@@ -1,5 +1,5 @@
-//! Softmax, as `plugins/softmax/README.md` has it: a slot is drawn with a probability
-//! proportional to exp(Q / T), where Q is its learned value and T the temperature.
+//! Softmax, specified in `plugins/softmax/README.md`: samples a slot with probability proportional
+//! to exp(Q / T), where Q is its learned value and T is the temperature.
 
 use quorate_types::rng::Rng;
 
@@ -8,10 +8,10 @@ use crate::native::Config;
 use crate::reward::{approach, reward};
 use crate::seats::{Row, Seats, counted, descriptor, snapshot, take, wrong_length};
 
-/// The schema of its state: "SM", version 1.
+/// The schema of the saved state: "SM", version 1.
 pub const STATE_SCHEMA: u32 = 0x534d_0001;
 
-/// Thousandths.
+/// In thousandths.
 const TEMPERATURE_DEFAULT: u64 = 1_000;
 const TEMPERATURE_MAX: u64 = 1_000_000;
 /// The weight of the best slot; any other has at least 1.
@@ -30,20 +30,19 @@ const ROOTS: [u64; 8] = [
     4_271_771_996,
     4_283_353_945,
 ];
-/// Bytes in a snapshot before the slots, and for each of them.
+/// Snapshot sizes in bytes: the header, and each slot.
 const HEAD_LEN: usize = 12;
 const SEAT_LEN: usize = 8;
 
-/// What a pick of one slot has been worth, in millionths.
+/// A slot's learned value, in millionths.
 #[derive(Clone, Copy, Debug, Default)]
 struct Value(i64);
 
-/// It asks for no feature.
 impl Row for Value {
     fn set(&mut self, _feature: Feature, _value: i64) {}
 }
 
-/// The better a slot, the likelier.
+/// Picks slots at random, favouring those with higher learned values.
 #[derive(Debug)]
 pub struct Softmax {
     descriptor: Descriptor,
@@ -54,7 +53,7 @@ pub struct Softmax {
 }
 
 impl Softmax {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let mut policy = Self {
             descriptor: descriptor("softmax", STATE_SCHEMA, &[]),
@@ -94,7 +93,7 @@ impl Softmax {
     }
 }
 
-/// exp(−deficit / temperature) of 2^32, at least 1.
+/// Computes 2^32 · exp(−deficit / temperature), with a minimum of 1.
 fn weight(deficit: u64, temperature: u64) -> u64 {
     let steps = deficit * STEPS / (1_000_000 * temperature);
     let mut weight = WEIGHT_MAX;
@@ -175,7 +174,7 @@ mod tests {
         policy.observe(&[Observation { slot, latency_us, outcome }]).unwrap();
     }
 
-    /// How often each of two slots is picked in 10,000 picks.
+    /// Counts the picks of each of two slots in 10,000 picks.
     fn shares(policy: &mut Softmax) -> [usize; 2] {
         let mut picked = Vec::new();
         policy.pick_batch(0, 10_000, &mut picked).unwrap();
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn no_slot_is_ever_impossible() {
+    fn every_slot_has_positive_weight() {
         for temperature in [1, 1_000, TEMPERATURE_MAX] {
             assert!(weight(u64::from(u32::MAX), temperature) >= 1, "{temperature}");
         }
@@ -209,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slower_slot_gets_less_and_a_failing_one_little() {
+    fn slow_and_failing_slots_get_fewer_picks() {
         let mut policy = pool("", 2);
         assert!(shares(&mut policy).iter().all(|count| (4_800..5_200).contains(count)));
         for _ in 0..100 {
@@ -227,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_low_temperature_takes_the_best_and_a_high_one_hardly_looks() {
+    fn temperature_controls_greediness() {
         let share_of_slow = |config| {
             let mut policy = pool(config, 2);
             for _ in 0..100 {
@@ -241,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_policy_decides_as_the_saved_one_would() {
+    fn restored_policy_makes_same_picks() {
         let mut first = pool("", 2);
         end(&mut first, 1, 70_000, Outcome::Ok);
         shares(&mut first);

@@ -1,19 +1,18 @@
-//! Smooth weighted round-robin, as `plugins/weighted/README.md` has it: every slot gains
-//! its weight in credit, the richest is picked and pays for all.
+//! Smooth weighted round-robin, specified in `plugins/weighted/README.md`: on each pick, every slot
+//! gains its weight in credit, and the slot with the most is picked and pays the total weight.
 
 use std::cmp::Reverse;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::seats::{Row, Seats, counted, descriptor, snapshot, take};
 
-/// The schema of its state: "WR", version 1.
+/// The schema of the saved state: "WR", version 1.
 pub const STATE_SCHEMA: u32 = 0x5752_0001;
 
 const WEIGHT_MAX: i64 = 1_000_000;
 /// Bytes in a snapshot for each slot.
 const SEAT_LEN: usize = 12;
 
-/// Where a slot stands between its turns.
 #[derive(Clone, Copy, Debug, Default)]
 struct Turn {
     weight: i64,
@@ -33,7 +32,7 @@ impl Row for Turn {
     }
 }
 
-/// The slots in turn, by weight.
+/// Picks the slots in rotation, in proportion to their weights.
 #[derive(Debug)]
 pub struct Weighted {
     descriptor: Descriptor,
@@ -44,7 +43,7 @@ pub struct Weighted {
 }
 
 impl Weighted {
-    /// An empty pool, in a predecessor's state where one is given.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let mut rows = Vec::new();
         let mut rest = prior.map_or(&[][..], |prior| &prior.body);
@@ -132,14 +131,14 @@ mod tests {
     }
 
     #[test]
-    fn turns_follow_the_weights_and_are_spread_out() {
+    fn picks_follow_weights_smoothly() {
         let mut policy = pool(&[5, 1, 1]);
         assert_eq!(picks(&mut policy, 7), [0, 0, 1, 0, 2, 0, 0], "nginx's own example");
         assert_eq!(picks(&mut policy, 7), [0, 0, 1, 0, 2, 0, 0], "and round again");
     }
 
     #[test]
-    fn a_weight_of_zero_takes_a_slot_out_unless_all_are_zero() {
+    fn zero_weight_excludes_slot_unless_all_are_zero() {
         let mut policy = pool(&[0, 1, 1]);
         assert_eq!(picks(&mut policy, 4), [1, 2, 1, 2]);
         policy.patch(Feature::Weight, &[1, 2], &[0, 0]).unwrap();
@@ -148,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_that_was_heavy_owes_no_turns() {
+    fn credit_is_clamped_when_weights_change() {
         let mut policy = pool(&[1_000_000, 999_999]);
         assert_eq!(picks(&mut policy, 1), [0]);
         policy.patch(Feature::Weight, &[0, 1], &[1, 1]).unwrap();
@@ -157,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_goes_on_in_the_middle_of_a_round() {
+    fn successor_continues_mid_round() {
         let mut first = pool(&[5, 1, 1]);
         assert_eq!(picks(&mut first, 3), [0, 0, 1]);
         let saved = first.save().unwrap();

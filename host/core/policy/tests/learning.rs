@@ -1,14 +1,14 @@
-//! What it is worth to learn: five endpoints, of which one is slow and one fails, under
-//! policies that do not look, look badly, and look well.
+//! Compares a static policy, Q-learning and the bandit on five endpoints, of which one is slow and
+//! one fails.
 
-#![expect(clippy::unwrap_used, reason = "what cannot be had ends a test")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 use quorate_policy::{Balancer, Feature, Observation, Outcome, Slot, by_name};
 use quorate_types::rng::Rng;
 
 /// Picks between two observations.
 const BATCH: u32 = 16;
-/// What an endpoint does at once; more must wait.
+/// An endpoint's concurrency. Further requests queue.
 const CAPACITY: u64 = 4;
 
 #[derive(Clone, Copy)]
@@ -23,7 +23,7 @@ const FAILING: Endpoint = Endpoint { failing_ppm: 300_000, ..SOUND };
 const HEALTHY: [Endpoint; 5] = [SOUND; 5];
 const SICK: [Endpoint; 5] = [SOUND, SLOW, SOUND, FAILING, SOUND];
 
-/// What became of many picks.
+/// Totals over many picks.
 #[derive(Debug, Default)]
 struct Tally {
     picked: [u64; 5],
@@ -41,7 +41,7 @@ impl Tally {
 struct Pool {
     policy: Box<dyn Balancer>,
     rng: Rng,
-    /// What a host knows of each endpoint: latency and success as they were of late.
+    /// The host's moving averages of each endpoint's latency and success rate.
     readings: [(i64, i64); 5],
 }
 
@@ -66,7 +66,7 @@ impl Pool {
         }
     }
 
-    /// Picks by batches; each ends before the next begins.
+    /// Runs `batches` batches, each of which finishes before the next starts.
     fn run(&mut self, endpoints: [Endpoint; 5], batches: u32) -> Tally {
         let mut tally = Tally::default();
         for _ in 0..batches {
@@ -110,7 +110,7 @@ impl Pool {
     }
 }
 
-/// What the endpoints get once a policy has had 800 picks to see that two of them are sick.
+/// Measures a policy after it has had 800 picks to detect the two degraded endpoints.
 fn among_sick(name: &str) -> (Pool, Tally) {
     let mut pool = Pool::new(name);
     pool.run(HEALTHY, 50);
@@ -120,7 +120,7 @@ fn among_sick(name: &str) -> (Pool, Tally) {
 }
 
 #[test]
-fn a_bandit_leaves_what_is_slow_or_fails_and_comes_back_when_it_has_recovered() {
+fn bandit_avoids_degraded_endpoints_until_they_recover() {
     let (mut pool, sick) = among_sick("bandit");
     assert!(sick.share(1) < 4 && sick.share(3) < 4, "{sick:?}");
     assert!([0, 2, 4].iter().all(|slot| sick.share(*slot) > 28), "the others share: {sick:?}");
@@ -130,7 +130,7 @@ fn a_bandit_leaves_what_is_slow_or_fails_and_comes_back_when_it_has_recovered() 
 }
 
 #[test]
-fn one_state_for_the_whole_pool_finds_a_sound_endpoint_and_buries_it() {
+fn q_learning_overloads_one_healthy_endpoint() {
     let (mut pool, sick) = among_sick("q-learning");
     assert!(sick.share(1) < 4 && sick.share(3) < 4, "{sick:?}");
     assert!((0..5).any(|slot| sick.share(slot) > 90), "{sick:?}");
@@ -139,7 +139,7 @@ fn one_state_for_the_whole_pool_finds_a_sound_endpoint_and_buries_it() {
 }
 
 #[test]
-fn a_bandit_is_faster_than_who_does_not_look_and_than_who_looks_badly() {
+fn bandit_beats_round_robin_and_q_learning() {
     let [turns, table, bandit] =
         ["round-robin", "q-learning", "bandit"].map(|name| among_sick(name).1);
     assert_eq!(turns.picked, [960; 5]);

@@ -1,4 +1,4 @@
-//! Requests as they come, out of a seed: the same for every policy.
+//! Generates request arrivals from a seed, identically for every policy.
 
 use quorate_types::Time;
 use quorate_types::rng::Rng;
@@ -6,20 +6,20 @@ use quorate_types::rng::Rng;
 use crate::draw::{exponential, heavy_tailed, within};
 use crate::scenario::{Conditions, Work};
 
-/// Nodes that each run an instance of the policy; a small cluster has as many.
+/// Number of calling nodes, as in a small cluster. Each runs its own policy instance.
 pub(crate) const CALLERS: usize = 5;
-/// What a request takes on average at a speed of 1, microseconds.
+/// Mean service time at speed 1, in microseconds.
 pub(crate) const WORK_US: u64 = 20_000;
 
-/// A run lasts as long as this many requests take to come: its p99 then rests on 400 of them.
+/// Target number of requests per run, so that the p99 rests on 400 samples.
 const REQUESTS: u64 = 40_000;
-/// But it sees late news several times, also where requests are many.
+/// Minimum run length, so that a busy run still spans several delayed load updates.
 const LASTS_MIN_US: u64 = 2_000_000;
-/// And it ends, also where they are few.
+/// Maximum run length, for low request rates.
 const LASTS_MAX_US: u64 = 60_000_000;
 
-/// The load of a burst is twice the mean, that between bursts three quarters of it. As bursts take
-/// a fifth of the time, the mean comes out.
+/// Bursts have twice the mean load and lulls three quarters of it. Bursts take a fifth of the time,
+/// which preserves the mean.
 const BURST_NS: u64 = 50_000_000;
 const LULL_NS: u64 = 4 * BURST_NS;
 
@@ -27,14 +27,14 @@ const LULL_NS: u64 = 4 * BURST_NS;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Arrival {
     pub(crate) at: Time,
-    /// The node that has to find an endpoint for it.
+    /// The node that routes the request.
     pub(crate) caller: usize,
-    /// What it takes at a speed of 1, microseconds.
+    /// Service time at speed 1, in microseconds.
     pub(crate) work_us: u64,
 }
 
-/// The requests of one run, in order. Nanoseconds inside: of a thousand endpoints one request
-/// follows the other within 7 µs.
+/// The requests of one run, in order. Uses nanoseconds internally, because with a thousand
+/// endpoints requests are about 7 µs apart.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrivals {
     rng: Rng,
@@ -44,15 +44,15 @@ pub(crate) struct Arrivals {
     now_ns: u64,
     lasts_us: u64,
     bursting: bool,
-    /// When a burst begins or ends; never, where there are none.
+    /// The next start or end of a burst, or `u64::MAX` without bursts.
     turns_ns: u64,
 }
 
 impl Arrivals {
-    /// For a pool whose endpoints together are as fast as so many at a speed of 1/1000.
+    /// Creates the arrivals for a pool whose endpoint speeds sum to `speeds_permille`.
     pub(crate) fn new(rng: Rng, conditions: &Conditions, speeds_permille: u64) -> Self {
-        // WORK_US · 1000 ns, a speed of 1000 ‰ and a load of 10⁶ ppm stand above; all of it is far
-        // below 2^64, and so is what stands beneath: 1,000 endpoints · 2 slots · 2000 ‰ · the load.
+        // The numerator is WORK_US · 1000 ns · 1000 ‰ · 10⁶ ppm, and the denominator at most 1,000
+        // endpoints · 2 slots · 2000 ‰ · the load. Both are far below 2^64.
         let capacity = speeds_permille * u64::from(conditions.slots);
         let gap_ns = WORK_US * 1_000 * 1_000 * 1_000_000;
         let gap_ns = (gap_ns / (capacity * u64::from(conditions.load_ppm)).max(1)).max(1);
@@ -62,12 +62,12 @@ impl Arrivals {
         Self { rng, work, gap_ns, now_ns: 0, lasts_us, bursting: false, turns_ns }
     }
 
-    /// No request comes after this.
+    /// The time after which no request arrives.
     pub(crate) fn until(&self) -> Time {
         Time(self.lasts_us)
     }
 
-    /// Gaps have no memory, so that one which a turn cuts is drawn anew from there.
+    /// Advances to the next arrival. Gaps are memoryless, so one that crosses a phase is resampled.
     fn advance(&mut self) {
         loop {
             let gap_ns = match (self.turns_ns, self.bursting) {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_offered_load_is_the_one_asked_for_with_bursts_and_without() {
+    fn offered_load_matches_setup() {
         for scenario in [Scenario::Homogeneous, Scenario::Bursty] {
             let requests = arrivals(scenario, 10);
             // 20 slots, 50 requests a second each, 0.8 of that: 800 a second for 50 seconds.
@@ -125,8 +125,8 @@ mod tests {
     }
 
     #[test]
-    fn bursts_are_seen_in_the_gaps() {
-        // Requests in each tenth of a second: their variance is their mean where they are steady.
+    fn bursts_increase_variance() {
+        // Count requests per 100 ms. For steady Poisson arrivals, the variance equals the mean.
         let scatter = |scenario| {
             let mut counts = vec![0_u64; 501];
             arrivals(scenario, 10).for_each(|arrival| {

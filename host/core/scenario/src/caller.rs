@@ -1,13 +1,13 @@
-//! A node that has requests, with an instance of the policy of its own. It drives it as a
-//! router does: picks are leased in batches, news of the endpoints makes a batch void, the
-//! in-flight column is brought up to date before each, and every pick is closed once.
+//! A simulated calling node, which drives its own policy instance as a router does: picks are
+//! leased in batches, a load update voids the batch, the in-flight column is patched before each
+//! batch, and every pick is closed once.
 
 use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot};
 use quorate_types::LoadReading;
 
 /// Picks that a node leases at a time for calls.
 const LEASED: u32 = 8;
-/// Observations wait until this many are there, or until the next batch.
+/// Observations are buffered up to this count, or until the next batch.
 const OBSERVED: usize = 64;
 
 /// A node and its policy. Endpoint `i` is slot `i`.
@@ -17,20 +17,20 @@ pub(crate) struct Caller {
     batch: u32,
     capacity: u32,
     slots: Vec<Slot>,
-    /// Picks that are not closed, by endpoint; a node knows its own alone.
+    /// This node's open picks, by endpoint.
     in_flight: Vec<i64>,
     revision: u64,
     key: u64,
-    /// Picks in hand, the next one last.
+    /// Leased picks in reverse order.
     leased: Vec<Slot>,
     ended: Vec<Observation>,
     columns: Vec<i64>,
-    /// Picks that the policy was asked for.
+    /// Number of picks requested from the policy.
     asked: u64,
 }
 
 impl Caller {
-    /// With `endpoints` of `capacity` slots each, of which it knows nothing before `hear`.
+    /// Creates a caller. Its policy sees no endpoints until the first `update_load`.
     pub(crate) fn new(policy: Box<dyn Balancer>, endpoints: usize, capacity: u32) -> Self {
         let descriptor = policy.describe();
         let (features, batch) = (descriptor.features.clone(), LEASED.min(descriptor.batch_max));
@@ -50,7 +50,7 @@ impl Caller {
         }
     }
 
-    /// News of the endpoints. What was leased by the old is void.
+    /// Gives the policy new load samples, which voids the leased picks.
     pub(crate) fn hear(&mut self, readings: &[LoadReading]) -> Result<(), Fault> {
         self.void()?;
         self.revision += 1;
@@ -63,17 +63,17 @@ impl Caller {
         self.policy.replace(self.revision, &self.slots, &self.columns)
     }
 
-    /// The endpoint for the next request.
+    /// Picks the endpoint for the next request.
     pub(crate) fn pick(&mut self) -> Result<usize, Fault> {
         if self.leased.is_empty() {
             self.lease()?;
         }
         let Some(slot) = self.leased.pop() else {
-            return Err(Fault::Internal("it picked no slot of a pool that has some".to_owned()));
+            return Err(Fault::Internal("no slot was picked from a non-empty pool".to_owned()));
         };
         let endpoint = usize::try_from(slot).unwrap_or(usize::MAX);
         let Some(own) = self.in_flight.get_mut(endpoint) else {
-            return Err(Fault::Internal(format!("it picked slot {slot}, which the pool has not")));
+            return Err(Fault::Internal(format!("the picked slot {slot} is not in the pool")));
         };
         *own += 1;
         Ok(endpoint)
@@ -91,7 +91,7 @@ impl Caller {
         Ok(())
     }
 
-    /// A request has ended.
+    /// Reports a finished request.
     pub(crate) fn close(
         &mut self,
         endpoint: usize,
@@ -103,7 +103,7 @@ impl Caller {
         if self.ended.len() >= OBSERVED { self.flush() } else { Ok(()) }
     }
 
-    /// Closes what was leased and not used, and tells the policy all that it has not heard.
+    /// Closes the unused leased picks and flushes all observations to the policy.
     pub(crate) fn void(&mut self) -> Result<(), Fault> {
         let unused = |slot| Observation { slot, latency_us: 0, outcome: Outcome::Unused };
         self.ended.extend(self.leased.drain(..).map(unused));
@@ -123,7 +123,7 @@ impl Caller {
     }
 }
 
-/// One number of an endpoint, as a node's table of endpoints has it.
+/// Computes a feature of an endpoint in the same way as a node's endpoint table.
 pub(crate) fn value(feature: Feature, reading: &LoadReading, own: i64, capacity: u32) -> i64 {
     match feature {
         Feature::InFlight => own,

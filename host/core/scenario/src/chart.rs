@@ -1,19 +1,19 @@
-//! Latency by policy as a picture: one row each, its p50, p90 and p99 on a logarithmic
-//! scale that all panels share. Plain SVG without scripts or fonts; it follows the reader's
-//! light or dark scheme, and what colour tells, weight and words tell too.
+//! Renders latency by policy as an SVG chart: one row per policy, with p50, p90 and p99 on a
+//! logarithmic scale that all panels share. The SVG has no scripts or embedded fonts, follows the
+//! light or dark colour scheme, and never conveys information by colour alone.
 
 use std::fmt;
 
 use crate::contest::{Comparison, Standing};
 use crate::figures::{Figures, latency, share};
 
-/// The chart of these comparisons, one panel each; `to_string` is the file.
+/// A chart with one panel per comparison. `to_string` returns the SVG file.
 #[derive(Clone, Copy, Debug)]
 pub struct Chart<'a>(pub &'a [Comparison]);
 
 const WIDTH: u32 = 760;
 const MARGIN: u32 = 24;
-/// Where the scale begins and ends; there is room for a number on either side.
+/// The x range of the scale, leaving space for a label on each side.
 const SCALE: (f64, f64) = (222.0, 600.0);
 const ROW: u32 = 26;
 /// From the top of a panel to its first row, and from its last row to its end.
@@ -21,7 +21,7 @@ const HEAD: u32 = 84;
 const FOOT: u32 = 46;
 /// A longer name would run into the numbers.
 const NAME_CHARS_MAX: usize = 21;
-/// Ticks where there is room for their words, microseconds.
+/// Tick positions in microseconds, spaced so that their labels fit.
 const TICKS: [u64; 18] = [
     100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000,
     1_000_000, 2_000_000, 5_000_000, 10_000_000, 20_000_000, 50_000_000,
@@ -83,7 +83,7 @@ impl fmt::Display for Chart<'_> {
 }
 
 impl Chart<'_> {
-    /// The same for whoever does not see it.
+    /// Writes the text alternative for screen readers.
     fn words(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("<desc id=\"words\">")?;
         for comparison in self.0 {
@@ -114,7 +114,7 @@ fn panel_height(comparison: &Comparison) -> u32 {
     HEAD + ROW * rows(comparison) + FOOT
 }
 
-/// Latency to the right, a decade as wide as the next.
+/// A logarithmic latency axis.
 struct Scale {
     low_us: u64,
     high_us: u64,
@@ -175,7 +175,7 @@ fn panel(
     Ok(())
 }
 
-/// What the marks are, at the head of their column.
+/// Writes the legend above the marks.
 fn legend(f: &mut fmt::Formatter<'_>, base: u32) -> fmt::Result {
     let middle = base - 4;
     let mut x = 226;
@@ -202,7 +202,7 @@ fn row(f: &mut fmt::Formatter<'_>, standing: &Standing, scale: &Scale, y: u32) -
     let (from, to) = (scale.x(p99_us.low), scale.x(p99_us.high));
     let (base, right) = (y + 4, WIDTH - MARGIN);
     let class = if standing.candidate { " class=\"candidate\"" } else { "" };
-    // Below one in a hundred an error share is read, above it is seen.
+    // Error rates of 1 % or more are shown in bold.
     let errors = if errors_ppm.median < 10_000 { "quiet" } else { "loud" };
     writeln!(
         f,
@@ -233,7 +233,7 @@ fn shortened(name: &str) -> String {
     name.chars().take(NAME_CHARS_MAX - 1).chain(['…']).collect()
 }
 
-/// A name comes from a file's, which may have any character but two.
+/// Escapes a name for XML. Names come from file names, which may contain almost any character.
 fn escaped(name: &str) -> String {
     let mut text = String::new();
     for character in name.chars() {
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn every_policy_has_a_row_within_the_picture() {
+    fn chart_has_row_for_every_policy() {
         let comparisons = [comparison(Scenario::SlowNode), comparison(Scenario::Heterogeneous)];
         let picture = Chart(&comparisons).to_string();
         let rows: usize = comparisons.iter().map(|comparison| comparison.policies.len()).sum();

@@ -1,5 +1,5 @@
-//! Who is compared, and how they stand: one candidate, where there is one, and every
-//! built-in policy by its native answer, which agrees with its component bit for bit.
+//! Runs and ranks policies: an optional candidate, and the native implementation of every built-in
+//! policy, which agrees with its component bit for bit.
 
 use quorate_policy::{Balancer, Fault, native};
 use serde::Serialize;
@@ -10,7 +10,7 @@ use crate::scenario::{Scenario, Setup};
 
 type Open = dyn Fn(u64) -> Result<Box<dyn Balancer>, String> + Sync;
 
-/// A policy that takes part.
+/// A policy in a comparison.
 pub struct Entrant {
     name: String,
     candidate: bool,
@@ -24,7 +24,7 @@ impl std::fmt::Debug for Entrant {
 }
 
 impl Entrant {
-    /// The policy that is tried. `open` gives a new instance for a seed, or says why not.
+    /// Creates the policy under test. `open` returns a new instance for a seed, or an error.
     pub fn candidate(
         name: String,
         open: impl Fn(u64) -> Result<Box<dyn Balancer>, String> + Sync + 'static,
@@ -37,28 +37,27 @@ impl Entrant {
         native::NAMES.into_iter().map(|name| {
             let open = move |seed| {
                 let opened = native::open(name, &[], seed, None);
-                let opened =
-                    opened.unwrap_or_else(|| Err(Fault::Internal("it is gone".to_owned())));
+                let opened = opened
+                    .unwrap_or_else(|| Err(Fault::Internal("unknown built-in policy".to_owned())));
                 opened.map_err(|fault| fault.to_string())
             };
             Self { name: name.to_owned(), candidate: false, open: Box::new(open) }
         })
     }
 
-    /// An instance of it.
     pub(crate) fn open(&self, seed: u64) -> Result<Box<dyn Balancer>, String> {
         (self.open)(seed)
     }
 
-    /// Its name.
+    /// The policy's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Runs it once for each of the seeds 1 to `seeds`.
+    /// Runs the policy once for each seed from 1 to `seeds`.
     ///
     /// # Errors
-    /// It did not open, or did not answer; the first time that this happens ends the trial.
+    /// The policy failed to open or to answer. The first failure ends all runs.
     pub fn run(&self, setup: &Setup, seeds: u64) -> Result<Standing, RunError> {
         let conditions = setup.conditions();
         let runs = (1..=seeds).map(|seed| Ok(run(&conditions, seed, &self.open)?.figures()));
@@ -68,44 +67,43 @@ impl Entrant {
     }
 }
 
-/// How one policy did.
+/// One policy's result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Standing {
-    /// Its name.
+    /// The policy's name.
     pub policy: String,
-    /// Whether it is the one that is tried.
+    /// Whether this is the policy under test.
     pub candidate: bool,
-    /// Over all seeds.
+    /// The statistics over all seeds.
     #[serde(flatten)]
     pub figures: Figures<Spread>,
 }
 
-/// How all of them did in one scenario.
+/// The results of all policies in one scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Comparison {
-    /// What happened.
+    /// The simulated scenario.
     pub scenario: Scenario,
-    /// In a pool of so many.
+    /// Number of endpoints.
     pub endpoints: u32,
-    /// Offered load, parts in a million of what all of them can do.
+    /// Offered load, in parts per million of the total capacity.
     pub load_ppm: u32,
     /// Runs of each policy.
     pub seeds: u64,
-    /// The best first.
+    /// The results, best first.
     pub policies: Vec<Standing>,
 }
 
 impl Comparison {
-    /// Puts them in order: by whole percents of errors, then by p99. Whoever sends all to an
-    /// endpoint that fails is not ahead for what the others answer meanwhile. In which order they
-    /// come does not matter.
+    /// Ranks the results by whole percent of errors, then by p99, regardless of input order. Errors
+    /// come first so that a policy cannot win by sending requests to a failing endpoint.
     pub fn new(setup: &Setup, seeds: u64, mut policies: Vec<Standing>) -> Self {
         policies.sort_by(|left, right| place(left).cmp(&place(right)));
         let Setup { scenario, endpoints, load_ppm } = *setup;
         Self { scenario, endpoints, load_ppm, seeds, policies }
     }
 
-    /// Under which terms, for people.
+    /// Describes the parameters for display.
     pub fn terms(&self) -> String {
         let load = f64::from(self.load_ppm) / 1e6;
         let runs = match self.seeds {

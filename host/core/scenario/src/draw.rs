@@ -1,5 +1,5 @@
-//! Random spans by whole numbers alone: a logarithm of the C library may differ in its
-//! last bit from machine to machine, and a seed shall not.
+//! Random distributions in integer arithmetic. The C library's logarithm may differ in its last bit
+//! between machines, and a seed must give the same run everywhere.
 
 use std::ops::RangeInclusive;
 
@@ -7,15 +7,15 @@ use quorate_types::rng::Rng;
 
 /// The natural logarithm of 2, times 2^32.
 const LN_2: u128 = 2_977_044_472;
-/// Bits of a binary logarithm behind the point.
+/// Fractional bits of a fixed-point binary logarithm.
 const FRACTION: u32 = 24;
-/// The longest span of the heavy tail, in means.
+/// The heavy tail's maximum, as a multiple of the mean.
 const TAIL_MAX: u64 = 100;
-/// The shortest span of the heavy tail in parts of 10,000 of the mean: what makes the mean, with
-/// its tail cut at `TAIL_MAX`, come out.
+/// The heavy tail's minimum, in ten-thousandths of the mean. Chosen to preserve the mean when the
+/// tail is capped at `TAIL_MAX`.
 const TAIL_MIN: u128 = 2_795;
 
-/// A span of an exponential distribution: −ln u of a uniform u, times the mean.
+/// Samples an exponential distribution: −ln u times the mean, for a uniform u.
 pub(crate) fn exponential(rng: &mut Rng, mean: u64) -> u64 {
     let scaled = u128::from(mean) * u128::from(minus_log2(rng.next_u64() | 1)) * LN_2;
     u64::try_from(scaled >> (FRACTION + 32)).unwrap_or(u64::MAX)
@@ -36,8 +36,8 @@ fn minus_log2(drawn: u64) -> u64 {
     (u64::from(zeros + 1) << FRACTION) - fraction
 }
 
-/// A span of a Pareto distribution with α = 4/3, cut at `TAIL_MAX` means: one in 140 takes ten
-/// means and more. This α, since u^(−3/4) needs no more than square roots.
+/// Samples a Pareto distribution with α = 4/3, capped at `TAIL_MAX` means. One sample in 140 is at
+/// least ten means. With this α, u^(−3/4) needs only square roots.
 pub(crate) fn heavy_tailed(rng: &mut Rng, mean: u64) -> u64 {
     let drawn = rng.next_u64() | 1;
     let half = drawn.isqrt();
@@ -47,7 +47,7 @@ pub(crate) fn heavy_tailed(rng: &mut Rng, mean: u64) -> u64 {
     u64::try_from(span).unwrap_or(u64::MAX).min(mean.saturating_mul(TAIL_MAX))
 }
 
-/// A number of this range, each as likely.
+/// Samples `range` uniformly.
 pub(crate) fn within(rng: &mut Rng, range: &RangeInclusive<u64>) -> u64 {
     range.start() + rng.below(range.end() - range.start() + 1)
 }
@@ -58,7 +58,7 @@ mod tests {
 
     const DRAWS: u64 = 400_000;
 
-    /// The mean of many draws of mean 1,000,000, and how many in a million were above ten of it.
+    /// Returns the mean of many samples with mean 1,000,000, and the ppm of those above ten means.
     fn drawn(draw: fn(&mut Rng, u64) -> u64) -> (u64, u64) {
         let mut rng = Rng::new(5);
         let spans: Vec<u64> = (0..DRAWS).map(|_| draw(&mut rng, 1_000_000)).collect();
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_have_the_mean_that_was_asked_for() {
+    fn samples_have_requested_mean() {
         let (mean, long) = drawn(exponential);
         assert!((990_000..1_010_000).contains(&mean), "{mean}");
         assert!(long < 200, "e^−10 is 45 in a million: {long}");
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn logarithms_are_those_of_the_library() {
+    fn integer_log_matches_float_log() {
         for drawn in [1, 3, 0x1234_5678, 1 << 40, u64::MAX / 3, u64::MAX / 2 + 1, u64::MAX] {
             let exact = 64.0 - (drawn as f64).log2();
             let ours = minus_log2(drawn) as f64 / f64::from(1 << FRACTION);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_of_a_range_are_drawn() {
+    fn uniform_includes_both_bounds() {
         let mut rng = Rng::new(1);
         let drawn: std::collections::BTreeSet<u64> =
             (0..100).map(|_| within(&mut rng, &(5..=8))).collect();

@@ -1,32 +1,32 @@
-//! An endpoint: slots, a queue with a bound, and what its node says of it.
+//! A simulated endpoint with limited concurrency, a bounded queue and load samples.
 
 use std::collections::VecDeque;
 
 use quorate_types::LoadReading;
 
-/// Requests that wait at one endpoint; more are refused. At full speed the last of them waits
-/// 160 ms, and at a tenth of it longer than callers do.
+/// Queue limit per endpoint; further requests are refused. The last queued request waits 160 ms at
+/// full speed, and longer than the callers' timeout at a tenth of that speed.
 const QUEUE_MAX: usize = 16;
 
-/// What became of a request that was brought.
+/// The result of submitting a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Brought {
-    /// There is a slot for it.
+    /// The request can start now.
     Begins,
-    /// It waits for one.
+    /// The request was queued.
     Waits,
-    /// There is no room.
+    /// The queue is full.
     Refused,
 }
 
-/// One endpoint. Requests are known by their numbers.
+/// One endpoint. Requests are identified by number.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     slots: u32,
     speed_permille: u64,
     serving: u32,
     waiting: VecDeque<usize>,
-    /// Time that its slots have spent on requests, together.
+    /// Total service time of all requests.
     busy_us: u64,
     latency_us: u64,
     success_ppm: u32,
@@ -56,19 +56,19 @@ impl Endpoint {
         }
     }
 
-    /// How long this work takes here when nothing is wrong.
+    /// The service time of `work_us` at this endpoint's normal speed.
     pub(crate) fn span_us(&self, work_us: u64) -> u64 {
         work_us * 1_000 / self.speed_permille
     }
 
-    /// A slot is taken for so long.
+    /// Starts a request that occupies the endpoint for `span_us`.
     pub(crate) fn begin(&mut self, span_us: u64) {
         self.serving += 1;
         self.busy_us += span_us;
     }
 
-    /// A request has ended, `took_us` after it was brought; the next one, if any waits, may begin.
-    /// What is learned of it is what a node learns of the agents that it hosts.
+    /// Finishes a request `took_us` after its submission, and returns the next queued one. Updates
+    /// the moving averages as a node does for its hosted agents.
     pub(crate) fn end(&mut self, took_us: u64, ok: bool) -> Option<usize> {
         self.serving -= 1;
         self.latency_us = match self.latency_us {
@@ -80,7 +80,7 @@ impl Endpoint {
         self.waiting.pop_front()
     }
 
-    /// Nobody waits for this request any more. It leaves the queue; if it has begun, it goes on.
+    /// Removes an abandoned request from the queue. A request that has started keeps running.
     pub(crate) fn give_up(&mut self, request: usize) {
         self.waiting.retain(|waiting| *waiting != request);
     }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_begin_wait_in_order_and_are_refused() {
+    fn requests_start_queue_or_are_refused() {
         let mut endpoint = Endpoint::new(2, 500);
         assert_eq!(endpoint.span_us(10), 20, "half the speed, twice the time");
         for request in 0..2 {
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_what_requests_took_and_how_they_went() {
+    fn load_sample_tracks_latency_and_success() {
         let mut endpoint = Endpoint::new(4, 1_000);
         let idle = LoadReading { success_ppm: 1_000_000, ..LoadReading::default() };
         assert_eq!(endpoint.reading(), idle);

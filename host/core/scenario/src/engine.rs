@@ -1,5 +1,5 @@
-//! One run, event by event. All chance is drawn from the seed in an order that no choice
-//! changes: two policies meet the same endpoints, requests and troubles.
+//! The discrete-event loop of one run. Random numbers are consumed in an order that no pick
+//! affects, so all policies face the same endpoints, requests and faults.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,33 +15,32 @@ use crate::endpoint::{Brought, Endpoint};
 use crate::figures::Record;
 use crate::scenario::{Conditions, Trouble};
 
-/// How long a caller waits for an answer: fifty times what one takes on average.
+/// The callers' timeout: fifty times the mean service time.
 const TIMEOUT_US: u64 = 1_000_000;
-/// How much slower a slow endpoint is.
+/// The slowdown factor of a slow endpoint.
 const SLOWER: std::ops::RangeInclusive<u64> = 5..=10;
-/// An endpoint that fails does so after this long: a fortieth of what an answer takes.
+/// The latency of a failing endpoint: a fortieth of the mean service time.
 const FAILS_AFTER_US: u64 = 500;
 
-/// Why a run did not come to its end.
+/// An error that ended a run early.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RunError {
-    /// No instance.
-    #[error("it does not open: {0}")]
+    /// The policy could not be instantiated.
+    #[error("the policy failed to open: {0}")]
     Open(String),
-    /// A node would go on with its native fallback here; who wants to know how a policy does is
-    /// told that it does not.
-    #[error("it failed at {at} s of seed {seed}: {fault}")]
+    /// The policy returned an error. A node would use the fallback, but a simulation reports it.
+    #[error("the policy failed at {at} s of seed {seed}: {fault}")]
     Answer {
         /// Simulated time.
         at: Time,
-        /// The run.
+        /// The run's seed.
         seed: u64,
-        /// What it answered.
+        /// The policy's error.
         fault: Fault,
     },
 }
 
-/// A request that was brought to an endpoint.
+/// A request that was submitted to an endpoint.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     arrival: Arrival,
@@ -58,7 +57,7 @@ enum Event {
     Hears { caller: usize },
 }
 
-/// What befalls whom, and how much.
+/// A fault that affects one endpoint for part of the run.
 #[derive(Clone, Copy, Debug)]
 struct Plight {
     trouble: Trouble,
@@ -76,7 +75,7 @@ impl Plight {
 
 struct Engine {
     now: Time,
-    /// By time, then in the order in which they were planned.
+    /// Ordered by time, then by scheduling order.
     events: BinaryHeap<Reverse<(Time, u64, Event)>>,
     planned: u64,
     arrivals: Arrivals,
@@ -89,7 +88,7 @@ struct Engine {
     record: Record,
 }
 
-/// Runs these conditions with instances that `open` gives for their seeds.
+/// Simulates one run. `open` returns a policy instance for a seed.
 pub(crate) fn run(
     conditions: &Conditions,
     seed: u64,
@@ -228,7 +227,7 @@ impl Engine {
         self.close(request, Outcome::Timeout)
     }
 
-    /// The one place where a request ends for its caller.
+    /// Ends a request for its caller. Every outcome passes through here.
     fn close(&mut self, request: usize, outcome: Outcome) -> Result<(), Fault> {
         let Request { arrival, endpoint, open } = &mut self.requests[request];
         assert!(*open, "a request ends once");
@@ -238,7 +237,7 @@ impl Engine {
         self.callers[arrival.caller].close(*endpoint, latency_us, outcome)
     }
 
-    /// A caller hears how all endpoints stand now, and will again while there are requests.
+    /// Sends a caller the current load samples, and schedules the next update until arrivals end.
     fn hear(&mut self, caller: usize) -> Result<(), Fault> {
         let readings: Vec<LoadReading> = self.endpoints.iter().map(Endpoint::reading).collect();
         self.callers[caller].hear(&readings)?;

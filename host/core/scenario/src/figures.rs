@@ -1,55 +1,55 @@
-//! What a run came to, in numbers; and what several runs came to.
+//! Statistics of one run, and their spread over several runs.
 
 use quorate_policy::Outcome;
 use quorate_types::Time;
 use serde::Serialize;
 
-/// The figures of one policy: of one run, or the `Spread` of each over several.
+/// One policy's statistics: the values of one run, or the `Spread` of each over several runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Figures<T> {
-    /// Mean latency, microseconds. This and the next four are of the requests that were answered
-    /// and of those that timed out: a fast error is no speed.
+    /// Mean latency in microseconds. All latencies cover successes and timeouts only, so that fast
+    /// errors do not improve them.
     pub mean_us: T,
-    /// Half of them were as fast, microseconds.
+    /// Median latency in microseconds.
     pub p50_us: T,
-    /// Nine of ten.
+    /// 90th percentile of latency.
     pub p90_us: T,
-    /// 99 of 100.
+    /// 99th percentile of latency.
     pub p99_us: T,
-    /// The slowest.
+    /// Maximum latency.
     pub max_us: T,
-    /// Requests that had no answer, for whatever reason, parts in a million.
+    /// Requests that failed for any reason, in parts per million.
     pub errors_ppm: T,
-    /// Those of them that no endpoint answered in time.
+    /// Requests that timed out, in parts per million.
     pub timeouts_ppm: T,
-    /// Those of them for which the chosen endpoint had no room.
+    /// Requests that were refused by a full endpoint, in parts per million.
     pub refused_ppm: T,
-    /// Answers a second.
+    /// Successful requests per second.
     pub answers_per_s: T,
-    /// Picks a second that the policy was asked for, with those that news made void.
+    /// Picks requested from the policy per second, including voided ones.
     pub picks_per_s: T,
-    /// Jain's index over the time that each endpoint was busy, parts in a million: all of them
-    /// where every endpoint does what its speed allows, one in `n` where one of `n` does all.
+    /// Jain's fairness index of the endpoints' busy time, in parts per million: 1 if all are
+    /// equally busy, and 1/`n` if one of `n` does all the work.
     pub fairness_ppm: T,
-    /// Of the requests that came while an endpoint was slow or failing, those that went there,
-    /// parts in a million; none where nothing befell any.
+    /// The share of requests that went to the slow or failing endpoint during its fault, in parts
+    /// per million. `None` if there was no fault.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub astray_ppm: Option<T>,
 }
 
-/// One figure over several runs.
+/// The spread of one statistic over several runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Spread {
-    /// Of the runs the middle one; of an even number the lower of the two.
+    /// The median. For an even number of runs, the lower of the two middle values.
     pub median: u64,
-    /// The lowest.
+    /// The minimum.
     pub low: u64,
-    /// The highest.
+    /// The maximum.
     pub high: u64,
 }
 
 impl Spread {
-    /// Of no values it is zero.
+    /// Returns zeroes if `values` is empty.
     fn of(values: impl Iterator<Item = u64>) -> Self {
         let mut values: Vec<u64> = values.collect();
         values.sort_unstable();
@@ -60,7 +60,7 @@ impl Spread {
 }
 
 impl Figures<Spread> {
-    /// The spread of each figure over these runs.
+    /// Computes the spread of each statistic over `runs`.
     pub(crate) fn over(runs: &[Figures<u64>]) -> Self {
         let spread = |figure: fn(&Figures<u64>) -> u64| Spread::of(runs.iter().map(figure));
         let astray: Vec<u64> = runs.iter().filter_map(|run| run.astray_ppm).collect();
@@ -81,26 +81,26 @@ impl Figures<Spread> {
     }
 }
 
-/// What is written down while a run goes on.
+/// Raw measurements collected during a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     last: Time,
-    /// Of answers and timeouts, microseconds.
+    /// Latencies of successes and timeouts.
     latencies_us: Vec<u64>,
     pub(crate) answers: u64,
     pub(crate) errors: u64,
     pub(crate) timeouts: u64,
     pub(crate) refused: u64,
-    /// Picks that policies were asked for.
+    /// Number of picks requested from the policies.
     pub(crate) asked: u64,
-    /// Requests that went to the endpoint in trouble, and all that came meanwhile.
+    /// During the fault: requests sent to the faulty endpoint, and all requests.
     pub(crate) in_trouble: (u64, u64),
     /// By endpoint.
     pub(crate) busy_us: Vec<u64>,
 }
 
 impl Record {
-    /// Of a run whose requests come until `last`.
+    /// Creates the record of a run whose arrivals end at `last`.
     pub(crate) const fn new(last: Time) -> Self {
         Self {
             last,
@@ -121,7 +121,7 @@ impl Record {
             Outcome::Timeout => self.timeouts += 1,
             Outcome::Error => self.errors += 1,
             Outcome::Refused => self.refused += 1,
-            Outcome::Unused => unreachable!("a pick without a request is no request"),
+            Outcome::Unused => unreachable!("a request cannot end as unused"),
         }
         if matches!(outcome, Outcome::Ok | Outcome::Timeout) {
             self.latencies_us.push(latency_us);
@@ -174,7 +174,7 @@ fn jain_ppm(shares: &[u64]) -> u64 {
     u64::try_from(1_000_000 * sum * sum / (count * squares).max(1)).unwrap_or(u64::MAX)
 }
 
-/// A latency of so many microseconds with its unit, in two or three digits.
+/// Formats a latency in microseconds with a unit and two or three digits.
 pub fn latency(us: u64) -> String {
     let ms = us as f64 / 1e3;
     match us {
@@ -184,7 +184,7 @@ pub fn latency(us: u64) -> String {
     }
 }
 
-/// So many parts in a million as a percentage.
+/// Formats parts per million as a percentage.
 pub fn share(ppm: u64) -> String {
     format!("{:.2} %", ppm as f64 / 1e4)
 }
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fairness_is_one_for_equals_and_one_in_n_for_one_alone() {
+    fn jain_index_matches_known_values() {
         assert_eq!(jain_ppm(&[7, 7, 7, 7]), 1_000_000);
         assert_eq!(jain_ppm(&[0, 9, 0, 0]), 250_000);
         assert_eq!(jain_ppm(&[1, 3]), 800_000, "16 / (2 · 10)");
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn fast_errors_are_errors_and_no_speed() {
+    fn fast_errors_do_not_count_as_latency() {
         let mut record = Record::new(Time(2_000_000));
         (1..=98).for_each(|ms| record.close(ms * 1_000, Outcome::Ok));
         record.close(1_000_000, Outcome::Timeout);
@@ -217,14 +217,14 @@ mod tests {
     }
 
     #[test]
-    fn several_runs_are_told_by_their_middle_and_both_ends() {
+    fn spread_has_median_and_extremes() {
         let spread = |values: &[u64]| Spread::of(values.iter().copied());
         assert_eq!(spread(&[5, 1, 9]), Spread { median: 5, low: 1, high: 9 });
         assert_eq!(spread(&[8, 2]), Spread { median: 2, low: 2, high: 8 });
     }
 
     #[test]
-    fn figures_are_short_and_have_their_unit() {
+    fn values_are_formatted_with_units() {
         let latencies = [400, 7_349, 20_000, 98_700, 1_000_000, 2_340_000].map(latency);
         assert_eq!(latencies, ["0.4 ms", "7.3 ms", "20 ms", "99 ms", "1 s", "2.3 s"]);
         assert_eq!([0, 125, 68_814].map(share), ["0.00 %", "0.01 %", "6.88 %"]);

@@ -1,18 +1,17 @@
-//! How a balancing policy does under load, before it goes live: a pool of endpoints
-//! simulated event by event, the same arrivals for every policy that is compared.
+//! A discrete-event simulator that evaluates a balancing policy under load before it goes live. All
+//! compared policies get the same arrivals.
 //!
-//! * [`scenario`]: what may happen to a pool, and the numbers that this comes to.
-//! * `draw`, `arrivals`: requests out of a seed, whole numbers alone.
-//! * `endpoint`: slots, a queue with a bound, and what it says of itself.
-//! * `caller`: a node with an instance of the policy, driven as a router drives it.
-//! * `engine`: the events of one run.
-//! * [`figures`]: what a run came to, and several runs.
-//! * [`contest`]: who is compared, and how they stand.
-//! * [`chart`]: the same as a picture.
-//! * [`replay`]: a policy on decisions that another took on a live cluster.
+//! * [`scenario`]: the scenarios and their parameters.
+//! * `distributions`, `arrivals`: seeded requests, in integer arithmetic.
+//! * `endpoint`: a server with limited concurrency and a bounded queue.
+//! * `caller`: a node that drives a policy instance as a router does.
+//! * `engine`: the event loop of one run.
+//! * [`figures`]: statistics of one or several runs.
+//! * [`comparison`], [`chart`]: the ranking of policies, and its SVG rendering.
+//! * [`replay`]: runs a policy on decisions that were recorded in a live cluster.
 //!
-//! The network takes no time here and nobody asks twice: what differs between two
-//! policies is what they chose.
+//! The network has no latency and requests are not retried, so results differ only by the policies'
+//! choices.
 
 #![forbid(unsafe_code)]
 

@@ -1,10 +1,8 @@
-//! Another policy on decisions that were taken: what it would have chosen, and what that
-//! might have come to.
+//! Replays recorded decisions against another policy, to estimate its choices and their latency.
 //!
-//! It is shown what the policy before it was shown, in the same order. Where it chooses the
-//! same it is told how that went; where it chooses another nobody knows, and it learns nothing.
-//! What another choice would have taken is guessed by what that endpoint took on average
-//! for the same kind of work.
+//! The policy sees the recorded inputs in their original order. If it makes the recorded choice, it
+//! observes the recorded outcome; otherwise the outcome is unknown and it learns nothing. The
+//! latency of a different choice is estimated as that endpoint's mean for the same kind of work.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,45 +15,45 @@ use serde::Serialize;
 use crate::caller::value;
 use crate::contest::Entrant;
 
-/// Why a policy could not be asked again.
+/// An error that ended a replay.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
-    /// No instance.
-    #[error("it does not open: {0}")]
+    /// The policy could not be instantiated.
+    #[error("the policy failed to open: {0}")]
     Open(String),
-    /// It did not answer.
-    #[error("it failed at decision {number}: {fault}")]
+    /// The policy returned an error.
+    #[error("the policy failed at decision {number}: {fault}")]
     Answer {
-        /// Counted from 1, over all nodes.
+        /// The decision's number, from 1 and across all nodes.
         number: u64,
-        /// What it answered.
+        /// The policy's error.
         fault: Fault,
     },
 }
 
-/// What came of it.
+/// The result of a replay.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Replay {
-    /// Decisions that it was asked again.
+    /// Number of replayed decisions.
     pub decisions: u64,
-    /// Of these, where it chose another endpoint.
+    /// Number of decisions in which the policy chose another endpoint.
     pub changed: u64,
-    /// What was done well took on average so long, by what it was.
+    /// Mean latency of successes, by kind of work.
     pub took: BTreeMap<Work, Took>,
-    /// How often each endpoint was chosen, and would have been.
+    /// Each endpoint's number of picks: as recorded, and in the replay.
     pub shares: BTreeMap<AgentId, [u64; 2]>,
 }
 
-/// How long, microseconds.
+/// Mean latencies in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Took {
-    /// As it was.
+    /// The recorded mean.
     pub was_us: u64,
-    /// As it might have been.
+    /// The estimated mean under the replayed policy.
     pub expected_us: u64,
 }
 
-/// What one instance of a policy decides for.
+/// The kind of work and the pool that one policy instance serves.
 type Kind<'a> = (Work, &'a str);
 
 fn kind(record: &Recorded) -> Kind<'_> {
@@ -88,7 +86,7 @@ impl Seat {
         let picked = self.policy.pick(self.revision, 1)?;
         let chosen = rows.iter().find(|(slot, _seen)| Some(*slot) == picked);
         let Some((slot, seen)) = chosen else {
-            return Err(Fault::Internal("it picked nobody of the pool".to_owned()));
+            return Err(Fault::Internal("no slot of the pool was picked".to_owned()));
         };
         let ended = record.ended.filter(|_ended| seen.agent == record.chosen);
         let (latency_us, outcome) = match ended {
@@ -115,10 +113,10 @@ const fn outcome(how: How) -> Outcome {
 }
 
 impl Entrant {
-    /// Asks this policy again what each node decided, the oldest first.
+    /// Replays each node's decisions against this policy, oldest first.
     ///
     /// # Errors
-    /// It did not open, or did not answer.
+    /// The policy failed to open or to answer.
     pub fn replay(&self, nodes: &[Vec<Recorded>]) -> Result<Replay, ReplayError> {
         let mut replay = Replay::default();
         let mut took: BTreeMap<Work, [Mean; 2]> = BTreeMap::new();
@@ -176,7 +174,7 @@ impl Mean {
     }
 }
 
-/// What each endpoint took on average for each kind of work.
+/// Computes each endpoint's mean latency for each kind of work.
 fn usual(nodes: &[Vec<Recorded>]) -> BTreeMap<(Kind<'_>, AgentId), Mean> {
     let mut usual: BTreeMap<(Kind<'_>, AgentId), Mean> = BTreeMap::new();
     for record in nodes.iter().flatten() {
@@ -194,7 +192,8 @@ mod tests {
 
     use super::*;
 
-    /// Three endpoints in turn, of which the third takes ten times as long and has its queue full.
+    /// Round-robin decisions over three endpoints. The third is ten times slower and has a full
+    /// queue.
     fn decisions() -> Vec<Recorded> {
         let seen = |agent: u64| Seen {
             agent: AgentId(agent),
@@ -219,20 +218,19 @@ mod tests {
     }
 
     fn built_in(name: &str) -> Entrant {
-        Entrant::built_in().find(|entrant| entrant.name() == name).expect("it is built in")
+        Entrant::built_in().find(|entrant| entrant.name() == name).expect("built in")
     }
 
     #[test]
-    fn the_policy_that_decided_decides_the_same_again() {
-        let replay =
-            built_in("round-robin").replay(&[decisions(), decisions()]).expect("it answers");
+    fn replaying_same_policy_changes_nothing() {
+        let replay = built_in("round-robin").replay(&[decisions(), decisions()]).expect("replayed");
         assert_eq!((replay.decisions, replay.changed), (600, 0));
         assert_eq!(replay.took[&Work::Call], Took { was_us: 4_000, expected_us: 4_000 });
     }
 
     #[test]
-    fn one_that_avoids_the_slow_endpoint_is_expected_to_be_quicker() {
-        let replay = built_in("least-used").replay(&[decisions()]).expect("it answers");
+    fn avoiding_slow_endpoint_lowers_expected_latency() {
+        let replay = built_in("least-used").replay(&[decisions()]).expect("replayed");
         assert_eq!(replay.shares[&AgentId(3)], [100, 0]);
         assert_eq!(replay.took[&Work::Call], Took { was_us: 4_000, expected_us: 1_000 });
         assert!(replay.changed >= 100, "{replay:?}");

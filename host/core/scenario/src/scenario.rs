@@ -1,10 +1,10 @@
-//! What may happen to a pool. Scenarios differ in a few numbers; all else is the same.
+//! The simulated scenarios. Each changes a few parameters of a common baseline.
 
 use std::ops::RangeInclusive;
 
 use serde::Serialize;
 
-/// What happens to the pool.
+/// A pattern of load and faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scenario {
@@ -14,13 +14,13 @@ pub enum Scenario {
     Heterogeneous,
     /// In the middle third one endpoint takes 5 to 10 times as long.
     SlowNode,
-    /// In the middle third one endpoint answers everything at once, with an error.
+    /// In the middle third one endpoint fails every request immediately.
     FailingNode,
-    /// Twice the load for some 50 ms, three quarters of it for some 200 ms, and so on.
+    /// Alternates about 50 ms of twice the load with about 200 ms of three quarters of it.
     Bursty,
     /// A few requests take up to a hundred times as long as the mean.
     HeavyTail,
-    /// Speeds differ, and callers hear of endpoints every 100 to 500 ms only.
+    /// Speeds differ, and callers get load samples only every 100 to 500 ms.
     StaleReadings,
 }
 
@@ -36,7 +36,7 @@ impl Scenario {
         Self::StaleReadings,
     ];
 
-    /// Its name.
+    /// The name used on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Homogeneous => "homogeneous",
@@ -49,7 +49,7 @@ impl Scenario {
         }
     }
 
-    /// The scenario of this name.
+    /// Looks up a scenario by name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|scenario| scenario.name() == name)
     }
@@ -58,49 +58,48 @@ impl Scenario {
 /// A scenario and its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setup {
-    /// What happens.
+    /// The scenario to simulate.
     pub scenario: Scenario,
     /// Endpoints in the pool, at least 1; meant for 10 to 1,000.
     pub endpoints: u32,
-    /// Offered load in parts in a million of what all endpoints together can do; at least 1.
+    /// Offered load in parts per million of the total capacity; at least 1.
     pub load_ppm: u32,
 }
 
-/// How long requests take at a speed of 1.
+/// The distribution of service times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     Exponential,
     HeavyTailed,
 }
 
-/// What befalls one endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trouble {
     Slow,
     Failing,
 }
 
-/// What a setup comes to.
+/// The simulation parameters derived from a `Setup`.
 #[derive(Clone, Debug)]
 pub(crate) struct Conditions {
     pub(crate) endpoints: usize,
     pub(crate) load_ppm: u32,
-    /// How many requests an endpoint serves at once.
+    /// Each endpoint's concurrency limit.
     pub(crate) slots: u32,
-    /// Each endpoint's speed is drawn from here, parts in a thousand.
+    /// The range of endpoint speeds, in thousandths.
     pub(crate) speed_permille: RangeInclusive<u64>,
     pub(crate) work: Work,
     pub(crate) bursts: bool,
-    /// How long a caller goes without news of the endpoints, microseconds.
+    /// The interval between a caller's load updates, in microseconds.
     pub(crate) news_every_us: RangeInclusive<u64>,
     pub(crate) trouble: Option<Trouble>,
 }
 
-/// Few, so that one request too many is felt.
+/// Low, so that one request too many has a visible effect.
 const SLOTS: u32 = 2;
 const ALIKE: RangeInclusive<u64> = 1_000..=1_000;
 const UNLIKE: RangeInclusive<u64> = 500..=2_000;
-/// A node sends its readings every 10 ms, and takes in those of others as often.
+/// A node sends its load samples every 10 ms, and applies those of other nodes as often.
 const NEWS_EVERY_US: RangeInclusive<u64> = 10_000..=20_000;
 const NEWS_LATE_US: RangeInclusive<u64> = 100_000..=500_000;
 

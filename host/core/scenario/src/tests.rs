@@ -1,4 +1,4 @@
-//! Whole runs: what holds whatever a policy does, and what theory says of a queue.
+//! Tests of whole runs: invariants for any policy, and agreement with queueing theory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use crate::engine::{RunError, run};
 use crate::figures::Record;
 use crate::scenario::{Conditions, Scenario, Setup};
 
-/// What a policy was given and told.
+/// Counts of a policy's picks and observations.
 #[derive(Debug, Default)]
 struct Told {
     picked: AtomicU64,
@@ -22,7 +22,7 @@ struct Told {
     unused: AtomicU64,
 }
 
-/// Always the first slot; or, once it has picked so often, nothing but a fault.
+/// A policy that always picks the first slot, and fails after `faulty_after` picks.
 struct First {
     descriptor: Descriptor,
     told: Arc<Told>,
@@ -80,7 +80,7 @@ fn record(conditions: &Conditions, policy: &str, seed: u64) -> Record {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_record_and_another_one_another() {
+fn runs_are_deterministic_per_seed() {
     for scenario in Scenario::ALL {
         let conditions = setup(scenario).conditions();
         let [first, again, other] = [4, 4, 5].map(|seed| record(&conditions, "peak-ewma", seed));
@@ -104,7 +104,7 @@ fn every_request_ends_once_and_every_pick_is_observed_once() {
 }
 
 #[test]
-fn all_policies_meet_the_same_requests() {
+fn all_policies_get_same_requests() {
     let conditions = setup(Scenario::Homogeneous).conditions();
     let mut rng = Rng::new(9);
     let (_speeds, requests) = (rng.fork(), rng.fork());
@@ -117,7 +117,7 @@ fn all_policies_meet_the_same_requests() {
 /// One server, Poisson arrivals, exponential service: the mean time in the system is 1 / (μ − λ),
 /// and times are distributed exponentially around it.
 #[test]
-fn a_single_endpoint_is_the_queue_of_the_textbook() {
+fn single_endpoint_matches_mm1_queue() {
     let plain = setup(Scenario::Homogeneous).conditions();
     let single = Conditions { endpoints: 1, slots: 1, load_ppm: 500_000, ..plain };
     let runs: Vec<_> =
@@ -134,7 +134,7 @@ fn a_single_endpoint_is_the_queue_of_the_textbook() {
 }
 
 #[test]
-fn whoever_always_takes_the_first_slot_is_the_worst_by_far() {
+fn first_slot_policy_ranks_last() {
     for scenario in Scenario::ALL {
         let setup = setup(scenario);
         let told = Arc::new(Told::default());
@@ -151,19 +151,19 @@ fn whoever_always_takes_the_first_slot_is_the_worst_by_far() {
 }
 
 #[test]
-fn a_slow_endpoint_is_avoided_by_whoever_learns() {
+fn adaptive_policy_avoids_slow_endpoint() {
     let astray = |scenario, policy| {
         let figures = record(&setup(scenario).conditions(), policy, 3).figures();
-        figures.astray_ppm.expect("one is in trouble")
+        figures.astray_ppm.expect("the scenario has a fault")
     };
     let fair = astray(Scenario::SlowNode, "round-robin");
     assert!((70_000..140_000).contains(&fair), "about a tenth, whatever happens: {fair}");
     assert!(astray(Scenario::SlowNode, "peak-ewma") < 50_000);
-    assert!(astray(Scenario::FailingNode, "least-used") > 150_000, "it looks idle");
+    assert!(astray(Scenario::FailingNode, "least-used") > 150_000, "seems idle");
 }
 
 #[test]
-fn whoever_learns_is_ahead_where_endpoints_differ() {
+fn adaptive_policies_win_when_endpoints_differ() {
     for scenario in [Scenario::Heterogeneous, Scenario::SlowNode] {
         let setup = Setup { endpoints: 20, ..setup(scenario) };
         let entrants: Vec<_> = Entrant::built_in().collect();
@@ -182,7 +182,7 @@ fn whoever_learns_is_ahead_where_endpoints_differ() {
 }
 
 #[test]
-fn a_policy_that_does_not_answer_ends_its_trial() {
+fn policy_error_ends_run() {
     let setup = setup(Scenario::Homogeneous);
     let told = Arc::new(Told::default());
     let faulty = Entrant::candidate("faulty".to_owned(), move |_| Ok(First::open(&told, 600)));

@@ -1,4 +1,4 @@
-//! Reading a backup: in order, each thing whole and verified before it is given.
+//! Reads a backup sequentially, verifying each item in full before returning it.
 
 use std::io::{ErrorKind, Read};
 
@@ -13,20 +13,20 @@ use super::{
     Kind, MAGIC, PAYLOAD_BYTES_MAX, SUM_BYTES, length, sum_of,
 };
 
-/// The next thing in a backup.
+/// One verified item of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupItem {
     /// A group, and its snapshot.
     Group(BackupGroup, Bytes),
-    /// A blob, whose content is what its name says.
+    /// A blob whose content matches its digest.
     Blob(Digest, Bytes),
-    /// A blob that records refer to and that no node had.
+    /// A referenced blob that no node had.
     Absent(Digest),
-    /// The end; nothing follows it.
+    /// The end frame, always the last item.
     End(BackupTotals),
 }
 
-/// A backup that is being read.
+/// A streaming backup reader.
 #[derive(Debug)]
 pub struct BackupReader<R> {
     from: R,
@@ -38,7 +38,7 @@ pub struct BackupReader<R> {
 }
 
 impl<R: Read> BackupReader<R> {
-    /// Reads the head.
+    /// Checks the magic and format version, and reads the header.
     pub fn open(from: R) -> Result<(Self, BackupHead), BackupError> {
         let (whole, seen) = (Sha256::new(), BackupTotals::default());
         let mut reader = Self { from, at: 0, next: 0, whole, seen, ended: false };
@@ -58,13 +58,13 @@ impl<R: Read> BackupReader<R> {
         reader.whole.update(first);
         let (kind, payload) = reader.frame()?;
         if kind != Kind::Head {
-            return Err(reader.damaged("it does not begin with its head"));
+            return Err(reader.damaged("the first frame is not a header"));
         }
         let head = reader.about(&payload)?;
         Ok((reader, head))
     }
 
-    /// The next thing; none after the end.
+    /// Reads the next item. Returns `None` after the end frame.
     pub fn next_item(&mut self) -> Result<Option<BackupItem>, BackupError> {
         if self.ended {
             return Ok(None);
@@ -80,11 +80,11 @@ impl<R: Read> BackupReader<R> {
             Kind::Blob => {
                 let Blob { digest, bytes } = self.about(&payload)?;
                 if bytes > BLOB_BYTES_MAX {
-                    return Err(self.damaged("a blob is larger than any may be"));
+                    return Err(self.damaged("a blob exceeds the size limit"));
                 }
                 let content = self.content(bytes)?;
                 if Digest::of(&content) != digest {
-                    return Err(self.damaged(format!("blob {digest} has another content")));
+                    return Err(self.damaged(format!("blob {digest} does not match its digest")));
                 }
                 self.seen.blobs += 1;
                 BackupItem::Blob(digest, content)
@@ -97,28 +97,28 @@ impl<R: Read> BackupReader<R> {
                 let totals: BackupTotals = self.about(&payload)?;
                 let digest = Digest(before.finalize().into());
                 if totals != (BackupTotals { digest, ..self.seen }) {
-                    return Err(self.damaged("its end does not fit what is before it"));
+                    return Err(self.damaged("the end frame does not match the content"));
                 }
                 self.nothing_follows()?;
                 self.ended = true;
                 BackupItem::End(totals)
             }
-            Kind::Head | Kind::Part => return Err(self.damaged("a frame is out of place")),
+            Kind::Head | Kind::Part => return Err(self.damaged("unexpected frame kind")),
         }))
     }
 
     fn content(&mut self, bytes: u64) -> Result<Bytes, BackupError> {
-        // Grown as parts prove sound, not by what was announced.
+        // Allocate as parts are verified, because the announced size is untrusted.
         let mut content = BytesMut::new();
         while length(content.len()) < bytes {
             let (kind, part) = self.frame()?;
             if kind != Kind::Part || part.is_empty() {
-                return Err(self.damaged("a content ends too early"));
+                return Err(self.damaged("the content ends too early"));
             }
             content.extend_from_slice(&part);
         }
         if length(content.len()) > bytes {
-            return Err(self.damaged("a content is longer than announced"));
+            return Err(self.damaged("the content is longer than announced"));
         }
         Ok(content.freeze())
     }
@@ -128,15 +128,15 @@ impl<R: Read> BackupReader<R> {
         let [kind, l0, l1, l2, l3] = head;
         let bytes = usize::try_from(u32::from_le_bytes([l0, l1, l2, l3])).unwrap_or(usize::MAX);
         if bytes > PAYLOAD_BYTES_MAX {
-            return Err(self.damaged("a frame is longer than any may be"));
+            return Err(self.damaged("a frame exceeds the size limit"));
         }
         let mut payload = vec![0; bytes];
         self.fill(&mut payload)?;
         let sum = self.take::<SUM_BYTES>()?;
         if sum != sum_of(self.next, &head, &payload).to_le_bytes() {
-            return Err(self.damaged("a frame's checksum does not hold"));
+            return Err(self.damaged("frame checksum mismatch"));
         }
-        let kind = Kind::of(kind).ok_or_else(|| self.damaged("a frame is of no known kind"))?;
+        let kind = Kind::of(kind).ok_or_else(|| self.damaged("unknown frame kind"))?;
         self.next += 1;
         self.whole.update(head);
         self.whole.update(&payload);
@@ -170,7 +170,7 @@ impl<R: Read> BackupReader<R> {
     fn nothing_follows(&mut self) -> Result<(), BackupError> {
         match self.from.read(&mut [0])? {
             0 => Ok(()),
-            _more => Err(self.damaged("something follows its end")),
+            _more => Err(self.damaged("trailing data after the end frame")),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Whole backups come back, and no other bytes do.
+//! Tests that complete backups round-trip and that all other input is rejected.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -24,7 +24,7 @@ fn group(number: u32, content: &Bytes) -> BackupGroup {
     BackupGroup { group: GroupId(number), index: Index(40), term: Term(2), digest, bytes }
 }
 
-/// A backup of these groups and blobs, and of one blob that nobody had.
+/// Encodes a backup of these groups and blobs, plus one absent blob.
 fn written(groups: &[Bytes], blobs: &[Bytes]) -> Vec<u8> {
     let (mut writer, first) = BackupWriter::begin(&head());
     let mut file = first.to_vec();
@@ -53,7 +53,7 @@ fn read(file: &[u8]) -> Result<Vec<BackupItem>, BackupError> {
     while let Some(item) = reader.next_item()? {
         items.push(item);
     }
-    assert!(matches!(reader.next_item(), Ok(None)), "nothing comes after the end");
+    assert!(matches!(reader.next_item(), Ok(None)), "no item follows the end");
     Ok(items)
 }
 
@@ -63,40 +63,40 @@ fn small() -> (Vec<Bytes>, Vec<Bytes>) {
 }
 
 #[test]
-fn what_was_written_is_read() {
+fn backup_round_trips() {
     let long = Bytes::from(vec![7; 2 * PAYLOAD_BYTES_MAX + 5]);
     let (groups, blobs) = small();
     let groups = [groups, vec![long.clone()]].concat();
     let blobs = [blobs, vec![long]].concat();
-    let items = read(&written(&groups, &blobs)).expect("sound");
+    let items = read(&written(&groups, &blobs)).expect("valid");
     let of_groups = (0..)
         .zip(&groups)
         .map(|(number, content)| BackupItem::Group(group(number, content), content.clone()));
     let of_blobs = blobs.iter().map(|blob| BackupItem::Blob(Digest::of(blob), blob.clone()));
     let wanted: Vec<BackupItem> =
         of_groups.chain(of_blobs).chain([BackupItem::Absent(Digest::of(b"lost"))]).collect();
-    let (end, rest) = items.split_last().expect("there is an end");
+    let (end, rest) = items.split_last().expect("end item");
     assert_eq!(rest, wanted);
-    let BackupItem::End(totals) = end else { panic!("it ends with {end:?}") };
+    let BackupItem::End(totals) = end else { panic!("unexpected last item: {end:?}") };
     assert_eq!((totals.groups, totals.blobs, totals.absent), (4, 3, 1));
 }
 
 #[test]
-fn every_cut_is_told_from_an_end() {
+fn truncation_is_detected_at_every_offset() {
     let (groups, blobs) = small();
     let file = written(&groups, &blobs);
     for at in 0..file.len() {
-        let error = read(&file[..at]).expect_err("it was cut");
+        let error = read(&file[..at]).expect_err("truncated");
         let cut = matches!(error, BackupError::Cut { .. });
         let too_short_to_tell = at < 12 && matches!(error, BackupError::Strange);
-        assert!(cut || too_short_to_tell, "cut at {at}: {error}");
+        assert!(cut || too_short_to_tell, "truncated at {at}: {error}");
     }
     let longer = [file.as_slice(), b"x"].concat();
     assert!(matches!(read(&longer), Err(BackupError::Damaged { .. })));
 }
 
 #[test]
-fn every_flipped_bit_is_found() {
+fn every_bit_flip_is_detected() {
     let (groups, blobs) = small();
     let mut file = written(&groups, &blobs);
     for bit in 0..file.len() * 8 {
@@ -108,7 +108,7 @@ fn every_flipped_bit_is_found() {
 }
 
 #[test]
-fn another_format_is_named() {
+fn unsupported_format_is_reported() {
     let (groups, blobs) = small();
     let mut file = written(&groups, &blobs);
     file[8] = 9;
@@ -117,7 +117,7 @@ fn another_format_is_named() {
 }
 
 #[test]
-fn frames_in_another_order_are_found() {
+fn reordered_frames_are_rejected() {
     let (mut writer, first) = BackupWriter::begin(&head());
     let absent = [b"one", b"two"].map(|blob| writer.absent(Digest::of(blob)));
     let end = writer.end();
@@ -130,7 +130,7 @@ fn frames_in_another_order_are_found() {
 
 proptest! {
     #[test]
-    fn no_bytes_break_the_reader(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let (groups, blobs) = small();
         let file = written(&groups, &blobs);
         let at = file.len() / 2;

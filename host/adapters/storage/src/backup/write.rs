@@ -1,4 +1,4 @@
-//! Writing a backup: pure, each call gives the next bytes of the stream.
+//! Encodes a backup without I/O: each call returns the next bytes of the stream.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_types::{Digest, cbor};
@@ -9,19 +9,19 @@ use super::{
     PAYLOAD_BYTES_MAX, SUM_BYTES, length, sum_of,
 };
 
-/// A backup that is being written. `head` first, `end` last.
+/// A streaming backup encoder. Call `start` first and `end` last.
 #[derive(Debug)]
 pub struct BackupWriter {
-    /// The number of the next frame.
+    /// Sequence number of the next frame.
     next: u64,
     whole: Sha256,
     totals: BackupTotals,
-    /// Bytes of the last group or blob that are yet to come.
+    /// Bytes of the current group or blob that remain to be written.
     due: u64,
 }
 
 impl BackupWriter {
-    /// Begins one.
+    /// Starts a backup and returns its magic, format version and header frame.
     pub fn begin(head: &BackupHead) -> (Self, Bytes) {
         let mut first = BytesMut::new();
         first.put_slice(MAGIC);
@@ -33,42 +33,42 @@ impl BackupWriter {
         (writer, first.freeze())
     }
 
-    /// Begins a group; its bytes follow as parts.
+    /// Starts a group. Its snapshot must follow as parts.
     pub fn group(&mut self, group: &BackupGroup) -> Bytes {
         self.totals.groups += 1;
         self.begin_content(Kind::Group, &cbor::encode(group), group.bytes)
     }
 
-    /// Begins a blob; its bytes follow as parts.
+    /// Starts a blob. Its content must follow as parts.
     pub fn blob(&mut self, digest: Digest, bytes: usize) -> Bytes {
         let bytes = length(bytes);
         self.totals.blobs += 1;
         self.begin_content(Kind::Blob, &cbor::encode(&Blob { digest, bytes }), bytes)
     }
 
-    /// A blob that no node had.
+    /// Records a referenced blob that no node had.
     pub fn absent(&mut self, digest: Digest) -> Bytes {
         self.totals.absent += 1;
         self.begin_content(Kind::Absent, &cbor::encode(&digest), 0)
     }
 
     fn begin_content(&mut self, kind: Kind, about: &[u8], bytes: u64) -> Bytes {
-        assert_eq!(self.due, 0, "the content before is whole");
+        assert_eq!(self.due, 0, "the previous item is complete");
         self.due = bytes;
         self.frame(kind, about)
     }
 
-    /// The next part of a content, which it takes from its front.
+    /// Splits the next part off the front of `content` and encodes it.
     pub fn part(&mut self, content: &mut Bytes) -> Bytes {
         let part = content.split_to(content.len().min(PAYLOAD_BYTES_MAX));
-        assert!(length(part.len()) <= self.due, "no more than was announced");
+        assert!(length(part.len()) <= self.due, "the content is no longer than announced");
         self.due -= length(part.len());
         self.frame(Kind::Part, &part)
     }
 
-    /// The last frame.
+    /// Encodes the end frame.
     pub fn end(mut self) -> Bytes {
-        assert_eq!(self.due, 0, "the last content is whole");
+        assert_eq!(self.due, 0, "the last item is complete");
         let digest = Digest(self.whole.clone().finalize().into());
         let totals = BackupTotals { digest, ..self.totals };
         self.frame(Kind::End, &cbor::encode(&totals))

@@ -1,27 +1,26 @@
-//! What the writer has done, in numbers. Written by its one task, read by metrics;
-//! relaxed, since nothing is decided by them.
+//! Counters that the writer task updates and metrics read. Relaxed ordering suffices, because they
+//! synchronise nothing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The log's figures since it was opened, at one moment.
+/// A snapshot of the log's counters since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogCounts {
     /// Batches made durable.
     pub batches: u64,
-    /// Operations in them; by `batches` the mean size of a group commit.
+    /// Operations made durable. Divide by `batches` for the mean size of a group commit.
     pub operations: u64,
-    /// Operations in the largest.
+    /// Operations in the largest batch.
     pub batch_operations_max: u64,
     /// Writes, each with its sync.
     pub syncs: u64,
     /// Bytes in those writes.
     pub bytes: u64,
-    /// Where the durable log ends: a number that never goes back over all the lives of a directory
-    /// (the segment's number times 2^32, and the place in it).
+    /// The end of the durable log, as segment number times 2^32 plus offset. Never decreases, even
+    /// across restarts.
     pub position: u64,
 }
 
-/// Where the writer counts.
 #[derive(Default)]
 pub(super) struct Counters {
     batches: AtomicU64,
@@ -33,12 +32,12 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    /// The log is durable up to here.
+    /// Records the end of the durable log.
     pub(super) fn durable(&self, segment: u64, end: u32) {
         self.position.store((segment << 32) | u64::from(end), Ordering::Relaxed);
     }
 
-    /// One more batch of so many operations is durable.
+    /// Records one durable batch.
     pub(super) fn batch(&self, operations: usize) {
         let operations = u64::try_from(operations).unwrap_or(u64::MAX);
         self.batches.fetch_add(1, Ordering::Relaxed);
@@ -46,7 +45,7 @@ impl Counters {
         self.batch_operations_max.fetch_max(operations, Ordering::Relaxed);
     }
 
-    /// The writes so far, as the pen counts them.
+    /// Publishes the segment writer's totals.
     pub(super) fn written(&self, syncs: u64, bytes: u64) {
         self.syncs.store(syncs, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Why a log is not opened, takes an operation not, or takes none any more.
+//! Errors from opening the log, submitting an operation and writing.
 
 use std::sync::Arc;
 
@@ -7,137 +7,136 @@ use quorate_types::{GroupId, Index};
 use crate::data_dir::JOIN_ANEW;
 use crate::disk_error::DiskError;
 
-/// Why an open log takes nothing any more. Final: only a new start reads the disk again.
+/// A fatal write error. The log accepts nothing more until a restart reads the disk again.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
 }
 
-/// Why a log cannot be opened. The disk was not changed, except where a call to it failed.
+/// An error from opening the log. The disk is unchanged, unless a disk call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// Something that was durable cannot be read.
+    /// Data that was durable is unreadable.
     #[error(
-        "`{file}` is damaged at byte {offset}: {reason}. A node that starts fetches its log from the \
-         other voters; where that cannot be, {JOIN_ANEW}"
+        "`{file}` is corrupt at byte {offset}: {reason}. On start, the node fetches its log from \
+         the other voters. If that is not possible, {JOIN_ANEW}"
     )]
     Damaged {
         /// The file.
         file: String,
-        /// Where in it, bytes.
+        /// The byte offset.
         offset: usize,
-        /// In what way.
+        /// The check that failed.
         reason: &'static str,
     },
-    /// A segment that counts is not there.
-    #[error("`{file}` is missing. Put it back; if it is lost: {JOIN_ANEW}")]
+    /// A live segment is missing.
+    #[error("`{file}` is missing. Restore it. If it is lost, {JOIN_ANEW}")]
     Missing {
         /// The file.
         file: String,
     },
-    /// A segment lies under another's name.
+    /// A segment has another segment's file name.
     #[error(
-        "`{file}` holds segment {found}: files of the log were exchanged or copied over each \
-         other. Put them back as they were; if that is not possible: {JOIN_ANEW}"
+        "`{file}` holds segment {found}: log files were swapped or overwritten. Restore their \
+         original names and contents. If that is not possible, {JOIN_ANEW}"
     )]
     Misplaced {
         /// The file.
         file: String,
-        /// Which segment it holds.
+        /// The number of the segment in the file.
         found: u64,
     },
-    /// Entries are missing between others.
-    #[error(
-        "the log of group {group} has entries {after} and {before} and none between: {JOIN_ANEW}"
-    )]
+    /// A group's entries have a gap.
+    #[error("the log of group {group} has a gap between entries {after} and {before}: {JOIN_ANEW}")]
     Hole {
         /// The group.
         group: GroupId,
-        /// The entry before.
+        /// The last index before the gap.
         after: Index,
-        /// The entry behind.
+        /// The first index after the gap.
         before: Index,
     },
-    /// Another format.
+    /// The format version is not supported.
     #[error(
-        "`{file}` has log format {found}, this program reads {known}; start the one that wrote it"
+        "`{file}` has unsupported log format {found} (expected {known}); use the release that \
+         wrote it"
     )]
     Format {
         /// The file.
         file: String,
-        /// Its format.
+        /// The file's version.
         found: u32,
-        /// Ours.
+        /// The supported version.
         known: u32,
     },
-    /// A sound frame of a newer program.
+    /// A valid frame was written by a newer release.
     #[error(
-        "`{file}` has a frame of kind {kind} version {version} at byte {offset}, which this \
-         program does not know; start the newer one that wrote it"
+        "`{file}` has an unknown frame (kind {kind}, version {version}) at byte {offset}; use the \
+         newer release that wrote it"
     )]
     Unknown {
         /// The file.
         file: String,
-        /// Where in it, bytes.
+        /// The byte offset.
         offset: usize,
         /// The frame's kind.
         kind: u8,
-        /// Its version.
+        /// The frame's version.
         version: u8,
     },
-    /// The options do not suit this log.
+    /// The configured segment size is too small.
     #[error("segments of {got} bytes are too small: this log needs at least {least}")]
     SegmentBytes {
-        /// As asked for.
+        /// The configured size.
         got: u32,
-        /// The least that does.
+        /// The minimum size.
         least: usize,
     },
 }
 
-/// Why an operation was not taken. Nothing happened and its `done` is not called.
+/// The reason why an operation was rejected. It had no effect, and its `done` is not called.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SubmitError {
-    /// Too much waits for the disk; wait with [`Log::room`](crate::Log::room), or refuse the work.
-    #[error("{queued} operations with {queued_bytes} bytes already wait for the disk")]
+    /// The queue is full. Wait with [`crate::Log::wait_for_capacity`], or reject the work.
+    #[error("the log queue is full ({queued} operations, {queued_bytes} bytes); retry later")]
     Busy {
-        /// How many wait.
+        /// Number of queued operations.
         queued: usize,
-        /// How much that is, bytes.
+        /// Their total size in bytes.
         queued_bytes: usize,
     },
-    /// The disk is full and what is allocated is kept for votes and marks. Wait with
-    /// [`Log::room`](crate::Log::room): it works again when there is space.
-    #[error("the disk is full: appends may take {left} bytes more until there is space again")]
+    /// The disk is full, and the allocated space is reserved for votes and marks. Wait with
+    /// [`crate::Log::wait_for_capacity`]: appends resume when there is space.
+    #[error("the disk is full: only {left} more bytes can be appended; free disk space")]
     Full {
-        /// How much would have been taken, bytes.
+        /// Bytes that appends may still use.
         left: usize,
     },
-    /// A body larger than a segment holds.
-    #[error("a body of {got} bytes where a segment holds at most {limit}")]
+    /// A body does not fit in one segment.
+    #[error("the record has {got} bytes, but a segment holds at most {limit}")]
     TooLarge {
         /// Bytes given.
         got: usize,
         /// Bytes allowed.
         limit: usize,
     },
-    /// Not what may follow the group's log as it stands.
+    /// The operation is not valid at the current end of the group's log.
     #[error("group {group}: {what} does not follow a log that ends at {last}")]
     OutOfOrder {
         /// The group.
         group: GroupId,
-        /// What was asked.
+        /// A description of the operation.
         what: String,
-        /// Where its log ends.
+        /// The last index of the group's log.
         last: Index,
     },
     /// An earlier write failed.
-    #[error("the log failed earlier")]
+    #[error("an earlier log write failed; check the disk and restart the node")]
     Failed(#[source] Arc<LogError>),
     /// The log was closed.
     #[error("the log is closed")]

@@ -1,9 +1,8 @@
-//! How records lie in a segment. This header is the specification of format 2.
+//! The frame layout of a log segment. This header is the specification of format 2.
 //!
-//! A segment is a file of fixed size, filled with zeroes before its first use
-//! and later recycled with whatever its last use left in it. From offset 0 it
-//! holds frames, back to back, none of which leaves the segment. Numbers are
-//! little-endian. One frame:
+//! A segment is a fixed-size file. It is zero-filled before its first use, and later recycled
+//! without erasing its old content. From offset 0 it holds contiguous frames, none of which crosses
+//! the end of the segment. Numbers are little-endian. One frame:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -15,18 +14,16 @@
 //! | 8 | 8 | index |
 //! | 16 | 8 | term |
 //! | 24 | 4 | length of the body |
-//! | 28 | 4 | witness: where in this segment the write began that carried this frame |
+//! | 28 | 4 | write start: the offset in this segment of the write that carried this frame |
 //! | 32 | 4 | CRC-32 of the body |
 //! | 36 | 4 | CRC-32 of the 36 bytes above |
 //! | 40 | … | body, then zeroes to a multiple of 8 |
 //!
-//! Both checksums (CRC-32/ISO-HDLC) start from one over the directory's id and
-//! the segment's number; the head's goes on with its place in the segment (u64,
-//! left out at place 0, so that programs of every format can read there which
-//! format this is). So what an earlier use of the file left, another directory's
-//! file, or a block that the disk put in a wrong place is no frame here: it is the
-//! end of the log, or damage. The id is not known to clients, so that no payload
-//! can pretend to be a frame.
+//! Both checksums (CRC-32/ISO-HDLC) are seeded with the directory ID and the segment number. The
+//! header checksum then covers the frame's offset in the segment (u64; omitted at offset 0, so that
+//! every release can read the format version there). So stale data in a recycled file, a file from
+//! another directory or a misdirected write never parses as a frame: it counts as the end of the
+//! log or as corruption. Clients do not know the directory ID, so a payload cannot forge a frame.
 //!
 //! | kind | | group, index, term | body |
 //! |---|---|---|---|
@@ -34,23 +31,22 @@
 //! | 2 | entry | of the entry | its payload |
 //! | 3 | vote | group | opaque |
 //! | 4 | committed mark | group | opaque |
-//! | 5 | truncate | group, last index that stays | – |
-//! | 6 | purge | group, last index (and its term) that goes | – |
-//! | 7 | released | index: segments up to this number hold nothing that counts | – |
-//! | 8 | seal | – ; closed in order here | – |
+//! | 5 | truncate | group, last retained index | – |
+//! | 6 | purge | group, last removed index and its term | – |
+//! | 7 | released | index: segments up to this number hold no live data | – |
+//! | 8 | close marker | – ; the log was closed cleanly here | – |
 //!
-//! A disk is taken to write a sector of 512 bytes whole or not at all, so that a
-//! torn write does no harm to older frames in the sector where it begins.
+//! The format assumes that a 512-byte sector is written atomically, so a torn write does not harm
+//! older frames in the sector where it starts.
 //!
-//! The **witness** tells a torn write from rot. A write starts only when all
-//! before it is durable, and a disk may finish a write's sectors in any order.
-//! So behind a frame that cannot be read there may be readable ones of the same
-//! write, and that is a torn tail: never acknowledged, dropped. A readable frame
-//! whose witness lies behind the damage proves that the damaged place was durable
-//! once: that is rot, and the log is refused. For the same reason a segment is
-//! durable to its end (`previous_end` in its successor) before the next begins.
-//! Rot within the very last write cannot be told from tearing; a seal, written
-//! when a log is closed in order, leaves nothing before it in that state.
+//! The **write start** distinguishes a torn write from bit rot. A write starts only when all
+//! earlier data is durable, but the disk may complete its sectors in any order. So an unreadable
+//! frame may be followed by readable frames of the same write. That is a torn tail: it was never
+//! acknowledged and is dropped. A readable frame whose write started after the unreadable offset
+//! proves that the offset was once durable. That is bit rot, and the log is rejected. For the same
+//! reason, a segment is durable to its end (`previous_end` in its successor) before the next one
+//! starts. Bit rot in the very last write is indistinguishable from tearing. The close marker,
+//! written on a clean close, removes that ambiguity for all data before it.
 
 use bytes::{BufMut, BytesMut};
 use crc32fast::Hasher;
@@ -58,13 +54,13 @@ use quorate_types::{GroupId, Index, Term};
 
 use crate::data_dir::DirectoryId;
 
-/// The format of the log, in each segment's first frame.
+/// The log format version, stored in each segment's first frame.
 pub(super) const FORMAT: u32 = 2;
 /// Bytes of a frame before its body.
 pub(super) const HEAD_BYTES: usize = 40;
 /// Frames start at multiples of this.
 pub(super) const ALIGN: usize = 8;
-/// The first frame of a segment.
+/// Size of a segment's first frame.
 pub(super) const SEGMENT_FRAME_BYTES: usize = HEAD_BYTES + SEGMENT_BODY_BYTES;
 
 const SEGMENT_BODY_BYTES: usize = 24;
@@ -75,7 +71,6 @@ const CHECKED_BYTES: usize = 36;
 const _: () =
     assert!(SEGMENT_FRAME_BYTES.is_multiple_of(ALIGN) && HEAD_BYTES.is_multiple_of(ALIGN));
 
-/// What a frame says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Segment,
@@ -118,7 +113,7 @@ impl Kind {
     }
 }
 
-/// A frame's meaning, apart from where it lies.
+/// The header fields that do not depend on the frame's body or offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) kind: Kind,
@@ -128,45 +123,40 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// A frame of a group that has no position.
+    /// Creates a group's header without an index or term.
     pub(super) const fn of_group(kind: Kind, group: GroupId) -> Self {
         Self { kind, group, index: Index(0), term: Term(0) }
     }
 
-    /// A frame about segments, which belongs to no group.
+    /// Creates a header that refers to a segment instead of a group.
     pub(super) const fn of_segment(kind: Kind, number: u64) -> Self {
         Self { kind, group: GroupId(0), index: Index(number), term: Term(0) }
     }
 }
 
-/// A frame as read.
+/// A decoded frame.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frame<'a> {
     pub(super) head: Head,
-    /// Where the write began that carried it.
+    /// Offset of the write that carried this frame.
     pub(super) witness: usize,
     pub(super) body: &'a [u8],
-    /// Where the next frame would start.
+    /// Offset of the next frame.
     pub(super) end: usize,
 }
 
-/// Why there is no frame at a place.
+/// The reason why no frame could be read at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoFrame {
-    /// No frame of this segment was ever finished here: blank, stale or damaged.
+    /// No valid header of this segment: the bytes are blank, stale or corrupt.
     Unreadable,
-    /// The head is sound, the body is not.
+    /// The header is valid but the body is not.
     BadBody,
-    /// A sound frame of a newer program.
-    Unknown {
-        /// Its kind.
-        kind: u8,
-        /// Its version.
-        version: u8,
-    },
+    /// A valid frame from a newer release.
+    Unknown { kind: u8, version: u8 },
 }
 
-/// Bytes that a body of this length takes as a frame.
+/// The encoded size of a frame with `body` bytes of body.
 pub(super) const fn framed_bytes(body: usize) -> usize {
     (HEAD_BYTES + body).next_multiple_of(ALIGN)
 }
@@ -178,7 +168,6 @@ pub(super) struct Framing {
 }
 
 impl Framing {
-    /// The framing of segment `number` in this directory.
     pub(super) fn new(directory: DirectoryId, number: u64) -> Self {
         let mut start = Hasher::new();
         start.update(&directory.0);
@@ -186,7 +175,7 @@ impl Framing {
         Self { start }
     }
 
-    /// The number of the segment whose first frame these bytes look like, sound or not.
+    /// The segment number in what looks like a first frame, without verifying its checksums.
     pub(super) fn claimed(bytes: &[u8]) -> Option<u64> {
         let head = bytes.first_chunk::<HEAD_BYTES>()?;
         (head[0] == MAGIC && head[1] == Kind::Segment.number()).then(|| u64_at(head, 8))
@@ -198,7 +187,7 @@ impl Framing {
         sum.finalize()
     }
 
-    /// The checksum of a head at this place.
+    /// Computes the checksum of a header at offset `at`.
     fn head_sum(&self, at: usize, bytes: &[u8]) -> u32 {
         let mut sum = self.start.clone();
         if at > 0 {
@@ -208,8 +197,8 @@ impl Framing {
         sum.finalize()
     }
 
-    /// Appends one frame to `out`, which holds what its write has put so far; `witness` is where
-    /// that write will lie. Bodies are below 4 GiB, as segments are.
+    /// Appends a frame to `out`, the buffer of a write that will start at offset `write_start`.
+    /// Bodies, like segments, are smaller than 4 GiB.
     pub(super) fn put(&self, out: &mut BytesMut, head: Head, witness: u32, body: &[u8]) {
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
         assert!(length < u32::MAX, "a body fits its segment");
@@ -229,7 +218,7 @@ impl Framing {
         out.put_bytes(0, framed_bytes(body.len()) - HEAD_BYTES - body.len());
     }
 
-    /// The frame at `at` of `segment`.
+    /// Decodes and verifies the frame at offset `at`.
     pub(super) fn read<'a>(&self, segment: &'a [u8], at: usize) -> Result<Frame<'a>, NoFrame> {
         let head = segment.get(at..).and_then(<[u8]>::first_chunk::<HEAD_BYTES>);
         let head = head.ok_or(NoFrame::Unreadable)?;
@@ -257,13 +246,12 @@ impl Framing {
 /// The body of a segment's first frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentBody {
-    /// The format of the log.
     pub(super) format: u32,
-    /// The file's length; a shorter file was cut.
+    /// The file's length. A shorter file was truncated.
     pub(super) size: u32,
-    /// The lowest segment that counted when this one began.
+    /// The lowest live segment when this one was started.
     pub(super) first: u64,
-    /// Where the frames of the segment before this one end; 0 for the first of all.
+    /// End offset of the previous segment's frames, or 0 for the very first segment.
     pub(super) previous_end: u32,
 }
 
@@ -277,8 +265,8 @@ impl SegmentBody {
         out
     }
 
-    /// None for another length. A newer format may have one, but keeps its number first, so the
-    /// caller looks at [`format_of`] before.
+    /// Returns `None` for a body of the wrong length. A newer format may change the length but
+    /// keeps the version first, so call [`format_of`] before this.
     pub(super) fn decode(body: &[u8]) -> Option<Self> {
         (body.len() == SEGMENT_BODY_BYTES).then(|| Self {
             format: u32_at(body, 0),
@@ -289,7 +277,7 @@ impl SegmentBody {
     }
 }
 
-/// The format number at the start of a segment's first body.
+/// Reads the format version from the body of a segment's first frame.
 pub(super) fn format_of(body: &[u8]) -> u32 {
     if body.len() < 4 { 0 } else { u32_at(body, 0) }
 }
@@ -315,7 +303,7 @@ mod tests {
         Framing::new(DirectoryId([9; 16]), number)
     }
 
-    /// A frame at place 104 of a write that began at 96.
+    /// Encodes a frame at offset 104, in a write that started at 96.
     fn framed(body: &[u8]) -> BytesMut {
         let mut write = BytesMut::zeroed(PLACE - 96);
         framing(4).put(&mut write, ENTRY, 96, body);
@@ -325,11 +313,11 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_read_as_written() {
+    fn frame_round_trips() {
         for length in [0, 1, 7, 8, 9, 1000] {
             let body = vec![0x5a; length];
             let bytes = framed(&body);
-            let frame = framing(4).read(&bytes, PLACE).expect("sound");
+            let frame = framing(4).read(&bytes, PLACE).expect("valid");
             assert_eq!((frame.head, frame.witness, frame.body), (ENTRY, 96, body.as_slice()));
             let end = PLACE + framed_bytes(length);
             assert_eq!((frame.end, bytes.len()), (end, end));
@@ -337,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_head_and_body_is_seen() {
+    fn every_bit_flip_in_frame_is_detected() {
         let bytes = framed(b"payload!");
         for bit in PLACE * 8..bytes.len() * 8 {
             let mut rotten = bytes.clone();
@@ -347,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_another_segment_place_or_directory_is_no_frame_here() {
+    fn frame_from_other_segment_offset_or_directory_is_unreadable() {
         let bytes = framed(b"x");
         assert_eq!(framing(5).read(&bytes, PLACE).err(), Some(NoFrame::Unreadable));
         let foreign = Framing::new(DirectoryId([8; 16]), 4);
@@ -361,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_kind_is_known_as_such() {
+    fn newer_frame_kind_is_reported_as_unknown() {
         let mut bytes = framed(b"x");
         bytes[PLACE + 1] = 99;
         let sum = framing(4).head_sum(PLACE, &bytes[PLACE..][..CHECKED_BYTES]);
@@ -371,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_body_is_read_as_written() {
+    fn segment_body_round_trips() {
         let body = SegmentBody { format: FORMAT, size: 4096, first: 3, previous_end: 4000 };
         assert_eq!(SegmentBody::decode(&body.encode()), Some(body));
         assert_eq!(SegmentBody::decode(&[0; 3]), None);

@@ -1,6 +1,5 @@
-//! Puts frames where they belong: into a buffer for the active segment, which
-//! one write and one sync make durable, and across into the next segment when
-//! they no longer fit.
+//! Buffers frames for the active segment, makes the buffer durable with one write and one sync, and
+//! rolls to the next segment when a frame does not fit.
 
 use bytes::BytesMut;
 use openraft_rt::AsyncRuntime;
@@ -20,12 +19,11 @@ pub(super) fn body_bytes_max(segment_bytes: u32) -> usize {
     (room / ALIGN * ALIGN).saturating_sub(HEAD_BYTES)
 }
 
-/// A length within a segment as a length in memory.
 pub(super) fn wide(bytes: u32) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-/// A length in memory that is known to lie within a segment.
+/// Converts a length that is known to fit within a segment.
 pub(super) fn narrow(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
@@ -36,16 +34,16 @@ pub(super) struct Pen<RT: AsyncRuntime, D: Disk> {
     directory: DirectoryId,
     framing: Framing,
     buffer: BytesMut,
-    /// Where in the active segment the buffer will lie; all before is durable.
+    /// The buffer's offset in the active segment. Everything before it is durable.
     start: u32,
     rolled: bool,
-    /// Writes so far, each with its sync, and their bytes.
+    /// Number of writes so far, each with one sync.
     pub(super) syncs: u64,
     pub(super) bytes: u64,
 }
 
 impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
-    /// Goes on at `end` of the active segment. At 0 the segment is new.
+    /// Resumes at offset `end` of the active segment. Offset 0 starts a new segment.
     pub(super) fn new(segments: Segments<RT, D>, directory: DirectoryId, end: u32) -> Self {
         let framing = Framing::new(directory, segments.active().number);
         let buffer = BytesMut::new();
@@ -69,17 +67,17 @@ impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
         &self.segments
     }
 
-    /// Whether a segment was begun since this was last asked.
+    /// Whether a new segment was started since the last call.
     pub(super) fn take_rolled(&mut self) -> bool {
         std::mem::take(&mut self.rolled)
     }
 
-    /// Up to where all is durable: the segment, and the place in it.
+    /// The end of the durable log, as segment number and offset.
     pub(super) fn durable(&self) -> (u64, u32) {
         (self.segments.active().number, self.start)
     }
 
-    /// Puts one frame and says in which segment it lies. It is durable after the next `flush`.
+    /// Buffers a frame and returns its segment number. The next `flush` makes it durable.
     pub(super) async fn put(&mut self, head: Head, body: &[u8]) -> Result<u64, DiskError> {
         let end = wide(self.start) + self.buffer.len() + framed_bytes(body.len());
         if end > wide(self.segments.active().size) {
@@ -114,8 +112,8 @@ impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
         self.bytes += u64::from(end - self.start);
         let active = self.segments.active();
         assert!(end <= active.size, "frames stay within their segment");
-        // What is overwritten needs space where a file system copies on write. A write refused for
-        // want of it was not synced, so the same write may come again.
+        // On a copy-on-write file system, even an overwrite needs space. A write that failed for
+        // lack of space was never synced, so retrying it is safe.
         while let Err(error) = active.file.write_and_sync(u64::from(self.start), data.clone()).await
         {
             if !is_full(&error) || self.segments.space().is_deserted() {
@@ -128,7 +126,7 @@ impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
         self.look_ahead()
     }
 
-    /// Sees that a spare is there when it will be needed.
+    /// Prepares a spare segment ahead of time and publishes the remaining space.
     pub(super) fn look_ahead(&mut self) -> Result<(), DiskError> {
         if self.start > self.segments.active().size / 2 || self.segments.space().is_full() {
             self.segments.prepare()?;
@@ -137,16 +135,16 @@ impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
         Ok(())
     }
 
-    /// Makes all frames durable and leaves nothing in the background.
+    /// Makes all frames durable and waits for background allocation to finish.
     pub(super) async fn finish(&mut self) -> Result<(), DiskError> {
         let flushed = self.flush().await;
         self.segments.settle().await;
         flushed
     }
 
-    /// Frees segments; the `Released` frame that says so must have been flushed.
+    /// Frees segments up to `number`. The matching `Released` frame must have been flushed.
     pub(super) async fn release(&mut self, number: u64) -> Result<(), DiskError> {
-        assert!(self.buffer.is_empty(), "what frees a segment is durable first");
+        assert!(self.buffer.is_empty(), "the release frame is durable before segments are freed");
         self.segments.release(number).await
     }
 }

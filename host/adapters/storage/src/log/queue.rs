@@ -1,6 +1,6 @@
-//! Between the handles and the writer: what waits for the disk, and the view
-//! that readers see. One mutex guards both, held for moments and never across
-//! an await, so that an operation is visible to reads as soon as it is taken.
+//! State shared by the log handles and the writer: pending operations and the readers' view. One
+//! mutex guards both, so an operation is visible to reads as soon as it is accepted. The mutex is
+//! held briefly and never across an await.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,23 +15,21 @@ use super::tail::Tail;
 use super::{LogError, SubmitError};
 use crate::record::Record;
 
-/// One write takes at most this much, plus one operation: a whole replication frame, 20 ms of a
-/// disk that writes 200 MB/s. More would make the first of a batch wait for the last.
+/// Size limit of a batch, which one operation may exceed: one replication frame, or 20 ms at 200
+/// MB/s. A larger batch would delay its first operation too long.
 pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
-/// Appends are refused while this much waits: a replication frame of 4 MiB for each of 16 groups
-/// (one a core). Beyond it the disk is seconds behind, and waiting is the caller's decision.
+/// Appends are rejected at this queue size: a 4 MiB replication frame for each of 16 groups (one
+/// per core). Beyond it the disk is seconds behind, and the caller decides whether to wait.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Appends are refused while this many operations wait: 1,024 commands in flight in each of 16
-/// groups.
+/// Appends are rejected at this queue length: 1,024 in-flight commands in each of 16 groups.
 const QUEUE_APPENDS_MAX: usize = 16 << 10;
-/// Other operations are refused beyond this: their callers await each before the next, so a few a
-/// group wait at most. Reaching it means that a caller does not wait.
+/// Other operations are rejected at this queue length. Their callers await each one before the
+/// next, so only a caller that fails to wait can reach it.
 const QUEUE_OPERATIONS_MAX: usize = 2 * QUEUE_APPENDS_MAX;
 
-/// Told once, when an operation is durable or the log has failed.
+/// A callback that runs once, when the operation is durable or the log has failed.
 pub(super) type Done = Box<dyn FnOnce(Result<(), Arc<LogError>>) + Send>;
 
-/// An operation's effect on its group.
 pub(super) enum Act {
     Append(Vec<Record>),
     Vote(Bytes),
@@ -53,22 +51,22 @@ fn bytes_of(records: &[Record]) -> usize {
     records.iter().map(|record| framed_bytes(record.payload.len())).sum()
 }
 
-/// An operation that waits for the disk.
+/// An operation that is queued for the writer.
 pub(super) struct Waiting {
     pub(super) group: GroupId,
     pub(super) act: Act,
-    /// None once it was called, which a planted fault does early.
+    /// `None` if an injected bug has already called it.
     pub(super) done: Option<Done>,
     bytes: usize,
 }
 
-/// What the writer does next.
+/// The writer's next step.
 pub(super) enum Next {
     /// Write these, then each group's newest committed mark.
     Batch(Vec<Waiting>, BTreeMap<GroupId, Bytes>),
     /// Sleep until woken.
     Nothing,
-    /// Write these marks, seal, end.
+    /// Write these marks and the close marker, then exit.
     Close(BTreeMap<GroupId, Bytes>),
 }
 
@@ -76,10 +74,10 @@ pub(super) struct Queue {
     pub(super) view: BTreeMap<GroupId, Tail<()>>,
     waiting: VecDeque<Waiting>,
     bytes: usize,
-    /// What the writer has taken and not yet written, bytes.
+    /// Bytes that the writer has dequeued but not yet written.
     writing: usize,
     space: Arc<Space>,
-    /// Committed marks not yet written: at most one a group, whatever the rate of commits.
+    /// Unwritten committed marks: at most one per group, at any commit rate.
     marks: BTreeMap<GroupId, Bytes>,
     pub(super) failed: Option<Arc<LogError>>,
     pub(super) closing: bool,
@@ -87,7 +85,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Whether an append of these would be refused for some time.
+    /// Whether appending `records` would be rejected temporarily.
     pub(super) fn busy(&self, records: &[Record]) -> bool {
         self.crowded() || self.check_space(bytes_of(records)).is_err()
     }
@@ -111,7 +109,7 @@ impl Queue {
         }
     }
 
-    /// Takes an operation, or says why not. The view has it at once.
+    /// Validates and queues an operation, and applies it to the view immediately.
     pub(super) fn submit(
         &mut self,
         group: GroupId,
@@ -139,7 +137,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes a committed mark in place of the one that waits.
+    /// Queues a committed mark, replacing the group's pending one.
     pub(super) fn submit_mark(&mut self, group: GroupId, mark: Bytes) -> Result<(), SubmitError> {
         self.open()?;
         self.view.entry(group).or_default().set_committed(mark.clone(), ());
@@ -147,7 +145,7 @@ impl Queue {
         Ok(())
     }
 
-    /// What the writer does next.
+    /// Dequeues the writer's next step.
     pub(super) fn next(&mut self) -> Next {
         self.writing = 0;
         if self.waiting.is_empty() {
@@ -173,7 +171,7 @@ impl Queue {
     }
 }
 
-/// Applies an operation to the view, or says why it does not follow.
+/// Applies an operation to the view, or rejects it as out of order.
 fn show(tail: &mut Tail<()>, group: GroupId, act: &Act) -> Result<(), SubmitError> {
     let last = tail.last().map_or(Index(0), |(index, _)| index);
     let refuse = |what: String| Err(SubmitError::OutOfOrder { group, what, last });
@@ -181,7 +179,7 @@ fn show(tail: &mut Tail<()>, group: GroupId, act: &Act) -> Result<(), SubmitErro
         Act::Append(records) => {
             let gap = records.windows(2).find(|pair| pair[1].index.0 != pair[0].index.0 + 1);
             if let Some(pair) = gap {
-                return refuse(format!("entry {} behind {}", pair[1].index, pair[0].index));
+                return refuse(format!("entry {} after {}", pair[1].index, pair[0].index));
             }
             if let Some(first) = records.first().filter(|first| !tail.follows(first.index)) {
                 return refuse(format!("entry {}", first.index));
@@ -225,12 +223,12 @@ impl Shared {
         Self { queue: Mutex::new(queue), counters: Counters::default(), space }
     }
 
-    /// A panic elsewhere does not harm what is guarded: each section is complete in itself.
+    /// Ignores poisoning, because each critical section leaves the queue consistent.
     pub(super) fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The writer ends, with or without an error: nothing is taken any more. Returns what waited.
+    /// Marks the writer as stopped, which rejects new operations. Returns the pending ones.
     pub(super) fn end(&self, error: Option<&Arc<LogError>>) -> Vec<Waiting> {
         let mut queue = self.lock();
         queue.ended = true;

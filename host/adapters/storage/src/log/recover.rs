@@ -1,12 +1,10 @@
-//! What a start finds. Segments are read in order and their frames replayed;
-//! what an interrupted write left at the end is dropped, and any other damage is
-//! refused with the place and what to do about it. Nothing is changed on the disk
-//! before all of it has been understood.
+//! Recovery at startup. Segments are read in order and their frames replayed. A torn tail is
+//! dropped; any other corruption is an error that gives the location and a remedy. Nothing on disk
+//! changes until the whole log has been validated.
 //!
-//! Found by a start and then trusted means *made durable first*: after a killed
-//! process the last write may lie in the kernel's memory only. A sync alone does not
-//! do it: where the one before has failed, the kernel takes the pages for clean though
-//! the disk never had them. So the last write is made again before its frames count.
+//! Recovered data is *made durable before it is trusted*, because after a process kill the last
+//! write may exist only in the page cache. A sync alone is not enough: after a failed sync, the
+//! kernel marks pages clean that never reached the disk. So recovery repeats the last write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,56 +21,56 @@ use super::writer::Live;
 use super::{LogOptions, OpenError};
 use crate::disk_error::{DiskError, failed};
 
-/// A log as found.
+/// A recovered log, ready for writing.
 pub(super) struct Found<F> {
     pub(super) live: Live,
-    /// The lowest segment that counts.
+    /// The lowest live segment.
     pub(super) first: u64,
-    /// Where writing goes on, if anything was ever written.
+    /// The active segment and its end offset, or `None` if nothing was ever written.
     pub(super) active: Option<(Active<F>, u32)>,
-    /// Files that can be used again.
+    /// Files that can be recycled.
     pub(super) free: Vec<String>,
     /// Bytes of the last write that were dropped.
     pub(super) torn_bytes: u64,
-    /// Whether the last life closed the log.
+    /// Whether the log was closed cleanly.
     pub(super) sealed: bool,
 }
 
-/// One segment as read.
+/// A segment that has been replayed.
 pub(super) struct Segment<F> {
     file: F,
     size: u32,
-    /// Where the frames end.
+    /// End offset of the contiguous valid frames.
     end: usize,
-    /// The last write: all before it was durable when it was made.
+    /// The last write. Everything before it was durable when it started.
     last_write: Bytes,
-    /// Where the last readable frame behind that ends.
+    /// End offset of the last readable frame, which is past `end` after a torn write.
     readable_to: usize,
 }
 
-/// What the first frame of each written segment says, or why it says nothing.
+/// The first frame of each written segment, or the error from reading it.
 type Heads = BTreeMap<u64, Result<SegmentBody, OpenError>>;
 
-/// What lies on the disk, understood and not changed.
+/// The result of a read-only scan of the log.
 pub(super) struct Understood<F> {
     pub(super) live: Live,
     pub(super) first: u64,
     /// The last written segment, if anything was ever written.
     last: Option<(u64, Segment<F>)>,
-    /// Segments that hold nothing that counts.
+    /// Segments without live data.
     dead: Vec<u64>,
     pub(super) sealed: bool,
 }
 
 impl<F> Understood<F> {
-    /// Bytes that an unfinished write left readable behind the end.
+    /// Bytes that a torn write left readable past the end of the log.
     pub(super) fn torn_bytes(&self) -> u64 {
         let torn = self.last.as_ref().map_or(0, |(_, segment)| segment.readable_to - segment.end);
         u64::from(narrow(torn))
     }
 }
 
-/// Reads the log; whatever stands against it going on is an error.
+/// Reads and validates the log without changing it.
 pub(super) async fn understand<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -93,7 +91,7 @@ pub(super) async fn understand<D: Disk>(
     Ok(Understood { live, first, last, dead, sealed })
 }
 
-/// Reads the log and makes it ready to be gone on with.
+/// Scans the log and prepares it for writing.
 pub(super) async fn recover<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -113,8 +111,8 @@ pub(super) async fn recover<D: Disk>(
     Ok(Found { live, first, active, free, torn_bytes, sealed })
 }
 
-/// The heads of all segments that were ever written. Only the newest file may be an unwritten one,
-/// and it was taken up because the one before it was full; whatever else it shows was exchanged.
+/// Reads the first frame of every written segment. Only the newest file may be unwritten, and then
+/// its predecessor must exist. Any other mismatch means corrupt or swapped files.
 async fn read_heads<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -141,12 +139,12 @@ async fn read_heads<D: Disk>(
                 let is_unwritten = !claimed && behind(&framing, &bytes, 0).1 == 0;
                 match found {
                     Some(found) => Err(OpenError::Misplaced { file: path, found }),
-                    // Taken up and never written, or torn in its first write.
+                    // The file was activated but never written, or its first write was torn.
                     None if number == newest && is_unwritten => continue,
                     None => Err(damaged(
                         &path,
                         0,
-                        "its first frame is damaged, or belongs to another data directory",
+                        "the first frame is corrupt or belongs to another data directory",
                     )),
                 }
             }
@@ -159,8 +157,8 @@ async fn read_heads<D: Disk>(
     Ok(heads)
 }
 
-/// Which other segment's first frame this is, sound, where a file that was renamed in order does
-/// not have it: one goes from a lower number, which it leaves, to the newest.
+/// Returns the number of another segment whose valid first frame is in this file. Ignores normal
+/// recycling, which renames a lower number, now absent, to the newest.
 fn misplaced(
     options: &LogOptions,
     files: &BTreeSet<u64>,
@@ -179,11 +177,11 @@ fn segment_body(frame: &Frame<'_>, path: &str) -> Result<SegmentBody, OpenError>
         return Err(OpenError::Format { file: path.to_owned(), found, known: FORMAT });
     }
     let body = SegmentBody::decode(frame.body).filter(|_| frame.head.kind == Kind::Segment);
-    body.ok_or_else(|| damaged(path, 0, "its first frame is not a segment's"))
+    body.ok_or_else(|| damaged(path, 0, "the first frame is not a segment header"))
 }
 
-/// Replays every written segment from `first` on and returns the last one. What is wrong with a
-/// segment that a later one says was released does not matter.
+/// Replays every written segment from `first` on and returns the last one. Ignores errors in
+/// segments that a later segment marks as released.
 async fn read_segments<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -216,7 +214,7 @@ async fn read_segments<D: Disk>(
     }
 }
 
-/// Replays one segment. `next` is where its successor says that it ends.
+/// Replays one segment. `next` is its end offset according to its successor.
 async fn read_segment<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -228,7 +226,7 @@ async fn read_segment<D: Disk>(
     let file = disk.open(&path, Open::Existing).await.map_err(failed("open", &path))?;
     let bytes = file.read_at(0, wide(head.size)).await.map_err(failed("read", &path))?;
     if bytes.len() < wide(head.size) {
-        return Err(damaged(&path, bytes.len(), "the file was cut short"));
+        return Err(damaged(&path, bytes.len(), "the file is truncated"));
     }
     let framing = Framing::new(options.directory, number);
     let (mut end, mut proven) = (0, 0);
@@ -250,14 +248,14 @@ async fn read_segment<D: Disk>(
         None => behind(&framing, &bytes, end),
     };
     if end < durable_to {
-        return Err(damaged(&path, end, "a frame that was durable cannot be read"));
+        return Err(damaged(&path, end, "a durable frame is unreadable"));
     }
     let last_write = bytes.slice(proven.min(end)..end);
     Ok(Segment { file, size: head.size, end, last_write, readable_to })
 }
 
-/// Where the last readable frame behind `end` ends, and up to where such frames prove that the
-/// segment was durable.
+/// Scans past `end`. Returns the end of the last readable frame, and the offset up to which such
+/// frames prove that the segment was durable.
 fn behind(framing: &Framing, bytes: &[u8], end: usize) -> (usize, usize) {
     let (mut readable_to, mut witness) = (end, 0);
     for at in (end..bytes.len()).step_by(ALIGN) {
@@ -269,8 +267,8 @@ fn behind(framing: &Framing, bytes: &[u8], end: usize) -> (usize, usize) {
     (readable_to, witness)
 }
 
-/// Removes what can be read behind the end, so that no later frame makes it follow, and makes all
-/// that was read durable. Returns how much was removed, bytes.
+/// Zeroes the torn tail, so that later frames cannot revive it, and makes the recovered frames
+/// durable. Returns the number of bytes erased.
 async fn make_sure<F: DiskFile>(
     segment: &Segment<F>,
     number: u64,
@@ -285,7 +283,12 @@ async fn make_sure<F: DiskFile>(
     };
     if torn > 0 {
         write(*end, Bytes::from(vec![0; torn])).await?;
-        tracing::warn!(file = path, offset = end, torn, "dropped an unfinished write");
+        tracing::warn!(
+            file = path,
+            offset = end,
+            torn,
+            "dropped a torn write at the end of the log"
+        );
     }
     if !faults.cache_trusted {
         write(end - last_write.len(), last_write.clone()).await?;
@@ -294,8 +297,8 @@ async fn make_sure<F: DiskFile>(
     Ok(u64::from(narrow(torn)))
 }
 
-/// Removes a half-made file and keeps dead segments for use. A file that was taken up and never
-/// written stays until the rename to its number replaces it.
+/// Removes a partly allocated file and returns the dead segments that can be recycled. An activated
+/// but unwritten file stays until a rename replaces it.
 async fn clear_away<D: Disk>(
     disk: &D,
     options: &LogOptions,

@@ -1,10 +1,9 @@
-//! Frames become state again. Entries written again when their segment was freed
-//! come later than entries that follow them, so positions are a map until the
-//! end; then they must be whole.
+//! Rebuilds each group's state from frames. Relocated entries appear after their successors, so
+//! entries are collected in a map and checked for gaps only at the end.
 //!
-//! Of released segments some files may still be there and others not: an entry
-//! may be found whose truncation is gone. All that was live when a segment was
-//! released was written again behind it, so what lies in one does not count.
+//! The files of some released segments may still exist while others are gone, so an entry may
+//! outlive the frame that truncated it. All live data is relocated before a segment is released, so
+//! frames in released segments are ignored.
 
 use std::collections::BTreeMap;
 
@@ -25,13 +24,13 @@ struct Pieces {
     committed: Option<(Bytes, u64)>,
 }
 
-/// The state that the frames so far give.
+/// The state accumulated from the frames so far.
 #[derive(Default)]
 pub(super) struct Replay {
     groups: BTreeMap<GroupId, Pieces>,
     released: u64,
     sealed: bool,
-    /// A planted fault: what an earlier use of a file has left counts as well.
+    /// Injected bug: also replay stale frames in recycled files.
     takes_stale: bool,
 }
 
@@ -40,7 +39,7 @@ impl Replay {
         Self { takes_stale, ..Self::default() }
     }
 
-    /// By the planted fault: a frame at this place from when the file was an earlier segment.
+    /// With the injected bug, reads a stale frame from the file's use as an earlier segment.
     pub(super) fn earlier_use<'a>(
         &self,
         options: &LogOptions,
@@ -52,25 +51,25 @@ impl Replay {
         before.find_map(|number| Framing::new(options.directory, number).read(bytes, at).ok())
     }
 
-    /// Segments up to this number hold nothing that counts.
+    /// The highest released segment number.
     pub(super) fn released(&self) -> u64 {
         self.released
     }
 
-    /// Whether the last frame so far says that the log was closed in order.
+    /// Whether the latest frame is a close marker.
     pub(super) fn sealed(&self) -> bool {
         self.sealed
     }
 
-    /// The next frame in order, from segment `number`.
+    /// Applies the next frame, which comes from segment `number`.
     pub(super) fn apply(&mut self, frame: &Frame<'_>, number: u64) {
         let (index, term) = (frame.head.index, frame.head.term);
         let group = frame.head.group;
-        // A copy: a slice would keep the whole segment in memory for one live entry.
+        // Copy the body, because a slice would keep the whole segment in memory.
         let body = || Bytes::copy_from_slice(frame.body);
         self.sealed = frame.head.kind == Kind::Seal;
         match frame.head.kind {
-            // What a segment says of itself was read before, and a seal only had to be readable.
+            // The segment header was read earlier, and a close marker carries no data.
             Kind::Segment | Kind::Seal => {}
             Kind::Released => self.released = self.released.max(index.0),
             Kind::Entry => {
@@ -96,7 +95,7 @@ impl Replay {
         self.groups.entry(group).or_default()
     }
 
-    /// The state, if every group's entries are whole.
+    /// Returns the live state, or an error if a group's entries have a gap.
     pub(super) fn finish(self) -> Result<Live, OpenError> {
         let mut live = Live::new();
         let counts = |place: u64| place > self.released;

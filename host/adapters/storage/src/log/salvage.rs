@@ -1,36 +1,33 @@
-//! A damaged log is written anew from what the other voters have.
+//! Rebuilds a corrupt log from the data of the other voters.
 //!
-//! Damage within what was durable may have held anything of any group: a vote, an
-//! entry that was acknowledged, a truncation of what lies before it. So nothing of
-//! the damaged log is trusted, and what is readable only says which groups there
-//! are ([`Salvage`]). Until it is written anew the node neither votes nor appends,
-//! since its log does not open.
+//! A corrupt durable region may have held anything of any group: a vote, an acknowledged entry, or
+//! a truncation of earlier entries. So nothing in the corrupt log is trusted, and its readable
+//! frames mainly show which groups exist ([`Salvage`]). Until the rewrite, the log does not open,
+//! so the node neither votes nor appends.
 //!
-//! What makes a node sound again, by group, each read from the others *after* this
-//! node's last life has ended, and **all** other voters having answered:
+//! The repair is safe under these rules. For each group, **all** other voters must answer, and
+//! their state must be read *after* this node's previous process has ended.
 //!
-//! * *Votes.* This node may have voted for another in any term up to the highest
-//!   that any other voter knows, as a candidate keeps its term before it asks. Its
-//!   new vote is for itself in that term, or a higher one that is readable here, so
-//!   that it grants no vote in a term in which it may have granted one. A vote for
-//!   itself that nobody heard of elected nobody, and answers to it find nobody.
-//! * *Entries.* Of two or more voters, a committed entry that this node acknowledged
-//!   is on at least one other. Among all others' logs the one with the highest (last
-//!   term, last index) has every committed entry: its last entry came from a leader
-//!   of that term, whose log had every entry committed in terms before (leader
-//!   completeness), and of its own term no other log has more of it. The new log is
-//!   a copy of that one, with its purge mark; a snapshot that ends at the mark or
-//!   behind it is put in place first.
-//! * *The end of it.* What only this node had is lost; none of it was committed.
+//! * *Votes.* A candidate persists its term before it requests votes, so this node may have voted
+//!   in any term up to the highest that another voter knows. Its new vote is for itself in that
+//!   term, or in a higher term that is readable locally. So it never votes twice in a term. An
+//!   earlier vote for itself that no peer heard of elected no one, and replies to it reach no
+//!   candidate.
+//! * *Entries.* With two or more voters, each committed entry that this node acknowledged is on at
+//!   least one other. The peer log with the highest (last term, last index) has every committed
+//!   entry: its last entry came from a leader of that term, which had all entries committed in
+//!   earlier terms (leader completeness), and no other log has more entries of that term. The new
+//!   log is a copy of that log and its purge mark. A snapshot at or after the mark is installed
+//!   first.
+//! * *The tail.* Entries that only this node had are lost. None of them was committed.
 //!
-//! Alone in its group a node has nobody to ask: it stays refused. So it does while
-//! another voter does not answer, were it for damage of its own.
+//! The only voter of a group has no peer to copy from, so its log stays unusable. The same holds
+//! while another voter does not answer, even if the cause is corruption there too.
 //!
-//! The new log lies in `repair/log/` until it is whole and durable. Its numbers
-//! begin behind the highest that was ever used, so that no stale frame is read and
-//! the log's position does not go back. Its segments then move, the first of them
-//! last: until that one is there a start finds it missing and refuses, and with it
-//! everything below is free.
+//! The new log stays in `repair/log/` until it is complete and durable. Its segment numbers start
+//! above the highest ever used, so no stale frame is read and the log position never decreases. The
+//! segments then move into `log/`, the lowest one last. Until that one arrives, recovery reports it
+//! missing; once it does, all lower segments are free.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -49,20 +46,20 @@ use crate::beneath::Beneath;
 use crate::disk_error::{DiskError, failed};
 use crate::record::Record;
 
-/// The folder in which a log is written anew.
+/// The scratch directory for the new log.
 const REPAIR: &str = "repair";
 
-/// What is left of a damaged log.
+/// The readable remains of a corrupt log.
 #[derive(Debug)]
 pub struct Salvage {
-    /// What is wrong with it.
+    /// The error that prevents the log from opening.
     pub damage: OpenError,
-    /// Groups of which something is readable.
+    /// Groups with at least one readable frame.
     pub groups: BTreeMap<GroupId, Remains>,
     newest: u64,
 }
 
-/// What is readable of one group. The damaged places may have held more.
+/// A summary of one group's readable frames. The corrupt regions may have held more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remains {
     /// Every vote that is readable, oldest first. Older ones may have been superseded.
@@ -73,38 +70,38 @@ pub struct Remains {
     pub entries: Option<(Index, Index)>,
 }
 
-/// A group as it is written anew.
+/// The state to write for one group in the new log.
 #[derive(Clone, Debug, Default)]
 pub struct Anew {
-    /// Its vote.
+    /// The vote.
     pub vote: Option<Bytes>,
-    /// Its committed mark.
+    /// The committed mark.
     pub committed: Option<Bytes>,
-    /// Up to where it is purged, which a snapshot holds.
+    /// The last purged position, which a snapshot must cover.
     pub purged: Option<(Index, Term)>,
-    /// Its entries behind that.
+    /// The entries after the purged position.
     pub records: Vec<Record>,
 }
 
-/// Why a log is not written anew. The damaged one is as it was.
+/// An error from rewriting a log. The corrupt log is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RewriteError {
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// What it is to hold is not a log.
-    #[error("group {group} cannot be written anew: {source}")]
+    /// The new contents are not a valid log.
+    #[error("cannot rewrite the log of group {group}: {source}")]
     Refused {
         /// The group.
         group: GroupId,
-        /// Why.
+        /// The validation error.
         source: SubmitError,
     },
 }
 
 impl Salvage {
-    /// Looks at a log that `error` keeps from opening; none where the others cannot help, since
-    /// nothing is damaged: another format, a newer program, files under wrong names.
+    /// Scans a log that failed to open with `error`. Returns `error` if it is not corruption that
+    /// peers can repair: another format, a newer release or swapped files.
     pub async fn of<D: Disk>(
         disk: &D,
         options: &LogOptions,
@@ -170,8 +167,7 @@ impl Salvage {
         Ok(())
     }
 
-    /// Puts a log of these groups in place of the damaged one, durable when this returns. Called
-    /// within a task.
+    /// Durably replaces the corrupt log with `groups`. Must be called within a task.
     pub async fn rewrite<RT: AsyncRuntime, D: Disk>(
         &self,
         _runtime: PhantomData<RT>,
@@ -190,7 +186,7 @@ impl Salvage {
         }
         let first = self.newest + 1;
         let space = Arc::new(Space::new(options.segment_bytes));
-        // Nobody may wait here for a full disk: a repair is tried again by the next start.
+        // Fail instead of waiting on a full disk: the next start retries the repair.
         space.desert();
         let segments =
             Segments::<RT, _>::begin(scratch.clone(), options.segment_bytes, first, space).await?;
@@ -201,7 +197,7 @@ impl Salvage {
         pen.put(Head::of_group(Kind::Seal, GroupId(0)), &[]).await?;
         pen.finish().await?;
         put_in_place(disk, &scratch).await?;
-        tracing::warn!(first, "the log was written anew from other voters'");
+        tracing::warn!(first, "rebuilt the log from the other voters");
         Ok(())
     }
 }
@@ -225,20 +221,20 @@ async fn put<RT: AsyncRuntime, D: Disk>(
     Ok(())
 }
 
-/// Moves the new segments among the old ones, the first of them last.
+/// Moves the new segments into `log/`, the lowest one last.
 async fn put_in_place<D: Disk>(disk: &D, scratch: &Beneath<D>) -> Result<(), DiskError> {
     let names = scratch.list(DIR).await.map_err(failed("list", REPAIR))?;
     for name in names.iter().rev().filter(|name| number_of(name).is_some()) {
         let (from, to) = (format!("{REPAIR}/{DIR}/{name}"), format!("{DIR}/{name}"));
         disk.rename(&from, &to).await.map_err(failed("rename", &from))?;
-        // One after the other: the first must not be there before the others.
+        // Sync after each rename, so that the lowest segment cannot appear before the others.
         disk.sync_dir(DIR).await.map_err(failed("sync", DIR))?;
     }
     let dir = format!("{REPAIR}/{DIR}");
     disk.sync_dir(&dir).await.map_err(failed("sync", &dir))
 }
 
-/// Entries must follow each other and fit.
+/// Checks that entries are contiguous and that every body fits a segment.
 fn check(groups: &BTreeMap<GroupId, Anew>, options: &LogOptions) -> Result<(), RewriteError> {
     let limit = body_bytes_max(options.segment_bytes);
     for (&group, anew) in groups {

@@ -1,12 +1,10 @@
-//! The segment files: which count, which one is written, which are free.
+//! Allocates, activates and recycles segment files.
 //!
-//! Names are `log/NNNNNNNNNNNNNNNNNNNN.wal`, the number in decimal. A segment
-//! that holds nothing that counts is *free*: its file is renamed to the next
-//! number when one is needed, so that in steady state no block is ever
-//! allocated. Before a file serves at all it is filled with zeroes and synced
-//! under the name `log/new.tmp`; a spare, `log/spare`, is made in the background
-//! once the active segment is half full and nothing is free. `space` tells what
-//! follows when it cannot be made.
+//! A segment is named `log/NNNNNNNNNNNNNNNNNNNN.wal`, with its number in decimal. A segment without
+//! live data is *free*: its file is renamed when the next segment is needed, so the steady state
+//! allocates no blocks. Before its first use, a file is zero-filled and synced as `log/new.tmp`. A
+//! spare, `log/spare`, is allocated in the background once the active segment is half full and no
+//! file is free. `space` describes what happens when that fails.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,35 +15,33 @@ use quorate_types::{Disk, DiskFile, Open};
 use super::space::{RETRY_AFTER, Space};
 use crate::disk_error::{DiskError, failed, is_full};
 
-/// The log's folder.
 pub(super) const DIR: &str = "log";
-/// A file that is being filled.
+/// A file that is being zero-filled.
 pub(super) const NEW: &str = "log/new.tmp";
-/// A file that is filled and waits.
+/// A zero-filled file that is ready for use.
 pub(super) const SPARE: &str = "log/spare";
-/// Free files beyond this are removed: one serves the next roll, one more absorbs the purge
-/// that frees two.
+/// Further free files are deleted. One serves the next roll, and one absorbs a purge that frees
+/// two.
 const FREE_MAX: usize = 2;
 
-/// The path of segment `number`.
 pub(super) fn path_of(number: u64) -> String {
     format!("{DIR}/{number:020}.wal")
 }
 
-/// The number of the segment with this file name.
+/// Parses a segment number from a file name.
 pub(super) fn number_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     (digits.len() == 20).then(|| digits.parse().ok()).flatten()
 }
 
-/// Makes a file of `size` zeroes at [`NEW`], durable but for its name.
+/// Creates a file of `size` zeroes at [`NEW`] and syncs it, but not its directory.
 async fn fill<D: Disk>(disk: &D, size: u32) -> Result<(), DiskError> {
     let file = disk.open(NEW, Open::Any).await.map_err(failed("create", NEW))?;
-    file.set_len(0).await.map_err(failed("empty", NEW))?;
+    file.set_len(0).await.map_err(failed("truncate", NEW))?;
     if let Err(error) = file.set_len(u64::from(size)).await {
         if is_full(&error) {
-            // Others may use what was not enough for this.
-            file.set_len(0).await.map_err(failed("empty", NEW))?;
+            // Release the partial allocation for other writers.
+            file.set_len(0).await.map_err(failed("truncate", NEW))?;
         }
         return Err(failed("allocate", NEW)(error));
     }
@@ -58,15 +54,15 @@ async fn fill_spare<D: Disk>(disk: D, size: u32) -> Result<(), DiskError> {
     disk.sync_dir(DIR).await.map_err(failed("sync", DIR))
 }
 
-/// The segment that is written.
+/// The segment that is being written.
 pub(super) struct Active<F> {
     pub(super) file: F,
     pub(super) number: u64,
-    /// Its length, bytes.
+    /// The file's length in bytes.
     pub(super) size: u32,
 }
 
-/// A spare that is being made.
+/// A background allocation of the spare.
 struct Filling<RT: AsyncRuntime> {
     result: Arc<Mutex<Option<Result<(), DiskError>>>>,
     done: <RT::Oneshot as Oneshot>::Receiver<()>,
@@ -80,7 +76,7 @@ impl<RT: AsyncRuntime> Filling<RT> {
         let _detached = RT::spawn(async move {
             let filled = fill_spare(disk, size).await;
             *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(filled);
-            // A log that has ended meanwhile needs no spare.
+            // If the receiver is gone, the log has stopped and needs no spare.
             tell.send(()).ok();
         });
         Self { result, done }
@@ -107,12 +103,12 @@ pub(super) struct Segments<RT: AsyncRuntime, D: Disk> {
     free: Vec<String>,
     filling: Option<Filling<RT>>,
     space: Arc<Space>,
-    /// On a full disk: when a spare is tried again.
+    /// The time of the next allocation attempt on a full disk.
     retry_at: Option<RT::Instant>,
 }
 
 impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
-    /// A log that has none yet.
+    /// Allocates the first segment of a new log.
     pub(super) async fn begin(
         disk: D,
         size: u32,
@@ -124,7 +120,7 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         Ok(Self::resume(disk, size, (first, active), Vec::new(), space))
     }
 
-    /// A log as recovered.
+    /// Continues with the segments of a recovered log.
     pub(super) fn resume(
         disk: D,
         size: u32,
@@ -139,7 +135,7 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         &self.active
     }
 
-    /// The lowest segment that counts.
+    /// The lowest live segment.
     pub(super) fn first(&self) -> u64 {
         self.first
     }
@@ -153,21 +149,21 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         &self.space
     }
 
-    /// Bytes that can be written when the active segment is used up to `end`.
+    /// Bytes that can be written without allocating, if the active segment is used up to `end`.
     pub(super) fn left(&self, end: u32) -> u64 {
         let free = u64::try_from(self.free.len()).unwrap_or(u64::MAX);
         u64::from(self.active.size - end) + free * u64::from(self.size)
     }
 
-    /// Goes on to the next segment; the active one must be durable to its end. Waits for as long as
-    /// the disk is full and somebody wants what is to be written.
+    /// Rolls to the next segment. The active one must be durable to its end. Waits while the disk
+    /// is full, unless the log has been abandoned.
     pub(super) async fn advance(&mut self) -> Result<(), DiskError> {
         while self.free.is_empty() {
             let filling = match self.filling.take() {
                 Some(filling) => filling,
                 None => Filling::begin(self.disk.clone(), self.size),
             };
-            // Whatever it came to lies in its slot; a runtime that drops the task is at its end.
+            // The result is missing only if the runtime dropped the task during shutdown.
             filling.result_of_end().await.map_or(Ok(()), |result| self.take_spare(result))?;
             if self.free.is_empty() {
                 if self.space.is_deserted() {
@@ -182,16 +178,16 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         Ok(())
     }
 
-    /// Waits until nothing is being made in the background.
+    /// Waits for any background allocation to finish.
     pub(super) async fn settle(&mut self) {
         if let Some(filling) = self.filling.take() {
-            // Made or not, nobody needs it any more.
+            // The spare is no longer needed, so its result does not matter.
             drop(filling.result_of_end().await);
         }
     }
 
-    /// Starts to make a spare if none is at hand, and takes the one that is made. A full disk is
-    /// remembered and tried again later; any other failure is final.
+    /// Collects a finished spare, and starts an allocation if no file is free. A full disk is
+    /// recorded and retried later; any other error is fatal.
     pub(super) fn prepare(&mut self) -> Result<(), DiskError> {
         if let Some(result) = self.filling.as_ref().and_then(Filling::look) {
             self.filling = None;
@@ -224,9 +220,9 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         }
     }
 
-    /// Frees the segments up to `number`; that they do not count must be durable.
+    /// Frees the segments up to `number`. Their release must already be durable.
     pub(super) async fn release(&mut self, number: u64) -> Result<(), DiskError> {
-        assert!(number < self.active.number, "the active segment always counts");
+        assert!(number < self.active.number, "the active segment is never released");
         for gone in self.first..=number {
             let path = path_of(gone);
             if self.free.len() < FREE_MAX && is_usable(&self.disk, &path, self.size).await? {
@@ -240,15 +236,14 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
     }
 }
 
-/// Whether a file that is no longer needed can be a new segment: an older one may have another
-/// length.
+/// Whether a file can be recycled. An older file may have a different size.
 pub(super) async fn is_usable<D: Disk>(disk: &D, path: &str, size: u32) -> Result<bool, DiskError> {
     let file = disk.open(path, Open::Existing).await.map_err(failed("open", path))?;
     let len = file.len().await.map_err(failed("read the length of", path))?;
     Ok(len == u64::from(size))
 }
 
-/// Opens segment `number` on a file that is free.
+/// Renames a free file to segment `number` and opens it.
 async fn take_up<D: Disk>(
     disk: &D,
     size: u32,
@@ -257,7 +252,7 @@ async fn take_up<D: Disk>(
 ) -> Result<Active<D::File>, DiskError> {
     let path = path_of(number);
     disk.rename(from, &path).await.map_err(failed("rename", from))?;
-    // Its old name must be gone for good before it gets new content.
+    // The rename must be durable before the file gets new content.
     disk.sync_dir(DIR).await.map_err(failed("sync", DIR))?;
     let file = disk.open(&path, Open::Existing).await.map_err(failed("open", &path))?;
     Ok(Active { file, number, size })

@@ -1,26 +1,25 @@
-//! Whether the disk has room. The writer says so, handles and callers look.
+//! Disk-full state, which the writer updates and the handles read.
 //!
-//! A disk counts as full when the spare segment cannot be made. That is tried
-//! once the active one is half used, so the other half is there, allocated, when
-//! it is noticed: room for what was taken already, and for votes and marks. As
-//! long as it lasts the caller is expected to refuse work
-//! ([`Log::is_full`](crate::Log::is_full)); when half of that is gone, appends
-//! are refused here. Making the spare is tried again until it works.
+//! The disk counts as full when the spare segment cannot be allocated. Allocation starts when the
+//! active segment is half used, so the other half remains for accepted operations, votes and marks.
+//! While the disk is full, the caller should reject work ([`Log::is_full`](crate::Log::is_full)).
+//! Once half of the remainder is used, the log itself rejects appends. Allocation is retried until
+//! it succeeds.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::pen::wide;
 
-/// How often the spare is tried again.
+/// Interval between attempts to allocate the spare.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// What of a segment appends leave to votes and marks on a full disk: at 16 MiB tens of thousands.
+/// Bytes reserved for votes and marks on a full disk: tens of thousands of them at 16 MiB.
 const fn kept_back(segment_bytes: u32) -> u32 {
     segment_bytes / 4
 }
 
-/// Shared by the writer and the handles. Each word stands by itself, so relaxed does.
+/// Shared by the writer and the handles. The atomics are independent, so relaxed ordering suffices.
 #[derive(Debug)]
 pub(super) struct Space {
     segment_bytes: u32,
@@ -35,7 +34,7 @@ impl Space {
         Self { segment_bytes, full: AtomicBool::new(false), left, deserted: AtomicBool::new(false) }
     }
 
-    /// No spare can be made.
+    /// Whether allocating the spare has failed for lack of space.
     pub(super) fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
@@ -50,25 +49,25 @@ impl Space {
         }
     }
 
-    /// Bytes that can be written without allocating.
+    /// Sets the number of bytes that can be written without allocating.
     pub(super) fn set_left(&self, left: u64) {
         self.left.store(left, Ordering::Relaxed);
     }
 
-    /// What appends may still take of it, where the disk is full and `taken` bytes wait already.
+    /// Bytes left for appends after `taken` queued bytes, or `None` if the disk is not full.
     pub(super) fn for_appends(&self, taken: usize) -> Option<usize> {
         let left = usize::try_from(self.left.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
         let kept = wide(kept_back(self.segment_bytes));
         self.is_full().then(|| left.saturating_sub(taken).saturating_sub(kept))
     }
 
-    /// Whether so many bytes can be written without allocating, and votes and marks keep their room.
+    /// Whether `bytes` fit without allocating and without using the reserve.
     pub(super) fn holds(&self, bytes: u64) -> bool {
         let kept = u64::from(kept_back(self.segment_bytes));
         bytes.saturating_add(kept) <= self.left.load(Ordering::Relaxed)
     }
 
-    /// Nobody waits any more for what cannot be written.
+    /// Makes writes fail on a full disk instead of waiting, because no caller is left.
     pub(super) fn desert(&self) {
         self.deserted.store(true, Ordering::Relaxed);
     }

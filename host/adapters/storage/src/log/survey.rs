@@ -1,5 +1,5 @@
-//! The log as it lies on a disk, for people: which segments there are and what is in
-//! them, and what a start would make of it. Changes nothing.
+//! Read-only inspection of a log for operators: its segments, their contents, and the result that
+//! recovery would have.
 
 use std::collections::BTreeMap;
 
@@ -15,48 +15,48 @@ use super::{LogOptions, OpenError, Recovered, report};
 use crate::disk_error::{DiskError, failed};
 use crate::record::Record;
 
-/// One segment's file.
+/// A report on one segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentSurvey {
-    /// Its path.
+    /// The file's path.
     pub file: String,
-    /// Its number.
+    /// The segment number.
     pub number: u64,
     /// The file's length, bytes.
     pub bytes: u64,
-    /// What it is.
+    /// The segment's role in the log.
     pub state: SegmentState,
-    /// Where its frames end, bytes.
+    /// End offset of the valid frames.
     pub used: u64,
-    /// Frames in it.
+    /// Number of valid frames.
     pub frames: u64,
-    /// Entries among them, by group: how many, the first and the last.
+    /// The entries of each group: count, lowest index and highest index.
     pub entries: BTreeMap<GroupId, (u64, Index, Index)>,
 }
 
-/// What a segment is to the log.
+/// A segment's role in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentState {
-    /// It counts.
+    /// Recovery replays the segment.
     Live,
-    /// All in it was written again or purged; its file waits to be used again.
+    /// All its data was relocated or purged, and the file awaits recycling.
     Free,
-    /// Its first frame is not this segment's: taken up and never written, or damaged.
+    /// The first frame is invalid: the file was activated but never written, or is corrupt.
     Unwritten,
 }
 
-/// All of a log.
+/// A report on a whole log.
 #[derive(Debug)]
 pub struct LogSurvey {
-    /// Its segments, in order.
+    /// The segments, in order.
     pub segments: Vec<SegmentSurvey>,
-    /// What a start would find, or why it would refuse.
+    /// The result that opening the log would have.
     pub recovered: Result<Recovered, OpenError>,
     live: Live,
 }
 
 impl LogSurvey {
-    /// Looks at the log in `log/` of `disk`.
+    /// Inspects the log in `log/` of `disk`.
     pub async fn take<D: Disk>(disk: &D, options: &LogOptions) -> Result<Self, DiskError> {
         let (first, live, recovered) = match understand(disk, options, &Faults::none()).await {
             Ok(understood) => {

@@ -1,6 +1,5 @@
-//! What is live of one group: its entries above what was purged, its vote, its
-//! committed mark. Pure; used twice, for the view that readers see (no places)
-//! and for the writer, which also knows the segment each thing lies in.
+//! The in-memory live state of one group: its unpurged entries, vote and committed mark. The
+//! readers' view uses it without locations; the writer's copy also has each item's segment.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,7 +9,7 @@ use quorate_types::{Index, Term};
 
 use crate::record::Record;
 
-/// A group's live state; `P` is the place where each thing lies.
+/// A group's live state. `P` is the location of each item.
 #[derive(Clone, Debug)]
 pub(super) struct Tail<P> {
     entries: VecDeque<(Record, P)>,
@@ -26,7 +25,7 @@ impl<P> Default for Tail<P> {
 }
 
 impl<P: Copy> Tail<P> {
-    /// The last entry's position, or where the group was purged.
+    /// The position of the last entry, or else the last purged position.
     pub(super) fn last(&self) -> Option<(Index, Term)> {
         let last = self.entries.back().map(|(record, _)| (record.index, record.term));
         last.or_else(|| self.purged())
@@ -44,12 +43,11 @@ impl<P: Copy> Tail<P> {
         self.committed.as_ref().map(|(mark, _)| mark)
     }
 
-    /// Live entries, in order.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&Record, P)> {
         self.entries.iter().map(|(record, place)| (record, *place))
     }
 
-    /// How many entries are live.
+    /// Number of live entries.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -61,14 +59,14 @@ impl<P: Copy> Tail<P> {
         entries.chain(marks).max().unwrap_or(0)
     }
 
-    /// The places of purge mark, vote and committed mark.
+    /// The locations of the purge mark, vote and committed mark.
     pub(super) fn marks(&self) -> (Option<P>, Option<P>, Option<P>) {
         let purged = self.purged.map(|(_, _, place)| place);
         let vote = self.vote.as_ref().map(|(_, place)| *place);
         (purged, vote, self.committed.as_ref().map(|(_, place)| *place))
     }
 
-    /// Whether an entry at `index` may follow.
+    /// Whether an entry at `index` may be appended next.
     pub(super) fn follows(&self, index: Index) -> bool {
         match (self.entries.back(), self.purged) {
             (Some((last, _)), _) => index.0 == last.index.0 + 1,
@@ -84,7 +82,7 @@ impl<P: Copy> Tail<P> {
         self.entries.range(start..end).map(|(record, _)| record.clone()).collect()
     }
 
-    /// How many entries lie below `index`.
+    /// Number of entries below `index`.
     fn rank(&self, index: Index) -> usize {
         let first = self.entries.front().map_or(0, |(record, _)| record.index.0);
         let below = usize::try_from(index.0.saturating_sub(first)).unwrap_or(usize::MAX);
@@ -97,16 +95,16 @@ impl<P: Copy> Tail<P> {
         self.entries.push_back((record, place));
     }
 
-    /// Says where an entry lies from now on.
+    /// Updates the location of a relocated entry.
     pub(super) fn place(&mut self, index: Index, place: P) {
         let rank = self.rank(index);
         if let Some((record, at)) = self.entries.get_mut(rank) {
-            assert!(record.index == index, "only a live entry is written again");
+            assert!(record.index == index, "only live entries are relocated");
             *at = place;
         }
     }
 
-    /// Whether entries above `index` may go: nothing that was purged comes back.
+    /// Whether truncating after `index` is valid, which it is not below the purged position.
     pub(super) fn can_truncate(&self, index: Index) -> bool {
         self.purged.is_none_or(|(purged, ..)| index >= purged)
     }
@@ -135,12 +133,12 @@ impl<P: Copy> Tail<P> {
         self.committed = Some((mark, place));
     }
 
-    /// Forgets the last entry: a planted fault of recovery.
+    /// Drops the last entry, for an injected recovery bug.
     pub(super) fn drop_last(&mut self) {
         self.entries.pop_back();
     }
 
-    /// The same state under other places.
+    /// Copies the state with each location mapped through `to`.
     pub(super) fn map<Q: Copy>(&self, to: impl Fn(P) -> Q) -> Tail<Q> {
         Tail {
             entries: self.entries.iter().map(|(record, at)| (record.clone(), to(*at))).collect(),
@@ -170,18 +168,18 @@ mod tests {
     }
 
     #[test]
-    fn reads_are_cut_to_what_exists() {
+    fn reads_are_clamped_to_existing_entries() {
         let tail = tail(5..9);
         assert_eq!(indices(&tail, 0..100), [5, 6, 7, 8]);
         assert_eq!(indices(&tail, 6..8), [6, 7]);
         assert!(indices(&tail, 9..12).is_empty() && indices(&tail, 1..5).is_empty());
-        #[expect(clippy::reversed_empty_ranges, reason = "a caller may")]
+        #[expect(clippy::reversed_empty_ranges, reason = "callers may pass a reversed range")]
         let reversed = 8..6;
         assert!(indices(&tail, reversed).is_empty());
     }
 
     #[test]
-    fn truncate_and_purge_meet() {
+    fn truncate_stops_at_purge_mark() {
         let mut tail = tail(1..10);
         tail.truncate_after(Index(7));
         tail.purge_upto(Index(3), Term(1), 2);
@@ -193,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_beyond_the_end_leaves_an_empty_log_there() {
+    fn purge_past_end_empties_log() {
         let mut tail = tail(1..4);
         tail.purge_upto(Index(50), Term(6), 2);
         assert_eq!((tail.last(), tail.len()), (Some((Index(50), Term(6))), 0));

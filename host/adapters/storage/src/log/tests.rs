@@ -1,5 +1,5 @@
-//! The log as a scenario sees it: on a disk in memory, under the seeded runtime
-//! unless a test says otherwise.
+//! Fixtures for the log's tests, which use an in-memory disk and, by default, the deterministic
+//! runtime.
 
 mod faults;
 mod full;
@@ -39,13 +39,13 @@ async fn open_with<RT: AsyncRuntime>(
     Log::open(disk.clone(), options(segment_bytes), faults).await
 }
 
-/// A sound log in segments of 4 KiB.
+/// Opens a log with 4 KiB segments and no injected bugs.
 async fn open(disk: &MemoryDisk) -> SimLog {
     open_with(disk, 4096, &Faults::none()).await.expect("opens").0
 }
 
 async fn refusal(disk: &MemoryDisk) -> OpenError {
-    open_with::<SimRuntime>(disk, 4096, &Faults::none()).await.expect_err("refused")
+    open_with::<SimRuntime>(disk, 4096, &Faults::none()).await.expect_err("rejected")
 }
 
 fn record(index: u64, term: u64, text: &str) -> Record {
@@ -53,14 +53,14 @@ fn record(index: u64, term: u64, text: &str) -> Record {
     Record { index: Index(index), term: Term(term), payload }
 }
 
-/// Submits and waits to be told.
+/// Submits an operation and waits for its completion.
 async fn told<RT: AsyncRuntime>(
     submit: impl FnOnce(Done) -> Result<(), SubmitError>,
 ) -> Result<(), Arc<LogError>> {
     let (tell, waits) = <RT::Oneshot as Oneshot>::channel();
     let done = move |result| drop(openraft_rt::OneshotSender::send(tell, result));
-    submit(Box::new(done)).expect("taken");
-    waits.await.expect("told")
+    submit(Box::new(done)).expect("accepted");
+    waits.await.expect("completed")
 }
 
 /// Appends one record and waits until it is durable.
@@ -73,7 +73,7 @@ async fn vote(log: &SimLog, group: GroupId, text: &'static str) {
     told::<SimRuntime>(|done| log.save_vote(group, vote, done)).await.expect("durable");
 }
 
-/// What a group has, as far as readers see.
+/// A group's state as readers see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
     entries: Vec<Record>,

@@ -1,22 +1,20 @@
-//! The one task that writes. It takes all that waits, makes it one write and one
-//! sync, and tells every operation in order: *group commit by draining, never by
-//! waiting*. What arrives meanwhile is the next batch.
+//! The log's single writer task. It drains the queue, makes the batch durable with one write and
+//! one sync, and completes the operations in order. This group commit never waits for more work:
+//! operations that arrive meanwhile form the next batch.
 //!
-//! **Recycling.** A segment is freed once nothing in it counts. What still counts
-//! in the oldest one (an idle group's entries, its vote, its marks) is written
-//! again at the end of a batch, so that it neither pins the segment nor is lost
-//! with it. Only the oldest is freed, so a truncation never goes before what it
-//! hides. Writing again starts when the segments hold more than twice what is
-//! live and [`SLACK`] more, so it costs at most about one byte a byte appended,
-//! and each batch carries at most as much of it as it carries itself. A full disk is
-//! one more reason to free segments, since the log's own may be all that there is to
-//! free; but then nothing is written again that would take the room kept for votes.
+//! **Recycling.** A segment is freed once it has no live data. Live data in the oldest segment (an
+//! idle group's entries, vote and marks) is relocated at the end of a batch, so it neither pins the
+//! segment nor is lost with it. Only the oldest segment is freed, so a truncation never disappears
+//! before the entries that it hides. Relocation starts when the segments exceed twice the live data
+//! plus [`SLACK`], so it costs at most about one byte per byte appended, and a batch relocates no
+//! more than its own size. A full disk also triggers it, because the log's own segments may be the
+//! only space to free; relocation then never uses the reserve for votes.
 //!
-//! **Errors are final.** After a failed write or sync nobody knows what is on the
-//! disk, and a second sync that succeeds proves nothing (the kernel may have
-//! dropped the pages). The log fails, every operation that waits is told so, and
-//! only a new start, which writes the last of it again, goes on. A full disk is no such
-//! error: nothing is told or dropped, and what was taken waits (`space`).
+//! **Errors are fatal.** After a failed write or sync the disk's content is unknown, and a
+//! successful second sync proves nothing, because the kernel may have dropped the pages. The log
+//! fails all pending operations, and only a restart, which repeats the last write, recovers it. A
+//! full disk is not such an error: accepted operations wait and none is failed or dropped (see
+//! `space`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,17 +31,16 @@ use super::space::{RETRY_AFTER, Space};
 use super::tail::Tail;
 use crate::disk_error::DiskError;
 
-/// Segments that may hold nothing live before writing again begins: the active one, the one
-/// before it and one to be recycled.
+/// Segments allowed to be without live data before relocation starts: the active one, its
+/// predecessor and one to recycle.
 const SLACK: u64 = 3;
-/// A small batch still carries this much of what is written again, so that freeing one segment
-/// does not take thousands of batches.
+/// Minimum relocation budget per batch, so that freeing a segment does not take thousands of them.
 const CLEAN_BYTES_MIN: usize = 256 << 10;
 
-/// What is live of every group, by the segment it lies in.
+/// The live state of every group, with each item's segment number.
 pub(super) type Live = BTreeMap<GroupId, Tail<u64>>;
 
-/// Ends the log whichever way the writer goes, a panic included.
+/// Stops the log however the writer exits, including by a panic.
 struct Ending(Arc<Shared>);
 
 impl Drop for Ending {
@@ -52,7 +49,6 @@ impl Drop for Ending {
     }
 }
 
-/// The writing task.
 pub(super) struct Writer<RT: AsyncRuntime, D: Disk> {
     shared: Arc<Shared>,
     pen: Pen<RT, D>,
@@ -70,8 +66,8 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
         Self { shared, pen, live, cleaning: true, faults }
     }
 
-    /// Writes until every handle is gone, the log is closed, or an error. `progress` tells of each
-    /// batch and is dropped at the end.
+    /// Writes until all handles are dropped, the log is closed or a write fails. `progress` is
+    /// notified after each batch and dropped on exit.
     pub(super) async fn run(mut self, mut wake: Receiver<RT>, progress: Sender<RT>) {
         let _ending = Ending(Arc::clone(&self.shared));
         let space = Arc::clone(&self.shared.space);
@@ -87,7 +83,7 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
                     let failed = written.as_ref().err().map(Arc::clone);
                     let counters = &self.shared.counters;
                     counters.written(self.pen.syncs, self.pen.bytes);
-                    // After a failure nobody knows up to where, and peers would hold this node to it.
+                    // After a failure the durable position is unknown, and peers would rely on it.
                     if failed.is_none() {
                         let (segment, end) = self.pen.durable();
                         counters.durable(segment, end);
@@ -129,7 +125,7 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
         }
     }
 
-    /// The log has failed between two batches: whoever waits for the next is told.
+    /// Fails the log between two batches and completes all pending operations with `error`.
     fn fail(&self, error: &Arc<LogError>) {
         tracing::error!(%error, "the log has failed");
         let waiting = self.shared.end(Some(error));
@@ -145,7 +141,7 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
         marks: BTreeMap<GroupId, Bytes>,
     ) -> Result<(), DiskError> {
         let mut bytes = 0;
-        // Mutable only because a `Done` may go to another thread but not be shared with one.
+        // `iter_mut` is needed because a `Done` is `Send` but not `Sync`.
         for waiting in batch.iter_mut() {
             bytes += self.put(waiting.group, &waiting.act).await?;
         }
@@ -221,12 +217,12 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
         self.pen.finish().await
     }
 
-    /// Puts what lets the oldest segments be freed, and says up to which one that holds after the
-    /// next flush. `carried` is what the batch itself has put, bytes.
+    /// Relocates live data from the oldest segments. Returns the highest segment that can be freed
+    /// after the next flush. `carried` is the batch's own size in bytes.
     async fn clean(&mut self, carried: usize) -> Result<Option<u64>, DiskError> {
         let is_full = self.shared.space.is_full();
         self.cleaning |= self.pen.take_rolled() || is_full;
-        // On a full disk there may be no other batch, and what is written again has its room.
+        // On a full disk no other batch may follow, and `fits` below checks the space.
         let carried = if is_full { BATCH_BYTES_MAX } else { carried };
         let mut left = carried.clamp(CLEAN_BYTES_MIN, BATCH_BYTES_MAX);
         let mut oldest = self.pen.segments().first();
@@ -275,16 +271,16 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
         weights
     }
 
-    /// Whether so many segments are too many for what is live. Packed frames fill every segment
-    /// but the last by more than half (any two neighbours overflow one), so writing all again
-    /// always ends this.
+    /// Whether there are too many segments for the live data. Packed segments other than the last
+    /// average over half full (any two neighbours overflow one), so relocating everything always
+    /// makes this false.
     fn crowded(&self, segments: u64, weights: &BTreeMap<u64, u64>) -> bool {
         let room = wide(self.pen.segments().size()) - SEGMENT_FRAME_BYTES;
         let live: u64 = weights.values().sum();
         segments > 2 * live / u64::try_from(room).unwrap_or(u64::MAX) + SLACK
     }
 
-    /// Puts up to `left` bytes of what is live in segment `oldest` again; what is left of them.
+    /// Relocates up to `left` bytes of live data from segment `oldest`. Returns the unused budget.
     async fn write_again(&mut self, oldest: u64, mut left: usize) -> Result<usize, DiskError> {
         let groups: Vec<GroupId> = self.live.keys().copied().collect();
         for group in groups {
@@ -332,7 +328,7 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
     }
 }
 
-/// Returns when a full disk is worth another look; never while it is not full.
+/// Sleeps for the retry interval if the disk is full. Otherwise never returns.
 async fn look_again<RT: AsyncRuntime>(space: &Space) {
     if space.is_full() {
         RT::sleep(RETRY_AFTER).await;
@@ -341,7 +337,7 @@ async fn look_again<RT: AsyncRuntime>(space: &Space) {
     }
 }
 
-/// A planted fault: appends are told they are durable before they are.
+/// Injected bug: acknowledges appends before they are durable.
 fn acknowledge_appends(batch: &mut [Waiting]) {
     for waiting in batch {
         if matches!(waiting.act, Act::Append(_))

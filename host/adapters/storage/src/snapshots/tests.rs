@@ -1,4 +1,4 @@
-//! Snapshots survive crashes whole, replace each other and refuse damage.
+//! Tests that snapshots survive crashes, replace older ones and are rejected when corrupt.
 
 use openraft_rt::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
@@ -23,11 +23,11 @@ fn body(bytes: usize) -> Bytes {
 
 async fn latest(disk: &MemoryDisk) -> Option<(SnapshotMeta, Bytes)> {
     let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
-    snapshots.latest(GROUP).await.expect("sound")
+    snapshots.latest(GROUP).await.expect("valid")
 }
 
 #[test]
-fn a_written_snapshot_survives_a_crash_at_every_size_of_its_last_block() {
+fn snapshot_survives_crash_at_block_boundaries() {
     sim(async {
         for bytes in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 20 * BLOCK_BYTES + 5] {
             let disk = MemoryDisk::new();
@@ -39,7 +39,7 @@ fn a_written_snapshot_survives_a_crash_at_every_size_of_its_last_block() {
 }
 
 #[test]
-fn the_newest_counts_and_older_ones_go() {
+fn newest_snapshot_replaces_older_ones() {
     sim(async {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
@@ -47,13 +47,13 @@ fn the_newest_counts_and_older_ones_go() {
             snapshots.write(GROUP, meta(index), body(100)).await.expect("written");
         }
         snapshots.write(GroupId(3), meta(200), body(1)).await.expect("written");
-        assert_eq!(snapshots.latest(GROUP).await.expect("sound"), Some((meta(90), body(100))));
-        assert_eq!(disk.paths().len(), 2, "one a group: {:?}", disk.paths());
+        assert_eq!(snapshots.latest(GROUP).await.expect("valid"), Some((meta(90), body(100))));
+        assert_eq!(disk.paths().len(), 2, "one per group: {:?}", disk.paths());
     });
 }
 
 #[test]
-fn an_unfinished_write_shows_nothing_and_leaves_nothing() {
+fn unfinished_write_leaves_no_trace() {
     sim(async {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
@@ -68,13 +68,13 @@ fn an_unfinished_write_shows_nothing_and_leaves_nothing() {
 }
 
 #[test]
-fn a_flipped_bit_anywhere_is_refused_and_no_older_one_stands_in() {
+fn bit_flip_is_rejected_without_fallback() {
     sim(async {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
         snapshots.write(GROUP, meta(7), body(300)).await.expect("written");
-        let path = disk.paths().pop().expect("one");
-        let bytes = disk.bytes(&path).expect("there").len();
+        let path = disk.paths().pop().expect("non-empty");
+        let bytes = disk.bytes(&path).expect("exists").len();
         for at in 0..bytes {
             disk.tamper(&path, |bytes| bytes[at] ^= 0x10);
             let refused = snapshots.latest(GROUP).await;
@@ -87,17 +87,17 @@ fn a_flipped_bit_anywhere_is_refused_and_no_older_one_stands_in() {
 }
 
 #[test]
-fn a_block_of_another_snapshot_or_place_is_refused() {
+fn block_from_other_snapshot_or_offset_is_rejected() {
     sim(async {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
         snapshots.write(GROUP, meta(70), body(4 * BLOCK_BYTES)).await.expect("written");
-        let path = disk.paths().pop().expect("one");
-        let older = disk.bytes(&path).expect("there");
+        let path = disk.paths().pop().expect("non-empty");
+        let older = disk.bytes(&path).expect("exists");
         let text = body(4 * BLOCK_BYTES + 1).slice(1..);
         snapshots.write(GROUP, meta(80), text.clone()).await.expect("written");
-        let path = disk.paths().pop().expect("one");
-        let newer = disk.bytes(&path).expect("there");
+        let path = disk.paths().pop().expect("non-empty");
+        let newer = disk.bytes(&path).expect("exists");
         let first = HEAD_BYTES + meta(80).membership.len() + SUM_BYTES;
         let block = |number: usize| {
             let at = first + number * (BLOCK_BYTES + SUM_BYTES);
@@ -113,12 +113,12 @@ fn a_block_of_another_snapshot_or_place_is_refused() {
             );
             disk.tamper(&path, |bytes| bytes.copy_from_slice(&newer));
         }
-        assert_eq!(snapshots.latest(GROUP).await.expect("sound"), Some((meta(80), text)));
+        assert_eq!(snapshots.latest(GROUP).await.expect("valid"), Some((meta(80), text)));
     });
 }
 
 #[test]
-fn a_full_disk_keeps_the_older_one_and_gives_back_what_it_took() {
+fn full_disk_keeps_previous_snapshot_and_frees_space() {
     sim(async {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
@@ -130,11 +130,11 @@ fn a_full_disk_keeps_the_older_one_and_gives_back_what_it_took() {
         assert_eq!(latest(&disk.kill()).await, Some((meta(1), body(10))));
         disk.free_up();
         let snapshots = Snapshots::open(disk.kill()).await.expect("opens");
-        snapshots.write(GROUP, meta(2), body(3 * BLOCK_BYTES)).await.expect("there is space again");
+        snapshots.write(GROUP, meta(2), body(3 * BLOCK_BYTES)).await.expect("space was freed");
     });
 }
 
-/// Puts a file there, durably.
+/// Writes a file durably.
 async fn put(disk: &MemoryDisk, path: &str, content: &[u8]) {
     let file = disk.open(path, quorate_types::Open::Any).await.expect("opens");
     file.write_and_sync(0, Bytes::copy_from_slice(content)).await.expect("durable");
@@ -142,7 +142,7 @@ async fn put(disk: &MemoryDisk, path: &str, content: &[u8]) {
 }
 
 #[test]
-fn whoever_looks_finds_each_snapshot_by_its_name_and_changes_nothing() {
+fn read_only_store_lists_snapshots_without_changes() {
     sim(async {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
@@ -159,24 +159,28 @@ fn whoever_looks_finds_each_snapshot_by_its_name_and_changes_nothing() {
         for (file, (meta, body)) in
             files.iter().zip([(meta(7), body(300)), (meta(70), body(BLOCK_BYTES))])
         {
-            let bytes = disk.bytes(&file.file).expect("there").len();
+            let bytes = disk.bytes(&file.file).expect("exists").len();
             assert_eq!(usize::try_from(file.bytes), Ok(bytes));
-            assert_eq!(looking.read_file(file).await.expect("sound"), Some((meta, body)));
+            assert_eq!(looking.read_file(file).await.expect("valid"), Some((meta, body)));
         }
         assert_eq!(disk.paths(), before);
         disk.remove(&files[0].file).await.expect("removed");
-        assert_eq!(looking.read_file(&files[0]).await.expect("looked"), None, "gone meanwhile");
+        assert_eq!(
+            looking.read_file(&files[0]).await.expect("readable"),
+            None,
+            "removed since the listing"
+        );
     });
 }
 
 #[test]
-fn what_is_damaged_goes_for_good_and_what_is_sound_or_newer_stays() {
+fn remove_corrupt_keeps_valid_and_newer_formats() {
     sim(async {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
         snapshots.write(GROUP, meta(7), body(300)).await.expect("written");
-        let [sound] = disk.paths().try_into().expect("one");
-        let content = disk.bytes(&sound).expect("there");
+        let [sound] = disk.paths().try_into().expect("non-empty");
+        let content = disk.bytes(&sound).expect("exists");
         let damaged = format!("{DIR}/{}", name_of(GROUP, Index(8), Term(4)));
         put(&disk, &damaged, &content[1..]).await;
         assert!(snapshots.latest(GROUP).await.is_err());
@@ -185,7 +189,7 @@ fn what_is_damaged_goes_for_good_and_what_is_sound_or_newer_stays() {
         assert_eq!(disk.paths(), [sound]);
         assert_eq!(latest(&disk).await, Some((meta(7), body(300))));
 
-        // A program of the future wrote it: that is no damage.
+        // A snapshot from a newer release is not corrupt.
         let mut newer = head_of(GROUP, &meta(9), &Bytes::new()).to_vec();
         newer[8] = 3;
         let sum = crc32fast::hash(&newer[..HEAD_BYTES - SUM_BYTES]).to_le_bytes();
@@ -193,8 +197,8 @@ fn what_is_damaged_goes_for_good_and_what_is_sound_or_newer_stays() {
         put(&disk, &format!("{DIR}/{}", name_of(GROUP, Index(9), Term(4))), &newer).await;
         let snapshots = Snapshots::as_they_lie(disk.clone());
         for refused in [
-            snapshots.discard_damaged(GROUP).await.expect_err("refused"),
-            snapshots.latest(GROUP).await.expect_err("refused"),
+            snapshots.discard_damaged(GROUP).await.expect_err("rejected"),
+            snapshots.latest(GROUP).await.expect_err("rejected"),
         ] {
             assert!(
                 matches!(refused, SnapshotError::Format { found: 3, known: 2, .. }),
@@ -207,7 +211,7 @@ fn what_is_damaged_goes_for_good_and_what_is_sound_or_newer_stays() {
 }
 
 #[test]
-fn of_each_group_the_newest_is_named_where_it_is_damaged() {
+fn find_corrupt_reports_latest_snapshot_per_group() {
     sim(async {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
@@ -222,7 +226,7 @@ fn of_each_group_the_newest_is_named_where_it_is_damaged() {
 }
 
 #[test]
-fn entries_of_a_later_term_before_it_contradict_it_and_another_one_in_its_place() {
+fn snapshot_contradicts_entries_with_conflicting_terms() {
     let entry = |index, term| Record { index: Index(index), term: Term(term), payload: body(0) };
     let by_term = |index| [3, 4, 5].map(|term| meta(9).contradicts(&entry(index, term)));
     assert_eq!([8, 9, 10].map(by_term), [[false, false, true], [true, false, true], [false; 3]]);

@@ -1,4 +1,4 @@
-//! Backups that somebody made up: each frame is sound, and together they are none.
+//! Tests with crafted backups whose frames are valid individually but not together.
 
 use std::io::{self, Read};
 
@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::{BackupError, BackupGroup, BackupHead, BackupItem, BackupReader, BackupWriter};
 
-/// Kinds of frames, as they are published.
+/// Frame kinds, as specified by the format.
 const GROUP: u8 = 2;
 const BLOB: u8 = 3;
 const PART: u8 = 5;
@@ -26,11 +26,11 @@ fn begun() -> Vec<u8> {
     BackupWriter::begin(&head).1.to_vec()
 }
 
-/// A backup of these frames behind its head, each with the checksum that it should have.
+/// Builds a backup of a header and these frames, each with a valid checksum.
 fn of_frames(frames: &[(u8, Vec<u8>)]) -> Vec<u8> {
     let mut file = begun();
     for (number, (kind, payload)) in (1_u64..).zip(frames) {
-        let bytes = u32::try_from(payload.len()).expect("small").to_le_bytes();
+        let bytes = u32::try_from(payload.len()).expect("fits").to_le_bytes();
         let frame = [&[*kind], &bytes[..], payload].concat();
         let sum = crc32fast::hash(&[&number.to_le_bytes()[..], &frame].concat());
         file.extend_from_slice(&frame);
@@ -50,11 +50,11 @@ fn part(content: &[u8]) -> (u8, Vec<u8>) {
 }
 
 fn first_item(file: &[u8]) -> Result<Option<BackupItem>, BackupError> {
-    BackupReader::open(file).expect("its head is sound").0.next_item()
+    BackupReader::open(file).expect("valid header").0.next_item()
 }
 
 #[test]
-fn a_content_is_exactly_as_long_as_was_announced() {
+fn content_length_must_match_announcement() {
     let whole = first_item(&of_frames(&[group(6), part(b"abc"), part(b"def")]));
     assert!(matches!(whole, Ok(Some(BackupItem::Group(_, content))) if content == "abcdef"));
     for (frames, reason) in [
@@ -62,13 +62,13 @@ fn a_content_is_exactly_as_long_as_was_announced() {
         (vec![group(6), part(b"abc"), part(b""), part(b"def")], "too early"),
         (vec![group(6), part(b"abc"), part(b"defg")], "longer than announced"),
     ] {
-        let refused = first_item(&of_frames(&frames)).expect_err("refused").to_string();
+        let refused = first_item(&of_frames(&frames)).expect_err("rejected").to_string();
         assert!(refused.contains(reason), "{refused}");
     }
 }
 
 #[test]
-fn a_blob_larger_than_any_is_refused_before_it_is_read() {
+fn oversized_blob_is_rejected_before_reading() {
     #[derive(Serialize)]
     struct Blob {
         digest: Digest,
@@ -78,11 +78,11 @@ fn a_blob_larger_than_any_is_refused_before_it_is_read() {
         |bytes| (BLOB, cbor::encode(&Blob { digest: Digest::of(b"abc"), bytes }).to_vec());
     let small = first_item(&of_frames(&[announced(3), part(b"abc")]));
     assert!(matches!(small, Ok(Some(BackupItem::Blob(..)))), "{small:?}");
-    let large = first_item(&of_frames(&[announced(BLOB_BYTES_MAX + 1)])).expect_err("refused");
-    assert!(large.to_string().contains("larger than any"), "{large}");
+    let large = first_item(&of_frames(&[announced(BLOB_BYTES_MAX + 1)])).expect_err("rejected");
+    assert!(large.to_string().contains("exceeds the size limit"), "{large}");
 }
 
-/// Gives what there is, and then fails.
+/// A reader that returns its bytes and then fails.
 struct Failing<'a>(&'a [u8]);
 
 impl Read for Failing<'_> {
@@ -95,12 +95,12 @@ impl Read for Failing<'_> {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_not_taken_for_a_cut_one() {
+fn io_error_is_not_reported_as_truncation() {
     let file = begun();
-    let cut = first_item(&file).expect_err("it has no end");
-    let length = u64::try_from(file.len()).expect("small");
+    let cut = first_item(&file).expect_err("no end frame");
+    let length = u64::try_from(file.len()).expect("fits");
     assert!(matches!(cut, BackupError::Cut { at } if at == length), "{cut}");
-    let (mut reader, _head) = BackupReader::open(Failing(&file)).expect("its head is sound");
+    let (mut reader, _head) = BackupReader::open(Failing(&file)).expect("valid header");
     let failed = reader.next_item();
     assert!(matches!(failed, Err(BackupError::Io(_))), "{failed:?}");
 }

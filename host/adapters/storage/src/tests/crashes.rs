@@ -1,4 +1,4 @@
-//! The disk in memory keeps what a disk keeps: the other tests stand on it.
+//! Tests that the in-memory disk behaves like a real one, which the other tests rely on.
 
 use bytes::Bytes;
 use quorate_types::{Disk, DiskFile, Open};
@@ -7,7 +7,7 @@ use super::sim;
 use crate::MemoryDisk;
 
 #[test]
-fn of_an_unsynced_write_each_sector_is_there_or_not() {
+fn unsynced_sectors_survive_independently() {
     for kept in 0..8_u32 {
         sim(async {
             let disk = MemoryDisk::new();
@@ -34,16 +34,16 @@ fn of_an_unsynced_write_each_sector_is_there_or_not() {
 }
 
 #[test]
-fn a_full_disk_takes_what_fits_to_the_last_byte() {
+fn disk_fills_to_last_byte() {
     sim(async {
         let disk = MemoryDisk::new();
         let file = disk.open("file", Open::New).await.expect("new");
         disk.fill_after(10);
-        file.write_at(0, Bytes::from_static(b"0123456789")).await.expect("it fits");
-        file.write_at(3, Bytes::from_static(b"over")).await.expect("it takes no more");
-        let full = file.write_at(10, Bytes::from_static(b"x")).await.expect_err("no byte more");
+        file.write_at(0, Bytes::from_static(b"0123456789")).await.expect("fits");
+        file.write_at(3, Bytes::from_static(b"over")).await.expect("overwrites need no space");
+        let full = file.write_at(10, Bytes::from_static(b"x")).await.expect_err("the disk is full");
         assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
-        file.set_len(4).await.expect("cut");
+        file.set_len(4).await.expect("truncated");
         assert_eq!(disk.bytes("file"), Some(b"012o".to_vec()));
     });
 }

@@ -1,4 +1,4 @@
-//! Snapshots, blobs and the small files beside them.
+//! Tests of the formats and limits of snapshots, blobs and the small state files.
 
 use bytes::Bytes;
 use quorate_types::limits::BLOB_BYTES_MAX;
@@ -10,9 +10,9 @@ use crate::{
     SnapshotError, SnapshotMeta, Snapshots, Verdict, kept_members,
 };
 
-/// Published: what this program keeps, the next version must read.
+/// The format is published, so later releases must read these bytes.
 #[test]
-fn a_snapshot_lies_on_the_disk_as_specified() {
+fn snapshot_file_matches_specification() {
     sim(async {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
@@ -22,8 +22,8 @@ fn a_snapshot_lies_on_the_disk_as_specified() {
         snapshots.write(GroupId(2), meta, body).await.expect("written");
         let [path] = disk.paths().try_into().expect("one file");
         assert_eq!(path, "snapshots/g2-00000000000000000007-00000000000000000004.snap");
-        let content = disk.bytes(&path).expect("there");
-        // Made once by a program that shares no code with this one.
+        let content = disk.bytes(&path).expect("exists");
+        // The expected values come from an independent implementation.
         assert_eq!((content.len(), crc32fast::hash(&content)), (81, 0xd9ac_a1f1));
 
         let renamed = path.replace("07-", "08-");
@@ -34,31 +34,32 @@ fn a_snapshot_lies_on_the_disk_as_specified() {
 }
 
 #[test]
-fn a_blob_is_kept_up_to_its_bound() {
+fn blob_size_limit_is_exact() {
     sim(async {
         let blobs = Blobs::open(MemoryDisk::new()).await.expect("opens");
         let limit = usize::try_from(BLOB_BYTES_MAX).expect("64 MiB");
         let larger = Bytes::from(vec![0; limit + 1]);
         let largest = larger.slice(1..);
         let digest = Digest::of(&largest);
-        blobs.put(digest, largest.clone()).await.expect("kept");
-        assert_eq!(blobs.get(digest).await.expect("sound"), Some(largest));
-        let refused = blobs.put(Digest::of(&larger), larger).await.expect_err("refused");
+        blobs.put(digest, largest.clone()).await.expect("stored");
+        assert_eq!(blobs.get(digest).await.expect("valid"), Some(largest));
+        let refused = blobs.put(Digest::of(&larger), larger).await.expect_err("rejected");
         assert!(matches!(refused, BlobError::TooLarge { .. }) && !refused.is_full(), "{refused}");
     });
 }
 
 #[test]
-fn a_disk_that_fails_is_no_thing_that_is_absent() {
+fn disk_error_is_not_reported_as_absence() {
     sim(async {
         let disk = MemoryDisk::new();
         let blobs = Blobs::open(disk.clone()).await.expect("opens");
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
         let digest = Digest::of(b"x");
         assert!(
-            !blobs.has(digest).await.expect("asked") && !blobs.remove(digest).await.expect("asked")
+            !blobs.has(digest).await.expect("readable")
+                && !blobs.remove(digest).await.expect("readable")
         );
-        // Nothing of this life reaches the disk any more.
+        // The crash invalidates all existing handles.
         drop(disk.crash());
         assert!(matches!(blobs.has(digest).await, Err(BlobError::Disk(_))));
         assert!(matches!(blobs.get(digest).await, Err(BlobError::Disk(_))));
@@ -70,7 +71,7 @@ fn a_disk_that_fails_is_no_thing_that_is_absent() {
 }
 
 #[test]
-fn a_directory_id_has_thirty_two_digits() {
+fn directory_id_needs_32_hex_digits() {
     sim(async {
         let disk = MemoryDisk::new();
         let identity = Identity {
@@ -81,13 +82,13 @@ fn a_directory_id_has_thirty_two_digits() {
             era: Some(Era::FIRST),
         };
         DataDir::open_or_create(&disk, identity.clone()).await.expect("an empty directory");
-        let text = String::from_utf8(disk.bytes("identity").expect("there")).expect("text");
-        let (lines, _sum) = text.split_once("checksum").expect("its last line");
+        let text = String::from_utf8(disk.bytes("identity").expect("exists")).expect("text");
+        let (lines, _sum) = text.split_once("checksum").expect("checksum line");
         let whole = "ab".repeat(16);
         for other in [&whole[1..], &*format!("{whole}a"), &*format!("+{}", &whole[1..]), ""] {
             let lines = lines.replace(&whole, other);
             let sum = crc32fast::hash(lines.as_bytes());
-            let file = disk.open("identity", Open::Existing).await.expect("there");
+            let file = disk.open("identity", Open::Existing).await.expect("exists");
             file.set_len(0).await.expect("emptied");
             let text = format!("{lines}checksum {sum:08x}\n");
             file.write_at(0, text.into()).await.expect("written");
@@ -98,15 +99,15 @@ fn a_directory_id_has_thirty_two_digits() {
 }
 
 #[test]
-fn a_voter_that_stands_still_costs_no_sync() {
+fn unchanged_claim_needs_no_sync() {
     sim(async {
         let disk = MemoryDisk::new();
-        let mut directories = Directories::open(disk.clone()).await.expect("sound");
+        let mut directories = Directories::open(disk.clone()).await.expect("opens");
         let life = Life { directory: DirectoryId([1; 16]), life: 3, boot: 7, position: 100 };
         directories.settle(NodeId(2), life).await.expect("written");
         let syncs = disk.syncs();
         assert_eq!(directories.settle(NodeId(2), life).await.expect("known"), Verdict::Sound);
-        directories.keep().await.expect("nothing moved");
+        directories.keep().await.expect("no change");
         assert_eq!(disk.syncs(), syncs);
     });
 }

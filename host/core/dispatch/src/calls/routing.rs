@@ -1,4 +1,4 @@
-//! Which pool a call is routed by, and whom that chooses.
+//! Selects the pool for a call, and an agent from that pool.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,8 @@ use crate::pools::{PoolId, Pools};
 use crate::registry::Registry;
 use crate::versions::Versions;
 
-/// The pool to route a call by, which knows the registry as it is. One is opened only where there
-/// is an able agent: a caller may want anything.
+/// Returns the call's pool, updated to the current registry. A pool is opened only if an agent is
+/// eligible, because callers can request arbitrary capabilities.
 pub(super) fn pool_for<'a>(
     (pools, memory): (&'a mut Pools, &mut Memory),
     call: &mut Call,
@@ -26,7 +26,7 @@ pub(super) fn pool_for<'a>(
         return None;
     }
     let (wanted, revision) = (&call.wanted, registry.revision());
-    // Asked twice, since a borrow that may be returned lasts as long as the function.
+    // Look up twice, because a conditionally returned borrow lasts for the whole function.
     if pools.current(wanted, revision).is_some() {
         return pools.current(wanted, revision);
     }
@@ -41,13 +41,13 @@ pub(super) fn pool_for<'a>(
     let (id, pool) =
         pools.open(wanted, revision, |versions| open(versions, &able, memory.of(wanted)));
     pool.set(able);
-    // One that comes back while calls of its last life are open is counted on from there.
+    // Keep the slot of an agent with open calls, so that its count is right if it returns.
     pool.forget_but(|agent, open| open > 0 || registry.contains(agent));
     Some((id, pool))
 }
 
-/// Calls of one key, or else of one trace, belong together: one version decides for them, and a policy
-/// may send them to one agent. A call that has neither stands for itself.
+/// Derives a call's affinity key from its key, else its trace, else its ID. One version routes all
+/// calls with the same affinity key, and a policy may send them to one agent.
 pub(super) fn key_of(id: CallId, spec: &CallSpec) -> u64 {
     if let Some(key) = &spec.key {
         let Digest([a, b, c, d, e, f, g, h, ..]) = Digest::of(key.as_bytes());
@@ -56,12 +56,12 @@ pub(super) fn key_of(id: CallId, spec: &CallSpec) -> u64 {
     if spec.trace == TraceId::default() {
         return id.0;
     }
-    // Of the 128 bits a client may draw some once and count in the others, whichever they are.
+    // Mix both halves, because a client may fix either one and count in the other.
     let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or_default();
     half(spec.trace.0) ^ half(spec.trace.0 >> 64)
 }
 
-/// A choice that is none of `refused`; what had to be skipped is closed as unused.
+/// Chooses an agent that is not in `refused`. Skipped choices are closed as unused.
 pub(super) fn choose_but(pool: &mut Pool, key: u64, refused: &BTreeSet<AgentId>) -> Option<Choice> {
     let mut skipped = Vec::new();
     let mut found = None;
@@ -89,8 +89,8 @@ impl Call {
         let wanted = &self.wanted;
         match self.attempts {
             0 => format!(
-                "no agent that a node hosts has {wanted}, or none could be reached (workers over \
-                 HTTP take tasks only)"
+                "no reachable hosted agent has {wanted} (external workers take tasks only); check \
+                 `quorate agent list`"
             ),
             attempts => format!("{attempts} attempts at an agent with capabilities {wanted}"),
         }

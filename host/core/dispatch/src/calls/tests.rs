@@ -1,4 +1,4 @@
-//! One call over two nodes, and frames that do not all arrive.
+//! Tests of call routing across two nodes, including lost frames and restored policy state.
 
 mod compat;
 
@@ -13,11 +13,11 @@ use crate::source::{Guarded, NativeSource};
 use crate::versions::is_within;
 
 const CALL: CallId = CallId(1);
-/// Where the first attempt goes.
+/// The node that receives the first attempt.
 const FIRST: NodeId = NodeId(1);
 const NOW: Time = Time(1_000);
 
-/// The caller's node, with an agent on each of two others.
+/// Builds the caller's call table, with one agent on each of two other nodes.
 fn calls() -> (Calls, Registry) {
     let policy = PolicyRef {
         name: "round-robin".to_owned(),
@@ -55,7 +55,7 @@ fn spec(idempotent: bool) -> CallSpec {
     }
 }
 
-/// What is told to the caller, and which attempts are sent.
+/// Drains the effects into the caller's events and the dispatched attempt numbers.
 fn effects(calls: &mut Calls) -> (Vec<Result<CallEvent, Refusal>>, Vec<u32>) {
     let (mut told, mut sent) = (Vec::new(), Vec::new());
     while let Some(effect) = calls.poll_effect() {
@@ -82,40 +82,40 @@ fn chunk() -> Delivery {
 }
 
 #[test]
-fn a_whole_reply_is_passed_on() {
+fn complete_reply_is_forwarded() {
     let (told, sent) = after(false, vec![chunk(), chunk(), Delivery::Done(8)]);
     assert!(matches!(told.as_slice(), [Ok(_), Ok(_), Ok(CallEvent::Done { attempts: 1, .. })]));
     assert_eq!(sent, [1]);
     let (told, _sent) = after(false, vec![Delivery::Done(0)]);
-    assert!(matches!(told.as_slice(), [Ok(CallEvent::Done { .. })]), "an empty reply is whole");
+    assert!(matches!(told.as_slice(), [Ok(CallEvent::Done { .. })]), "an empty reply is complete");
 }
 
 #[test]
-fn a_reply_with_a_gap_is_never_taken_for_a_whole_one() {
+fn reply_with_gap_is_rejected() {
     let (told, sent) = after(true, vec![chunk(), Delivery::Done(8)]);
     assert!(matches!(told.as_slice(), [Ok(CallEvent::Chunk(_)), Err(Refusal::Unavailable(_))]));
-    assert_eq!(sent, [1], "the caller has a part of it");
+    assert_eq!(sent, [1], "no retry after a partial reply");
     let (told, sent) = after(false, vec![Delivery::Done(4)]);
     assert!(matches!(told.as_slice(), [Err(Refusal::Unavailable(_))]));
-    assert_eq!(sent, [1], "it has run, and may not again");
+    assert_eq!(sent, [1], "no retry unless idempotent");
 }
 
 #[test]
-fn an_idempotent_call_of_which_nothing_arrived_is_made_again() {
+fn idempotent_call_is_retried_if_nothing_was_forwarded() {
     let (told, sent) = after(true, vec![Delivery::Done(4)]);
     assert!(told.is_empty());
     assert_eq!(sent, [1, 2]);
 }
 
 #[test]
-fn only_the_node_that_has_a_call_is_heard() {
+fn responses_from_other_nodes_are_ignored() {
     let (mut calls, registry) = calls();
     calls.start(NOW, CALL, spec(true), &registry, &NativeSource);
     for said in [chunk(), Delivery::Busy, Delivery::Failed("forged".into()), Delivery::Done(0)] {
         calls.deliver(NOW, NodeId(2), (CALL, 1), said, &registry, &NativeSource);
     }
     let (told, sent) = effects(&mut calls);
-    assert_eq!((told.len(), sent), (0, vec![1]), "another node's words count for nothing");
+    assert_eq!((told.len(), sent), (0, vec![1]), "other nodes are ignored");
     for said in [chunk(), Delivery::Done(4)] {
         calls.deliver(NOW, FIRST, (CALL, 1), said, &registry, &NativeSource);
     }
@@ -124,7 +124,7 @@ fn only_the_node_that_has_a_call_is_heard() {
 }
 
 #[test]
-fn a_call_that_found_no_room_counts_against_whoever_chose() {
+fn timeout_on_busy_agents_counts_against_version() {
     let (mut calls, registry) = calls();
     calls.start(NOW, CALL, spec(true), &registry, &NativeSource);
     for (attempt, node) in [(1, FIRST), (2, NodeId(2))] {
@@ -137,7 +137,7 @@ fn a_call_that_found_no_room_counts_against_whoever_chose() {
     assert_eq!(sent, [1, 2]);
     let arm = &calls.arms.all()[&PolicyEpoch(0)];
     assert_eq!((arm.calls, arm.errors), (1, 1));
-    let caller_waited = u64::try_from(passed.as_micros()).expect("short");
+    let caller_waited = u64::try_from(passed.as_micros()).expect("fits");
     assert!(arm.latencies.percentile(500_000) >= Some(caller_waited), "{arm:?}");
 }
 
@@ -183,7 +183,7 @@ fn wanting(capability: String) -> CallSpec {
 }
 
 #[test]
-fn calls_to_what_nobody_can_do_open_no_policy() {
+fn calls_without_eligible_agent_open_no_policy() {
     let (mut calls, mut registry) = calls();
     let source = Counted::default();
     for number in 0..1_000 {
@@ -191,38 +191,38 @@ fn calls_to_what_nobody_can_do_open_no_policy() {
     }
     assert_eq!(source.0.load(Ordering::Relaxed), 0);
 
-    let mut entry = registry.get(AgentId(1)).expect("it is there").clone();
+    let mut entry = registry.get(AgentId(1)).expect("registered").clone();
     entry.capabilities = CapabilitySet::from(vec!["x7".to_owned()]);
     registry.set([(AgentId(1), entry)].into());
     calls.tick(NOW + BUSY_WAIT, &registry, &source);
-    assert_eq!(effects(&mut calls).1, [1], "the one that waited for it is routed");
+    assert_eq!(effects(&mut calls).1, [1], "the waiting call is routed");
     assert_eq!(source.0.load(Ordering::Relaxed), 1);
 }
 
 #[test]
-fn many_sets_of_agents_share_a_bounded_number_of_policies() {
+fn policy_instances_are_bounded() {
     let (mut calls, mut registry) = calls();
     let source = Counted::default();
     let able: Vec<String> = (0..200).map(|number| format!("x{number}")).collect();
-    let mut entry = registry.get(AgentId(1)).expect("it is there").clone();
+    let mut entry = registry.get(AgentId(1)).expect("registered").clone();
     entry.capabilities = CapabilitySet::from(able.clone());
     registry.set([(AgentId(1), entry)].into());
     for (number, capability) in (0..).zip(able) {
         calls.start(NOW, CallId(number), wanting(capability), &registry, &source);
     }
-    assert_eq!(effects(&mut calls).1.len(), 200, "each is routed");
+    assert_eq!(effects(&mut calls).1.len(), 200, "every call is routed");
     assert_eq!(source.0.load(Ordering::Relaxed), POOLS_MAX);
 
     for number in 0..200 {
         calls.deliver(NOW, FIRST, (CallId(number), 1), Delivery::Done(0), &registry, &source);
     }
-    assert_eq!(effects(&mut calls).0.len(), 200, "each ends, its pool open or not");
+    assert_eq!(effects(&mut calls).0.len(), 200, "calls of evicted pools also end");
     calls.start(NOW, CallId(900), wanting("x199".to_owned()), &registry, &source);
-    assert_eq!(source.0.load(Ordering::Relaxed), POOLS_MAX, "what was used last is open still");
+    assert_eq!(source.0.load(Ordering::Relaxed), POOLS_MAX, "the latest pool is still open");
 }
 
 #[test]
-fn calls_of_one_client_are_shared_out_whichever_half_of_its_traces_it_counts_in() {
+fn keys_spread_for_counter_in_either_half_of_trace_id() {
     let origin = 0x0123_4567_89ab_cdef_0011_2233_4455_6677_u128;
     for shift in [0, 64] {
         let trace = |count: u128| TraceId(origin.wrapping_add(count << shift));
@@ -234,9 +234,9 @@ fn calls_of_one_client_are_shared_out_whichever_half_of_its_traces_it_counts_in(
 }
 
 #[test]
-fn calls_of_one_key_or_else_of_one_trace_go_to_one_agent_while_it_has_room() {
+fn calls_with_same_key_or_trace_stick_to_one_agent() {
     let (_calls, mut registry) = calls();
-    let entry = registry.get(AgentId(1)).expect("it is there").clone();
+    let entry = registry.get(AgentId(1)).expect("registered").clone();
     let of = |agent: u64| {
         let candidate = Candidate { agent: AgentId(agent), ..entry.candidate.clone() };
         (AgentId(agent), Entry { candidate, ..entry.clone() })
@@ -256,7 +256,7 @@ fn calls_of_one_key_or_else_of_one_trace_go_to_one_agent_while_it_has_room() {
             CallEffect::Dispatch { agent, .. } => Some(agent),
             CallEffect::Tell { .. } | CallEffect::Abandon { .. } => None,
         });
-        let agent = sent.last().expect("it is routed");
+        let agent = sent.last().expect("routed");
         let attempt = if refused { 2 } else { 1 };
         calls.deliver(NOW, FIRST, (id, attempt), Delivery::Done(0), &registry, &NativeSource);
         agent
@@ -265,18 +265,18 @@ fn calls_of_one_key_or_else_of_one_trace_go_to_one_agent_while_it_has_room() {
     let home = agent_of(&mut calls, owl(), 1, false);
     assert!((2..50).all(|trace| agent_of(&mut calls, owl(), trace, false) == home));
     let next = agent_of(&mut calls, owl(), 1, true);
-    assert_ne!(next, home, "who is busy is passed over");
-    assert_eq!(agent_of(&mut calls, owl(), 2, true), next, "for the same one each time");
+    assert_ne!(next, home, "a busy agent is skipped");
+    assert_eq!(agent_of(&mut calls, owl(), 2, true), next, "the second choice is stable");
     let homes: BTreeSet<_> =
         (0..50).map(|key| agent_of(&mut calls, Some(format!("bird {key}")), 1, false)).collect();
-    assert_eq!(homes.len(), 8, "other keys have other homes");
+    assert_eq!(homes.len(), 8, "keys spread over all agents");
     for trace in 1..20 {
         let home = agent_of(&mut calls, None, trace, false);
         assert!((0..5).all(|_| agent_of(&mut calls, None, trace, false) == home), "{trace}");
     }
 }
 
-/// Whom the next calls go to; each is answered at once.
+/// Routes and completes `count` calls, and returns the chosen agents.
 fn next_agents(calls: &mut Calls, registry: &Registry, now: Time, count: u64) -> Vec<u64> {
     let route = |_| {
         calls.start(now, CALL, spec(true), registry, &NativeSource);
@@ -284,7 +284,7 @@ fn next_agents(calls: &mut Calls, registry: &Registry, now: Time, count: u64) ->
             CallEffect::Dispatch { agent, node, .. } => Some((agent, node)),
             CallEffect::Tell { .. } | CallEffect::Abandon { .. } => None,
         });
-        let (agent, node) = sent.last().expect("it is routed");
+        let (agent, node) = sent.last().expect("routed");
         calls.deliver(now, node, (CALL, 1), Delivery::Done(0), registry, &NativeSource);
         agent.0
     };
@@ -292,27 +292,27 @@ fn next_agents(calls: &mut Calls, registry: &Registry, now: Time, count: u64) ->
 }
 
 #[test]
-fn what_a_policy_has_learnt_outlives_the_process_though_agents_return_one_by_one() {
+fn policy_state_survives_restart_as_agents_return() {
     let (mut calls, mut registry) = calls();
-    // Picks are leased by eights: of five agents another one is next after any number of leases that is
-    // no multiple of five.
-    let plain = registry.get(AgentId(1)).expect("it is there").clone();
+    // Picks are leased eight at a time, so with five agents the rotation is back at its start only
+    // after a multiple of five leases.
+    let plain = registry.get(AgentId(1)).expect("registered").clone();
     let entry =
         |agent| (AgentId(agent), Entry { candidate: Candidate::plain(agent), ..plain.clone() });
     registry.set((1..=5).map(entry).collect());
     next_agents(&mut calls, &registry, NOW, 999);
     let later = NOW + Duration::from_secs(10);
-    assert_eq!(calls.learnt(later), None, "too few to be worth it");
+    assert_eq!(calls.learnt(later), None, "too few calls for a save");
     next_agents(&mut calls, &registry, later, 2);
-    let learnt = calls.learnt(later).expect("it is time");
-    assert_eq!(calls.learnt(later), None, "and not again at once");
+    let learnt = calls.learnt(later).expect("a save is due");
+    assert_eq!(calls.learnt(later), None, "no second save is due");
     let expected = next_agents(&mut calls, &registry, later, 6);
 
     let fresh = || self::calls().0;
     let mut anew = fresh();
-    assert_ne!(next_agents(&mut anew, &registry, NOW, 6), expected, "this shows nothing else");
+    assert_ne!(next_agents(&mut anew, &registry, NOW, 6), expected, "an empty state must differ");
     let mut next = fresh();
-    next.remember(&learnt).expect("it reads what it wrote");
+    next.remember(&learnt).expect("valid state");
     let mut returning = Registry::default();
     returning.set([entry(2)].into());
     assert_eq!(next_agents(&mut next, &returning, NOW, 1), [2]);

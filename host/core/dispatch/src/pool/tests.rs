@@ -1,4 +1,4 @@
-//! Versions that come, go and come back, and what each is told.
+//! Tests of version changes in a pool, and of the outcomes that each version observes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicI64;
@@ -28,65 +28,69 @@ fn with_beside(active: PolicyRef, policy: PolicyRef, share_ppm: u32) -> Versions
 }
 
 fn turn(pool: &mut Pool, key: Option<u64>) -> (u64, u64) {
-    let choice = pool.choose(key, 0).expect("there are agents");
+    let choice = pool.choose(key, 0).expect("non-empty pool");
     pool.close(choice.decided, 100, Outcome::Ok);
     (choice.candidate.agent.0, choice.epoch.0)
 }
 
 #[test]
-fn a_successor_goes_on_where_the_one_before_was() {
+fn successor_restores_predecessor_state() {
     let mut pool = pool(&policy("round-robin", 1).into(), 5);
     assert_eq!([turn(&mut pool, None), turn(&mut pool, None)], [(1, 1), (2, 1)]);
     let newer = PolicyRef { config: b"{}".to_vec(), ..policy("round-robin", 2) };
     pool.follow(&newer.clone().into(), open);
-    assert_eq!(turn(&mut pool, None), (3, 2), "it has read what was learnt");
+    assert_eq!(turn(&mut pool, None), (3, 2), "the state was restored");
     pool.follow(&policy("least-used", 3).into(), open);
-    assert_eq!(turn(&mut pool, None).1, 3, "state that it cannot read is no obstacle");
+    assert_eq!(turn(&mut pool, None).1, 3, "incompatible state is ignored");
 }
 
 #[test]
-fn one_on_trial_decides_for_its_share_and_both_learn() {
+fn canary_decides_its_share_and_both_versions_learn() {
     let (old, new) = (policy("round-robin", 1), policy("least-used", 2));
     let mut pool = pool(&with_beside(old.clone(), new.clone(), 500_000), 4);
     let epochs: Vec<u64> = (0..1000).map(|key| turn(&mut pool, Some(key)).1).collect();
     let tried = epochs.iter().filter(|epoch| **epoch == 2).count();
     assert!(tried.abs_diff(500) < 60, "{tried}");
-    assert!((0..100).all(|_| turn(&mut pool, None).1 == 1), "no key, no trial");
+    assert!((0..100).all(|_| turn(&mut pool, None).1 == 1), "the canary needs a key");
     assert!((1..=4).all(|agent| pool.in_flight(AgentId(agent)) == 0), "each is counted once");
-    // In the slot it is the same instance, and the other one stays warm.
+    // Promotion keeps the same instance, and the previous version stays warm.
     let [before, instance] = [pool.versions[0].id, pool.versions[1].id];
     pool.follow(&with_beside(new.clone(), old.clone(), 0), open);
     assert_eq!((pool.versions[0].id, pool.versions.len()), (instance, 2));
     pool.follow(&PolicyRef { epoch: PolicyEpoch(3), ..old }.into(), open);
-    assert_eq!((pool.versions[0].id, turn(&mut pool, Some(1)).1), (before, 3), "and comes back");
+    assert_eq!(
+        (pool.versions[0].id, turn(&mut pool, Some(1)).1),
+        (before, 3),
+        "rollback reuses it"
+    );
 }
 
 #[test]
-fn two_that_choose_alike_by_what_is_in_flight_do_not_differ() {
+fn equal_in_flight_policies_agree() {
     let mut pool = pool(&with_beside(policy("least-used", 1), policy("least-used", 2), 0), 3);
     for _call in 0..9 {
-        let choice = pool.choose(Some(1), 0).expect("there are agents");
+        let choice = pool.choose(Some(1), 0).expect("non-empty pool");
         assert!(choice.beside.is_some_and(|said| said.same), "{choice:?}");
     }
 }
 
 #[test]
-fn a_choice_outlives_the_version_that_made_it() {
+fn choice_can_be_closed_after_version_change() {
     let mut pool = pool(&policy("round-robin", 1).into(), 2);
-    let choice = pool.choose(None, 0).expect("there are agents");
+    let choice = pool.choose(None, 0).expect("non-empty pool");
     pool.follow(&policy("least-used", 2).into(), open);
     assert_eq!(pool.in_flight(choice.candidate.agent), 1);
     pool.close(choice.decided, 100, Outcome::Ok);
     assert_eq!(pool.in_flight(choice.candidate.agent), 0);
 }
 
-/// Counts the picks that it knows of and that have not ended, as its own state.
+/// A policy whose state is its count of open picks per slot.
 struct Counting {
     descriptor: Descriptor,
     slots: Vec<Slot>,
     open: BTreeMap<Slot, u32>,
     goes_on: bool,
-    /// What all instances together do not know to have ended, to be seen from outside.
+    /// Open picks summed over all instances, for the test to read.
     told: Arc<AtomicI64>,
 }
 
@@ -101,7 +105,7 @@ impl Counting {
             features: Vec::new(),
             batch_max: 8,
         };
-        // One that reads nothing begins anew.
+        // The "forgetful" policy ignores saved state.
         let learnt = learnt.filter(|learnt| learnt.schema == COUNTS && policy.name != "forgetful");
         let counts = learnt.iter().flat_map(|learnt| learnt.body.chunks_exact(2));
         let open: BTreeMap<Slot, u32> =
@@ -149,14 +153,14 @@ impl Balancer for Counting {
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
         for end in ended {
             let open = self.open.get_mut(&end.slot).filter(|open| **open > 0);
-            *open.expect("it knows of the pick, and was not told before") -= 1;
+            *open.expect("the pick is known and open") -= 1;
             self.told.fetch_sub(1, Ordering::Relaxed);
         }
         Ok(())
     }
 
     fn save(&mut self) -> Result<Snapshot, Fault> {
-        let byte = |number: u32| u8::try_from(number).expect("few");
+        let byte = |number: u32| u8::try_from(number).expect("fits");
         let body = self.open.iter().flat_map(|(slot, open)| [byte(*slot), byte(*open)]).collect();
         Ok(Snapshot { schema: COUNTS, applied: 0, body })
     }
@@ -175,7 +179,7 @@ impl Guarded for Counting {
 }
 
 #[test]
-fn whoever_knows_of_a_choice_is_told_its_end_once() {
+fn each_version_observes_known_choices_once() {
     let told = Arc::new(AtomicI64::new(0));
     let open = |policy: &PolicyRef, learnt: Option<&Snapshot>| -> Box<dyn Guarded> {
         Box::new(Counting::open(&told, policy, learnt))
@@ -183,14 +187,14 @@ fn whoever_knows_of_a_choice_is_told_its_end_once() {
     let [a, b, c] = ["a", "b", "c"].map(|name| policy(name, 1));
     let course: [Versions; 11] = [
         a.clone().into(),
-        // A canary, a swap, its soak.
+        // A canary, its promotion and its soak.
         with_beside(a.clone(), b.clone(), 300_000),
         with_beside(b.clone(), a.clone(), 0),
         b.clone().into(),
-        // One that comes at once and is taken back.
+        // A direct activation that is rolled back.
         with_beside(c.clone(), b.clone(), 0),
         b.clone().into(),
-        // One that is taken back while on trial, by command, and one that has nothing in common.
+        // A canary that is rolled back by command, then a policy with incompatible state.
         with_beside(b.clone(), c, 500_000),
         b.clone().into(),
         a.clone().into(),
@@ -204,21 +208,21 @@ fn whoever_knows_of_a_choice_is_told_its_end_once() {
     for versions in course.iter().cycle().take(10 * course.len()) {
         pool.follow(versions, open);
         for key in 0..60 {
-            running.push(pool.choose(Some(key), 0).expect("there are agents").decided);
+            running.push(pool.choose(Some(key), 0).expect("non-empty pool").decided);
             if running.len() > 40 {
-                let at = usize::try_from(rng.below(40)).expect("it fits");
+                let at = usize::try_from(rng.below(40)).expect("fits");
                 pool.close(running.swap_remove(at), 100, Outcome::Ok);
             }
         }
     }
-    assert!(told.load(Ordering::Relaxed) >= 40, "work was under way all the time");
+    assert!(told.load(Ordering::Relaxed) >= 40, "picks stayed in flight");
     running.into_iter().for_each(|decided| pool.close(decided, 100, Outcome::Ok));
     pool.versions.iter_mut().for_each(|version| _ = version.router.save());
-    assert_eq!(told.load(Ordering::Relaxed), 0, "nobody waits for an end that has been");
+    assert_eq!(told.load(Ordering::Relaxed), 0, "every pick was observed");
 }
 
 #[test]
-fn a_pool_of_another_life_hears_that_open_choices_ended_with_the_first() {
+fn restored_pool_closes_open_choices_as_unused() {
     let told = Arc::new(AtomicI64::new(0));
     let open = |policy: &PolicyRef, learnt: Option<&Snapshot>| -> Box<dyn Guarded> {
         Box::new(Counting::open(&told, policy, learnt))
@@ -227,10 +231,10 @@ fn a_pool_of_another_life_hears_that_open_choices_ended_with_the_first() {
     let mut pool = Pool::new(&versions, 3, open);
     pool.set((1..=5).map(Candidate::plain).collect());
     let running: Vec<Decided> =
-        (0..10).map(|_| pool.choose(None, 0).expect("there are agents").decided).collect();
+        (0..10).map(|_| pool.choose(None, 0).expect("non-empty pool").decided).collect();
     let (ended, open_still) = running.split_at(4);
     ended.iter().for_each(|decided| pool.close(*decided, 100, Outcome::Ok));
-    let learnt = pool.learnt(open_still.iter().copied()).expect("it says what it knows");
+    let learnt = pool.learnt(open_still.iter().copied()).expect("saved");
     let agents = (3..=7).map(Candidate::plain).collect();
     let mut next = Pool::resumed(&versions, 3, open, &learnt, agents);
     drop(pool);
@@ -238,5 +242,5 @@ fn a_pool_of_another_life_hears_that_open_choices_ended_with_the_first() {
     assert_eq!(told.load(Ordering::Relaxed), 0);
     let seat = |pool: &Pool, agent| pool.table.of(AgentId(agent)).map(|row| row.slot);
     let seats = [3, 4, 5, 6].map(|agent| seat(&next, agent));
-    assert_eq!(seats, [2, 3, 4, 5].map(Some), "whoever it knew has the same slot");
+    assert_eq!(seats, [2, 3, 4, 5].map(Some), "known agents keep their slots");
 }

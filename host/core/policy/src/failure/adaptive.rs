@@ -1,4 +1,5 @@
-//! The reference answer of `plugins/adaptive-retry/README.md`.
+//! Accrual failure detection, jittered exponential backoff and ejection after repeated failures, as
+//! specified in `plugins/adaptive-retry/README.md`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::seats::wrong_length;
 const SCHEMA: u32 = 0x4152_0001;
 const KEYS: [&str; 4] = ["pause-ms", "pause-max-ms", "failures-max", "eject-ms"];
 const LONGEST_MS: u64 = 600_000;
-/// (thousandths of a deviation, millionths of a normal distribution below it)
+/// The normal CDF, as pairs of z in thousandths and probability in parts per million.
 const NORMAL: [(u64, u64); 9] = [
     (0, 500_000),
     (500, 691_462),
@@ -24,7 +25,7 @@ const NORMAL: [(u64, u64); 9] = [
     (4_000, 1_000_000),
 ];
 
-/// Learns what is usual, and keeps away from who fails in a row.
+/// Rates silence against the usual heartbeat interval, and ejects endpoints that keep failing.
 #[derive(Debug)]
 pub struct AdaptiveRetry {
     pause_ms: u32,
@@ -37,7 +38,7 @@ pub struct AdaptiveRetry {
 }
 
 impl AdaptiveRetry {
-    /// With this configuration.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &[u8], seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let (config, applied) = begin(config, &KEYS, prior, SCHEMA)?;
         let (rng, in_a_row) = match prior {
@@ -138,20 +139,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silence_is_judged_by_what_is_usual() {
+    fn suspicion_depends_on_heartbeat_statistics() {
         let of = |silent_ms, mean_ms, deviation_ms| {
             suspicion(&Heard { silent_ms, mean_ms, deviation_ms })
         };
         assert_eq!([of(100, 100, 10), of(110, 100, 10), of(115, 100, 10)], [0, 841_345, 933_193]);
         assert_eq!(of(112, 100, 10), 841_345 + (933_193 - 841_345) * 200 / 500);
         assert_eq!(of(u32::MAX, 0, 0), 1_000_000);
-        assert!(of(400, 300, 100) < of(400, 300, 20), "the steadier, the sooner");
+        assert!(of(400, 300, 100) < of(400, 300, 20), "less jitter, more suspicion");
     }
 
     #[test]
-    fn who_fails_in_a_row_is_left_alone_until_it_does_well() {
+    fn repeated_failures_eject_until_success() {
         let Ok(mut policy) = AdaptiveRetry::open(br#"{"failures-max": 2}"#, 7, None) else {
-            panic!("a sound configuration")
+            panic!("the configuration is valid")
         };
         let failure = Failure {
             endpoint: 9,

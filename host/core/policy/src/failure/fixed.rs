@@ -1,11 +1,11 @@
-//! The reference answer of `plugins/fixed-retry/README.md`.
+//! A fixed retry delay and silence threshold, as specified in `plugins/fixed-retry/README.md`.
 
 use super::{Action, Failure, FailurePolicy, Heard, begin, small};
 use crate::balancer::{Fault, Snapshot};
 
 const SCHEMA: u32 = 0x4652_0001;
 
-/// The same pause after every failure.
+/// Retries with the same delay after every failure.
 #[derive(Debug)]
 pub struct FixedRetry {
     pause_ms: u32,
@@ -14,7 +14,7 @@ pub struct FixedRetry {
 }
 
 impl FixedRetry {
-    /// With this configuration.
+    /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &[u8], prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let (config, applied) = begin(config, &["pause-ms", "silence-ms"], prior, SCHEMA)?;
         let pause_ms = small(&config, "pause-ms", 100, 60_000)?;

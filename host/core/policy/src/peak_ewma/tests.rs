@@ -1,3 +1,5 @@
+//! Tests of Peak-EWMA's estimates, prices, sampling and saved state.
+
 use super::*;
 
 fn pool(config: &str, seed: u64, slots: u32) -> PeakEwma {
@@ -17,7 +19,7 @@ fn of(policy: &PeakEwma, slot: Slot) -> Estimate {
 }
 
 #[test]
-fn latency_jumps_to_a_peak_and_sinks_by_eighths() {
+fn latency_jumps_to_peak_and_decays_by_eighths() {
     let mut policy = pool("", 0, 1);
     for (sample, expected) in [(1_000, 1_000), (9_000, 9_000), (1_000, 8_000), (1_000, 7_125)] {
         end(&mut policy, 0, sample, Outcome::Ok);
@@ -26,11 +28,11 @@ fn latency_jumps_to_a_peak_and_sinks_by_eighths() {
     for _ in 0..100 {
         end(&mut policy, 0, 1_000, Outcome::Ok);
     }
-    assert_eq!(of(&policy, 0).latency_us, Some(1_000), "rounding up lets it arrive");
+    assert_eq!(of(&policy, 0).latency_us, Some(1_000), "rounding up converges");
 }
 
 #[test]
-fn a_fast_error_lowers_success_and_never_latency() {
+fn fast_error_lowers_success_but_not_latency() {
     let mut policy = pool("", 0, 1);
     end(&mut policy, 0, 5, Outcome::Error);
     assert_eq!(of(&policy, 0).latency_us, None);
@@ -43,7 +45,7 @@ fn a_fast_error_lowers_success_and_never_latency() {
 }
 
 #[test]
-fn the_price_is_requests_times_latency_over_squared_success() {
+fn price_is_requests_times_latency_over_squared_success() {
     let half = Estimate { in_flight: 3, latency_us: Some(100), success_ppm: 500_000, at: 0 };
     assert_eq!(half.price(1), 4 * 100 * 4 * 256);
     let unknown = Estimate::unknown(0);
@@ -54,15 +56,11 @@ fn the_price_is_requests_times_latency_over_squared_success() {
         success_ppm: 0,
         at: 0,
     };
-    assert_eq!(
-        worst.price(1),
-        u64::MAX - LATENCY_US_MAX,
-        "the highest price has room: 2^64 - 2^32"
-    );
+    assert_eq!(worst.price(1), u64::MAX - LATENCY_US_MAX, "the highest price fits: 2^64 - 2^32");
 }
 
 #[test]
-fn a_failing_slot_is_left_and_then_tried_again() {
+fn failing_slot_is_avoided_then_retried() {
     let mut policy = pool(r#"{"half-life": 4}"#, 0, 2);
     for slot in [0, 1] {
         end(&mut policy, slot, 1_000, Outcome::Ok);
@@ -75,14 +73,14 @@ fn a_failing_slot_is_left_and_then_tried_again() {
         end(&mut policy, 1, 1_000, Outcome::Ok);
         until_retry += 1;
     }
-    // Twenty failures leave a doubt of 930,000 ppm, and a half-life here is 8 ticks. After
-    // nine of them it is below 2,000 ppm, where 256 / success² rounds down to the 256 of a
-    // slot that never failed; the tie then goes to the lower slot.
+    // Twenty failures leave an error rate of 930,000 ppm, and a half-life here is 8 ticks. After
+    // nine half-lives the rate is below 2,000 ppm, so 256 / success² rounds down to the 256 of a
+    // healthy slot. The tie then goes to the lower slot.
     assert_eq!(until_retry, 72);
 }
 
 #[test]
-fn a_newcomer_gets_its_share_and_not_everything() {
+fn new_slot_gets_only_its_share() {
     let mut policy = pool("", 3, 4);
     for slot in 0..4 {
         end(&mut policy, slot, 20_000, Outcome::Ok);
@@ -94,7 +92,7 @@ fn a_newcomer_gets_its_share_and_not_everything() {
 }
 
 #[test]
-fn draws_are_distinct_and_reach_every_slot() {
+fn samples_are_distinct_and_cover_all_slots() {
     let mut policy = pool(r#"{"choices": 3}"#, 11, 7);
     let mut reached = [0_u32; 7];
     for _ in 0..7_000 {
@@ -110,7 +108,7 @@ fn draws_are_distinct_and_reach_every_slot() {
 }
 
 #[test]
-fn a_restored_policy_decides_as_the_saved_one_would() {
+fn restored_policy_makes_same_picks() {
     let mut first = pool("", 5, 40);
     for turn in 0..500_u64 {
         let slot = first.pick(turn, 1).unwrap().unwrap();
@@ -129,7 +127,7 @@ fn a_restored_policy_decides_as_the_saved_one_would() {
 }
 
 #[test]
-fn broken_state_is_refused() {
+fn corrupt_state_is_rejected() {
     let mut policy = pool("", 5, 2);
     let saved = policy.save().unwrap();
     let broken = |edit: fn(&mut Vec<u8>)| {

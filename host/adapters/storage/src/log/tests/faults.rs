@@ -1,4 +1,4 @@
-//! Planted faults do what they say, and without them the same scenario holds.
+//! Tests that each injected bug loses data, and that the same scenario loses none without it.
 
 use super::*;
 
@@ -8,12 +8,12 @@ fn crash_when_told(disk: &MemoryDisk) -> (Arc<Mutex<Option<MemoryDisk>>>, Done) 
     let (disk, slot) = (disk.clone(), Arc::clone(&crashed));
     let done = move |result: Result<(), _>| {
         assert!(result.is_ok(), "acknowledged");
-        *slot.lock().expect("sound") = Some(disk.crash());
+        *slot.lock().expect("not poisoned") = Some(disk.crash());
     };
     (crashed, Box::new(done))
 }
 
-/// What is left after power loss right at the acknowledgement that `submit` asks for.
+/// Returns the state that survives a power loss at the moment when `submit` is acknowledged.
 fn left_after(faults: &Faults, submit: impl FnOnce(&SimLog, Done)) -> (Seen, Seen) {
     sim(async {
         let disk = MemoryDisk::new();
@@ -22,41 +22,41 @@ fn left_after(faults: &Faults, submit: impl FnOnce(&SimLog, Done)) -> (Seen, See
         let log = open_with(&disk, 4096, faults).await.expect("opens").0;
         let (crashed, done) = crash_when_told(&disk);
         submit(&log, done);
-        // Ends when the writer has met the disk that is gone, or has nothing left to write.
+        // Returns once the writer has hit the crashed disk or has nothing left to write.
         drop(log.close().await);
-        let disk = crashed.lock().expect("sound").take().expect("acknowledged");
+        let disk = crashed.lock().expect("not poisoned").take().expect("acknowledged");
         let log = open(&disk).await;
         (seen(&log, A), seen(&log, B))
     })
 }
 
 #[test]
-fn a_vote_acknowledged_early_is_lost_with_the_power() {
+fn vote_acked_early_is_lost_on_power_loss() {
     let submit = |log: &SimLog, done| {
-        log.save_vote(B, Bytes::from_static(b"after"), done).expect("taken");
+        log.save_vote(B, Bytes::from_static(b"after"), done).expect("accepted");
     };
     let (_, sound) = left_after(&Faults::none(), submit);
     assert_eq!(sound.vote, Some(Bytes::from_static(b"after")));
     let faults = Faults { vote_acked_early: true, ..Faults::none() };
     let (_, lost) = left_after(&faults, submit);
-    assert_eq!(lost.vote, Some(Bytes::from_static(b"before")), "the planted bug is there");
+    assert_eq!(lost.vote, Some(Bytes::from_static(b"before")), "the injected bug loses the write");
 }
 
 #[test]
-fn an_append_acknowledged_early_is_lost_with_the_power() {
+fn append_acked_early_is_lost_on_power_loss() {
     let submit = |log: &SimLog, done| {
-        log.append(A, vec![record(1, 1, "x")], done).expect("taken");
+        log.append(A, vec![record(1, 1, "x")], done).expect("accepted");
     };
     let (sound, _) = left_after(&Faults::none(), submit);
     assert_eq!(sound.entries, [record(1, 1, "x")]);
     let faults = Faults { append_acked_early: true, ..Faults::none() };
     let (lost, kept) = left_after(&faults, submit);
-    assert!(lost.entries.is_empty(), "the planted bug is there");
-    assert!(kept.vote.is_some(), "and it is about appends only");
+    assert!(lost.entries.is_empty(), "the injected bug loses the write");
+    assert!(kept.vote.is_some(), "votes are unaffected");
 }
 
 #[test]
-fn a_recovery_that_drops_the_last_entry_does() {
+fn injected_recovery_bug_drops_last_entry() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;

@@ -1,5 +1,5 @@
-//! A full disk: work is refused and nothing is lost; votes go on; it works again by
-//! itself when there is space.
+//! Tests of a full disk: appends are rejected, nothing is lost, votes continue, and the log resumes
+//! when space is freed.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ async fn reopen(disk: &MemoryDisk) -> SimLog {
     open_with(disk, SEGMENT_BYTES, &Faults::none()).await.expect("opens").0
 }
 
-/// Appends until the log takes no more; the index of the last entry taken.
+/// Appends until the log reports a full disk. Returns the last accepted index.
 async fn append_until_refused(log: &SimLog) -> u64 {
     for index in log.last(A).map_or(0, |(last, _)| last.0) + 1.. {
         let (tell, waits) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
@@ -20,16 +20,16 @@ async fn append_until_refused(log: &SimLog) -> u64 {
             drop(openraft_rt::OneshotSender::send(tell, result));
         };
         match log.append(A, vec![record(index, 1, &"x".repeat(300))], done) {
-            Ok(()) => waits.await.expect("told").expect("durable"),
+            Ok(()) => waits.await.expect("completed").expect("durable"),
             Err(SubmitError::Full { .. }) => return index - 1,
-            Err(error) => panic!("refused for another reason: {error}"),
+            Err(error) => panic!("unexpected error: {error}"),
         }
     }
-    unreachable!("a full disk takes no more")
+    unreachable!("a full disk eventually rejects appends")
 }
 
 #[test]
-fn a_full_disk_refuses_appends_takes_votes_and_recovers_when_freed() {
+fn full_disk_rejects_appends_accepts_votes_and_recovers() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
@@ -38,18 +38,18 @@ fn a_full_disk_refuses_appends_takes_votes_and_recovers_when_freed() {
         let last = append_until_refused(&log).await;
         assert!((34..=37).contains(&last), "three quarters of a segment serve appends: {last}");
         assert!(log.is_full());
-        assert_eq!(log.last(A), Some((Index(last), Term(1))), "what is refused is not seen");
+        assert_eq!(log.last(A), Some((Index(last), Term(1))), "a rejected append is invisible");
         for _ in 0..30 {
             vote(&log, A, "a vote on a full disk").await;
         }
-        log.save_committed(A, Bytes::from_static(b"mark")).expect("taken");
+        log.save_committed(A, Bytes::from_static(b"mark")).expect("accepted");
         told::<SimRuntime>(|done| log.truncate_after(A, Index(last - 1), done))
             .await
             .expect("done");
 
         disk.free_up();
         log.room(&[record(last, 2, "after")]).await;
-        assert!(!log.is_full(), "it looks again by itself");
+        assert!(!log.is_full(), "the log retries on its own");
         append(&log, A, record(last, 2, "after")).await;
         let log = reopen(&disk.crash()).await;
         assert_eq!(log.last(A), Some((Index(last), Term(2))));
@@ -59,7 +59,7 @@ fn a_full_disk_refuses_appends_takes_votes_and_recovers_when_freed() {
 }
 
 #[test]
-fn a_full_disk_gets_space_from_the_logs_own_garbage() {
+fn full_disk_recycles_purged_segments() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
@@ -72,7 +72,7 @@ fn a_full_disk_gets_space_from_the_logs_own_garbage() {
         let next = record(last + 1, 1, "after");
         let room =
             SimRuntime::timeout(Duration::from_secs(5), log.room(std::slice::from_ref(&next)));
-        room.await.expect("nobody else frees anything");
+        room.await.expect("recycling frees space");
         append(&log, A, next).await;
         assert!(!log.is_full());
         assert_eq!(indices(&reopen(&disk.crash()).await, A), [last, last + 1]);
@@ -80,7 +80,7 @@ fn a_full_disk_gets_space_from_the_logs_own_garbage() {
 }
 
 #[test]
-fn what_is_live_takes_no_room_from_votes_on_a_full_disk() {
+fn relocation_preserves_vote_reserve_on_full_disk() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
@@ -94,7 +94,7 @@ fn what_is_live_takes_no_room_from_votes_on_a_full_disk() {
             .expect("done");
         for _ in 0..50 {
             let voting = SimRuntime::timeout(Duration::from_secs(1), vote(&log, A, "a vote"));
-            voting.await.expect("there is room for it");
+            voting.await.expect("the vote fits the reserve");
         }
         let log = reopen(&disk.crash()).await;
         assert_eq!(indices(&log, B), (1..=14).collect::<Vec<_>>());
@@ -103,7 +103,7 @@ fn what_is_live_takes_no_room_from_votes_on_a_full_disk() {
 }
 
 #[test]
-fn room_is_waited_for_by_what_is_larger_than_what_is_left() {
+fn large_append_waits_for_capacity() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
@@ -113,7 +113,7 @@ fn room_is_waited_for_by_what_is_larger_than_what_is_left() {
         let waited =
             SimRuntime::timeout(Duration::from_secs(5), log.room(std::slice::from_ref(&next)))
                 .await;
-        assert!(waited.is_err(), "there is none for this one");
+        assert!(waited.is_err(), "the record does not fit");
         disk.free_up();
         log.room(std::slice::from_ref(&next)).await;
         append(&log, A, next).await;
@@ -121,7 +121,7 @@ fn room_is_waited_for_by_what_is_larger_than_what_is_left() {
 }
 
 #[test]
-fn a_start_on_a_full_disk_comes_up_as_it_was_and_recovers_too() {
+fn log_reopens_and_recovers_on_full_disk() {
     sim(async {
         let disk = MemoryDisk::new();
         disk.fill_after(20_000);
@@ -130,7 +130,7 @@ fn a_start_on_a_full_disk_comes_up_as_it_was_and_recovers_too() {
         disk.fill_after(100);
         let log = reopen(&disk).await;
         let more = append_until_refused(&log).await;
-        assert!(more <= last + 3, "it learns at once that there is none: {more} after {last}");
+        assert!(more <= last + 3, "full disk detected late: {more} after {last}");
         vote(&log, A, "still").await;
         disk.free_up();
         log.room(&[record(more + 1, 2, "after")]).await;
@@ -140,7 +140,7 @@ fn a_start_on_a_full_disk_comes_up_as_it_was_and_recovers_too() {
 }
 
 #[test]
-fn what_was_taken_before_the_disk_was_full_waits_and_is_told_in_the_end() {
+fn accepted_operations_complete_once_space_is_freed() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
@@ -149,44 +149,44 @@ fn what_was_taken_before_the_disk_was_full_waits_and_is_told_in_the_end() {
         for index in 1..=60 {
             let told_of = Arc::clone(&told_of);
             let done = move |result: Result<(), _>| {
-                told_of.lock().expect("sound").push((index, result.is_ok()));
+                told_of.lock().expect("not poisoned").push((index, result.is_ok()));
             };
-            log.append(A, vec![record(index, 1, &"x".repeat(900))], done).expect("taken");
+            log.append(A, vec![record(index, 1, &"x".repeat(900))], done).expect("accepted");
         }
         SimRuntime::sleep(Duration::from_secs(5)).await;
         assert!(
-            log.is_full() && told_of.lock().expect("sound").is_empty(),
+            log.is_full() && told_of.lock().expect("not poisoned").is_empty(),
             "one batch, not yet durable"
         );
         disk.free_up();
         vote(&log, A, "behind them all").await;
         let expected: Vec<_> = (1..=60).map(|index| (index, true)).collect();
-        assert_eq!(*told_of.lock().expect("sound"), expected);
+        assert_eq!(*told_of.lock().expect("not poisoned"), expected);
         assert!(!log.is_full());
         assert_eq!(indices(&reopen(&disk.crash()).await, A).len(), 60);
     });
 }
 
 #[test]
-fn closing_does_not_wait_for_space_and_says_what_was_not_written() {
+fn close_on_full_disk_fails_without_waiting() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
         disk.fill_after(0);
         for index in 1..=60 {
-            log.append(A, vec![record(index, 1, &"x".repeat(900))], drop).expect("taken");
+            log.append(A, vec![record(index, 1, &"x".repeat(900))], drop).expect("accepted");
         }
-        let error = log.close().await.expect_err("there is no room");
+        let error = log.close().await.expect_err("the disk is full");
         let LogError::Disk(error) = &*error;
         assert!(error.is_full(), "{error}");
         let log = reopen(&disk.crash()).await;
         let found = indices(&log, A);
-        assert_eq!(found, (1..=u64::try_from(found.len()).expect("small")).collect::<Vec<_>>());
+        assert_eq!(found, (1..=u64::try_from(found.len()).expect("fits")).collect::<Vec<_>>());
     });
 }
 
 #[test]
-fn a_spare_outlives_a_restart_and_a_failed_sync_of_one_is_final() {
+fn spare_survives_restart_and_its_failed_sync_is_fatal() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
@@ -197,7 +197,7 @@ fn a_spare_outlives_a_restart_and_a_failed_sync_of_one_is_final() {
         disk.fill_after(0);
         let log = reopen(&disk).await;
         append(&log, A, record(2, 1, &"x".repeat(10_000))).await;
-        assert!(!disk.paths().contains(&SPARE.to_owned()), "it is the active one now");
+        assert!(!disk.paths().contains(&SPARE.to_owned()), "the spare was activated");
 
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
@@ -211,7 +211,7 @@ fn a_spare_outlives_a_restart_and_a_failed_sync_of_one_is_final() {
 }
 
 #[test]
-fn a_log_that_nobody_holds_does_not_wait_for_space() {
+fn dropped_log_does_not_wait_for_space() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
@@ -221,9 +221,9 @@ fn a_log_that_nobody_holds_does_not_wait_for_space() {
             drop(openraft_rt::OneshotSender::send(tell, result));
         };
         let much = (1..=60).map(|index| record(index, 1, &"x".repeat(900))).collect();
-        log.append(A, much, done).expect("taken");
+        log.append(A, much, done).expect("accepted");
         drop(log);
         let told = SimRuntime::timeout(Duration::from_secs(60), waits).await.expect("in time");
-        assert!(told.expect("told").is_err(), "there is no room");
+        assert!(told.expect("completed").is_err(), "there is no room");
     });
 }

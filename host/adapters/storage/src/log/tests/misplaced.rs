@@ -1,7 +1,6 @@
-//! Blocks that a disk put in a wrong place, or that are as they were some writes
-//! ago; files exchanged, copied over each other or lost. Whatever it is, a start
-//! finds a state that was, or refuses: never a mixture, and never less than was
-//! acknowledged where the end of the log is untouched.
+//! Tests of misdirected and lost writes, and of swapped, overwritten or deleted files. Recovery
+//! must either fail or return a state that once existed. If the last write is untouched, that state
+//! must include everything that was acknowledged.
 
 use proptest::prelude::*;
 
@@ -11,11 +10,11 @@ use super::*;
 const SEGMENT_BYTES: u32 = 16 << 10;
 const WRITES: u64 = 260;
 
-/// A log's whole past: its files and what readers saw after each write.
+/// A log's history: copies of its disk, and the readers' view after each write.
 struct Past {
     disks: Vec<MemoryDisk>,
     states: Vec<(Seen, Seen)>,
-    /// The newest segment, and where in it the last write begins.
+    /// The newest segment and the offset of the last write in it.
     last: (String, usize),
 }
 
@@ -27,11 +26,11 @@ async fn reopen(disk: &MemoryDisk) -> Result<SimLog, OpenError> {
     Ok(open_with(disk, SEGMENT_BYTES, &Faults::none()).await?.0)
 }
 
-/// Where the frames of a segment end.
+/// Returns the end offset of a segment's frames.
 fn end_of(disk: &MemoryDisk, path: &str) -> usize {
     let number = number_of(path.strip_prefix("log/").unwrap_or(path)).expect("a segment");
     let framing = super::frame::Framing::new(DirectoryId([0x1d; 16]), number);
-    let bytes = disk.bytes(path).expect("there");
+    let bytes = disk.bytes(path).expect("exists");
     let mut end = 0;
     while let Ok(frame) = framing.read(&bytes, end) {
         end = frame.end;
@@ -39,7 +38,7 @@ fn end_of(disk: &MemoryDisk, path: &str) -> usize {
     end
 }
 
-/// Two groups, one of them long idle; segments go round several times.
+/// Writes a history with one busy and one idle group, recycling segments several times.
 async fn past() -> Past {
     let disk = MemoryDisk::new();
     let log = reopen(&disk).await.expect("opens");
@@ -78,14 +77,13 @@ thread_local! {
     static PAST: Past = sim(past());
 }
 
-/// One misdeed of a disk.
 #[derive(Clone, Debug)]
 enum Misdeed {
-    /// A block gets what another block has.
+    /// A block is overwritten with another block.
     Copy { from: (usize, usize), to: (usize, usize) },
-    /// Two blocks change places.
+    /// Two blocks are swapped.
     Swap { one: (usize, usize), other: (usize, usize) },
-    /// A block is as it was when the log was younger.
+    /// A block reverts to an earlier content.
     Revert { block: (usize, usize), age: usize },
 }
 
@@ -102,11 +100,11 @@ fn misdeed() -> impl Strategy<Value = Misdeed> {
     ]
 }
 
-/// A block of `size` bytes: its file, and where it lies.
+/// Resolves a block of `size` bytes to its file and offset.
 fn place(disk: &MemoryDisk, (file, block): (usize, usize), size: usize) -> (String, usize) {
     let paths = disk.paths();
     let path = paths[file % paths.len()].clone();
-    let blocks = disk.bytes(&path).expect("there").len() / size;
+    let blocks = disk.bytes(&path).expect("exists").len() / size;
     (path, block % blocks * size)
 }
 
@@ -118,24 +116,24 @@ fn put_block(disk: &MemoryDisk, (path, at): &(String, usize), block: &[u8]) {
     assert!(disk.tamper(path, |bytes| bytes[*at..at + block.len()].copy_from_slice(block)));
 }
 
-/// Does it, and says which blocks it changed.
+/// Applies the fault and returns the changed blocks.
 fn commit(past: &Past, disk: &MemoryDisk, misdeed: &Misdeed, size: usize) -> Vec<(String, usize)> {
     match *misdeed {
         Misdeed::Copy { from, to } => {
             let (from, to) = (place(disk, from, size), place(disk, to, size));
-            put_block(disk, &to, &block(disk, &from, size).expect("there"));
+            put_block(disk, &to, &block(disk, &from, size).expect("exists"));
             vec![to]
         }
         Misdeed::Swap { one, other } => {
             let (one, other) = (place(disk, one, size), place(disk, other, size));
             let (first, second) = (block(disk, &one, size), block(disk, &other, size));
-            put_block(disk, &one, &second.expect("there"));
-            put_block(disk, &other, &first.expect("there"));
+            put_block(disk, &one, &second.expect("exists"));
+            put_block(disk, &other, &first.expect("exists"));
             vec![one, other]
         }
         Misdeed::Revert { block: which, age } => {
             let which = place(disk, which, size);
-            // The file had another name once; what was in it then is what a lost write leaves.
+            // The file may have been renamed since. A lost write leaves its earlier content.
             let older = &past.disks[age % past.disks.len()];
             let paths = older.paths();
             let path = if older.bytes(&which.0).is_some() {
@@ -143,7 +141,7 @@ fn commit(past: &Past, disk: &MemoryDisk, misdeed: &Misdeed, size: usize) -> Vec
             } else {
                 paths[age % paths.len()].clone()
             };
-            let old = block(older, &(path, which.1), size).expect("there");
+            let old = block(older, &(path, which.1), size).expect("exists");
             put_block(disk, &which, &old);
             vec![which]
         }
@@ -156,12 +154,12 @@ async fn judge(
     changed: &[(String, usize)],
     size: usize,
 ) -> Result<bool, TestCaseError> {
-    let now = past.states.last().expect("one");
+    let now = past.states.last().expect("non-empty");
     let Ok(log) = reopen(&disk.crash()).await else { return Ok(false) };
     let found = state(&log);
     let end_touched =
         changed.iter().any(|(path, at)| *path == past.last.0 && at + size > past.last.1);
-    prop_assert!(past.states.contains(&found), "a state that never was: {found:?}");
+    prop_assert!(past.states.contains(&found), "recovered a state that never existed: {found:?}");
     prop_assert!(end_touched || found == *now, "acknowledged writes are gone: {found:?}");
     Ok(true)
 }
@@ -170,7 +168,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn blocks_elsewhere_or_of_another_time_never_become_another_log(
+    fn misdirected_or_stale_blocks_never_yield_invalid_state(
         misdeed in misdeed(),
         size in prop_oneof![Just(512_usize), Just(4096)],
     ) {
@@ -183,7 +181,7 @@ proptest! {
 }
 
 #[test]
-fn every_block_of_the_live_log_is_missed_when_it_is_another() {
+fn overwritten_live_blocks_are_detected() {
     PAST.with(|past| {
         let now = past.disks.last().expect("forked");
         let (mut refused, mut kept) = (0, 0);
@@ -191,9 +189,13 @@ fn every_block_of_the_live_log_is_missed_when_it_is_another() {
             for at in (0..end_of(now, &path)).step_by(512).filter(|at| at + 512 <= past.last.1) {
                 let disk = now.fork();
                 let elsewhere = (path.clone(), (at + 1024) % 8192);
-                put_block(&disk, &(path.clone(), at), &block(now, &elsewhere, 512).expect("there"));
+                put_block(
+                    &disk,
+                    &(path.clone(), at),
+                    &block(now, &elsewhere, 512).expect("exists"),
+                );
                 let changed = [(path.clone(), at)];
-                let opened = sim(judge(past, &disk, &changed, 512)).expect("never another log");
+                let opened = sim(judge(past, &disk, &changed, 512)).expect("no invalid state");
                 if opened { kept += 1 } else { refused += 1 }
             }
         }
@@ -203,7 +205,7 @@ fn every_block_of_the_live_log_is_missed_when_it_is_another() {
 }
 
 #[test]
-fn files_exchanged_copied_or_lost_are_refused_or_do_not_matter() {
+fn swapped_copied_or_lost_files_are_rejected_or_harmless() {
     PAST.with(|past| {
         let now = past.disks.last().expect("forked");
         let paths = now.paths();
@@ -214,13 +216,13 @@ fn files_exchanged_copied_or_lost_are_refused_or_do_not_matter() {
                 for swap in [false, true] {
                     let disk = now.fork();
                     let (mine, theirs) =
-                        (now.bytes(one).expect("there"), now.bytes(other).expect("there"));
+                        (now.bytes(one).expect("exists"), now.bytes(other).expect("exists"));
                     disk.tamper(one, |bytes| *bytes = theirs);
                     if swap {
                         disk.tamper(other, |bytes| *bytes = mine);
                     }
-                    // The files are whole, so that even at the end of the log nothing excuses a loss.
-                    let opened = sim(judge(past, &disk, &[], 512)).expect("never another log");
+                    // No write is torn here, so even a loss at the end of the log is a failure.
+                    let opened = sim(judge(past, &disk, &[], 512)).expect("no invalid state");
                     refused += usize::from(!opened);
                     assert!(
                         !(opened && (*one == newest || (swap && *other == newest))),
@@ -231,7 +233,7 @@ fn files_exchanged_copied_or_lost_are_refused_or_do_not_matter() {
             let disk = now.fork();
             sim(disk.remove(one)).expect("removed");
             if *one != newest {
-                sim(judge(past, &disk, &[], 512)).expect("never another log");
+                sim(judge(past, &disk, &[], 512)).expect("no invalid state");
             }
         }
         assert!(refused > paths.len(), "{refused}");
@@ -240,6 +242,6 @@ fn files_exchanged_copied_or_lost_are_refused_or_do_not_matter() {
                 .iter()
                 .all(|path| number_of(path.strip_prefix("log/").expect("a segment")).is_some())
         );
-        assert_ne!(newest, path_of(1), "segments went round");
+        assert_ne!(newest, path_of(1), "segments were recycled");
     });
 }

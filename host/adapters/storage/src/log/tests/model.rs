@@ -1,5 +1,5 @@
-//! Random operations, failing syncs and crashes against a model that is a list
-//! of states: a recovered log is one of them, at or behind what was acknowledged.
+//! A model-based test with random operations, failed syncs and crashes. The model is the list of
+//! all states; a recovered log must equal the last acknowledged state or a later one.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -34,25 +34,25 @@ enum Op {
     },
     /// Waits until all that was submitted is durable, or the log has failed.
     Settle,
-    /// Lets files grow by this much and no more, until the model settles or starts again.
+    /// Limits file growth to `bytes` until the next settle or restart.
     Fill {
         bytes: usize,
     },
-    /// Lets this many syncs succeed and then none.
+    /// Lets `syncs` more syncs succeed, and fails all later ones.
     Doom {
         syncs: u64,
     },
-    /// Power loss; what was not synced reached the disk by the sector and by chance. Then a start
-    /// with this segment size.
+    /// Cuts the power, keeping a random subset of unsynced sectors, and restarts with segments of
+    /// `size`.
     Crash {
         seed: u64,
         size: u32,
     },
-    /// The process is killed, then a start.
+    /// Kills the process and restarts.
     Kill {
         size: u32,
     },
-    /// Closed in order, then a start.
+    /// Closes the log cleanly and restarts.
     Close {
         size: u32,
     },
@@ -82,11 +82,11 @@ type State = BTreeMap<u32, Seen>;
 struct Model {
     disk: MemoryDisk,
     log: SimLog,
-    /// Every state since the last start, one a record.
+    /// Every state since the last start, one per record.
     states: Vec<State>,
-    /// The newest of them that was acknowledged.
+    /// Index of the latest acknowledged state.
     acknowledged: Arc<AtomicUsize>,
-    /// Makes contents differ.
+    /// A counter that makes each body unique.
     stamp: u64,
     marks: Vec<Bytes>,
 }
@@ -130,7 +130,7 @@ impl Model {
         match submit(&self.log, Box::new(done)) {
             Ok(()) => self.states.extend(states),
             Err(SubmitError::Failed(_) | SubmitError::Full { .. }) => {}
-            Err(error) => panic!("the model is never refused: {error}"),
+            Err(error) => panic!("valid operation rejected: {error}"),
         }
     }
 
@@ -166,14 +166,18 @@ impl Model {
             Op::Doom { syncs } => self.disk.fail_syncs_after(syncs),
             Op::Crash { seed, size } => {
                 let mut rng = Rng::new(seed);
-                let chance = u32::try_from(rng.below(1_000_001)).expect("small");
+                let chance = u32::try_from(rng.below(1_000_001)).expect("fits");
                 self.restart(size, |disk| disk.crash_keeping(|| rng.chance(chance))).await;
             }
             Op::Kill { size } => self.restart(size, MemoryDisk::kill).await,
             Op::Close { size } => {
                 if self.log.close().await.is_ok() {
                     let all = self.states.len() - 1;
-                    assert_eq!(self.acknowledged.load(Ordering::Relaxed), all, "all was told");
+                    assert_eq!(
+                        self.acknowledged.load(Ordering::Relaxed),
+                        all,
+                        "all operations completed"
+                    );
                 }
                 self.restart(size, MemoryDisk::kill).await;
             }
@@ -197,7 +201,7 @@ impl Model {
         self.submit(states, |log, done| log.append(group, records, done));
     }
 
-    /// Purges up to a little before the end, or a little beyond it.
+    /// Purges up to an index slightly before or after the end.
     fn purge(&mut self, group: u32, back: u64) {
         let mut state = self.now();
         let term = Term(self.stamp);
@@ -219,17 +223,18 @@ impl Model {
         let done = move |result: Result<(), Arc<LogError>>| {
             drop(openraft_rt::OneshotSender::send(tell, result));
         };
-        // An empty append is durable when all before it is.
+        // An empty append completes once all earlier operations are durable.
         if self.log.append(GroupId(0), Vec::new(), done).is_ok() {
-            // A failed log is a state like another: what it acknowledged must come back.
-            drop(waits.await.expect("told"));
+            // A failure is allowed: the log must still recover all that it acknowledged.
+            drop(waits.await.expect("completed"));
         }
     }
 
     async fn restart(&mut self, size: u32, end: impl FnOnce(&MemoryDisk) -> MemoryDisk) {
         self.disk = end(&self.disk);
         let opened = open_with(&self.disk, size, &Faults::none()).await;
-        self.log = opened.unwrap_or_else(|error| panic!("an honest crash is refused: {error}")).0;
+        self.log =
+            opened.unwrap_or_else(|error| panic!("recovery failed after a plain crash: {error}")).0;
         let found: State =
             (0..GROUPS).map(|group| (group, seen(&self.log, GroupId(group)))).collect();
         let acknowledged = self.acknowledged.load(Ordering::Relaxed);
@@ -240,7 +245,10 @@ impl Model {
         );
         for group in 0..GROUPS {
             let mark = self.log.committed(GroupId(group));
-            assert!(mark.is_none_or(|mark| self.marks.contains(&mark)), "a mark from nowhere");
+            assert!(
+                mark.is_none_or(|mark| self.marks.contains(&mark)),
+                "recovered a mark that was never saved"
+            );
         }
         self.states = vec![found];
         self.acknowledged = Arc::default();
@@ -251,7 +259,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2048, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_recovered_log_is_a_state_that_was(
+    fn recovered_log_matches_model(
         seed in any::<u64>(),
         ops in prop::collection::vec(op(), 1..120),
     ) {

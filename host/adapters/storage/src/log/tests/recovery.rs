@@ -1,5 +1,4 @@
-//! What a start makes of a disk: torn ends go, all other damage is refused and
-//! left as it is.
+//! Tests of recovery: a torn tail is dropped, and any other corruption is rejected and left as is.
 
 use quorate_types::rng::Rng;
 
@@ -10,10 +9,10 @@ use super::segments::path_of;
 use super::*;
 
 const FIRST: &str = "log/00000000000000000001.wal";
-/// A multiple of eight: no byte of such a frame is padding.
+/// The length is a multiple of eight, so the frame has no padding.
 const BODY: &str = "sixteen bytes...";
 
-/// A disk with `count` records of [`BODY`], each written by itself, after power loss.
+/// Returns a disk after `count` separate writes of [`BODY`] and a power loss.
 async fn written(count: u64) -> MemoryDisk {
     let disk = MemoryDisk::new();
     let log = open(&disk).await;
@@ -23,13 +22,13 @@ async fn written(count: u64) -> MemoryDisk {
     disk.crash()
 }
 
-/// Where the frame of entry `index` starts.
+/// Returns the offset of entry `index`.
 fn start_of(index: usize) -> usize {
     SEGMENT_FRAME_BYTES + (index - 1) * framed_bytes(BODY.len())
 }
 
 #[test]
-fn a_crash_loses_only_what_was_not_acknowledged() {
+fn crash_loses_only_unacknowledged_writes() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
@@ -37,16 +36,16 @@ fn a_crash_loses_only_what_was_not_acknowledged() {
             append(&log, A, record(index, 1, "acknowledged")).await;
         }
         log.append(A, vec![record(4, 1, "still queued")], |_| panic!("never durable"))
-            .expect("taken");
+            .expect("accepted");
         let log = open(&disk.crash()).await;
         assert_eq!(indices(&log, A), [1, 2, 3]);
     });
 }
 
 #[test]
-fn a_tail_torn_at_any_byte_is_dropped_and_the_log_goes_on() {
+fn tail_torn_at_any_byte_is_dropped() {
     sim(async {
-        // 13 bytes: three of the frame are padding, which nobody reads.
+        // A 13-byte body leaves three bytes of padding, which are never read.
         let disk = written(2).await;
         append(&open(&disk).await, A, record(3, 1, "thirteen byte")).await;
         let (start, frame) = (start_of(3), framed_bytes(13));
@@ -57,7 +56,7 @@ fn a_tail_torn_at_any_byte_is_dropped_and_the_log_goes_on() {
                 let log = open(&disk).await;
                 let kept: &[u64] = if torn < HEAD_BYTES + 13 { &[1, 2] } else { &[1, 2, 3] };
                 assert_eq!(indices(&log, A), kept, "torn at {torn}");
-                log.truncate_after(A, Index(2), drop).expect("taken");
+                log.truncate_after(A, Index(2), drop).expect("accepted");
                 append(&log, A, record(3, 2, "instead")).await;
                 let log = open(&disk.crash()).await;
                 assert_eq!(log.read(A, Index(3)..Index(9)), [record(3, 2, "instead")]);
@@ -76,12 +75,12 @@ async fn torn_write(seed: u64) {
         append(&log, A, record(index, 1, BODY)).await;
     }
     disk.fail_syncs_after(0);
-    // Two sectors a frame, so that often one frame alone is lost between two that are whole.
+    // Each frame spans two sectors, so a single frame is often lost between two intact ones.
     let text = |index: u64| format!("{index:04} {}", "y".repeat(979));
     for index in 4..=15 {
-        log.append(A, vec![record(index, 1, &text(index))], drop).expect("taken");
+        log.append(A, vec![record(index, 1, &text(index))], drop).expect("accepted");
     }
-    log.save_vote(B, Bytes::from_static(b"unacknowledged"), drop).expect("taken");
+    log.save_vote(B, Bytes::from_static(b"unacknowledged"), drop).expect("accepted");
     assert!(log.close().await.is_err(), "the write was not finished");
     let mut rng = Rng::new(seed);
     let disk = disk.crash_keeping(|| rng.chance(850_000));
@@ -94,22 +93,22 @@ async fn torn_write(seed: u64) {
         assert_eq!((record.index, &record.payload[..]), (Index(index), expected.as_bytes()));
     }
     assert!(found.len() == 15 || log.vote(B).is_none(), "seed {seed}: only a prefix counts");
-    // The lost frame again, byte for byte: what tore behind it must not follow it.
-    let next = u64::try_from(found.len()).expect("small") + 1;
+    // Rewrite the lost frame byte for byte: the torn frames after it must not be revived.
+    let next = u64::try_from(found.len()).expect("fits") + 1;
     append(&log, A, record(next, 1, &text(next))).await;
     let log: SimLog = open_with(&disk.crash(), SEGMENT_BYTES, &none).await.expect("opens").0;
     assert_eq!(log.last(A), Some((Index(next), Term(1))), "seed {seed}");
 }
 
 #[test]
-fn a_write_torn_by_the_sector_leaves_a_prefix() {
+fn write_torn_by_sector_leaves_prefix() {
     for seed in 0..300 {
         sim(torn_write(seed));
     }
 }
 
 #[test]
-fn a_flipped_bit_in_what_was_durable_is_refused_by_place_and_left_alone() {
+fn bit_flip_in_durable_data_is_reported_with_offset() {
     sim(async {
         let disk = written(8).await;
         for at in 0..start_of(8) {
@@ -124,7 +123,7 @@ fn a_flipped_bit_in_what_was_durable_is_refused_by_place_and_left_alone() {
             assert_eq!((file.as_str(), *offset), (FIRST, frame), "byte {at}");
             assert!(
                 refused.to_string().contains("quorate cluster member replace"),
-                "it says what to do"
+                "the error gives a remedy"
             );
             assert_eq!(dump(&rotten), before, "byte {at}: nothing is changed");
         }
@@ -138,7 +137,7 @@ fn a_flipped_bit_in_what_was_durable_is_refused_by_place_and_left_alone() {
 }
 
 #[test]
-fn a_seal_lets_rot_in_the_last_write_be_seen() {
+fn close_marker_exposes_corruption_in_last_write() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
@@ -154,11 +153,11 @@ fn a_seal_lets_rot_in_the_last_write_be_seen() {
 }
 
 #[test]
-fn rot_at_the_end_of_an_earlier_segment_is_refused() {
+fn corruption_at_end_of_earlier_segment_is_rejected() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
-        // All in one write but for the roll, so only the next segment knows where this one ends.
+        // There is one write per segment, so only the next segment records where this one ends.
         let many = (1..=100).map(|index| record(index, 1, BODY)).collect();
         told::<SimRuntime>(|done| log.append(A, many, done)).await.expect("durable");
         let frames = (4096 - SEGMENT_FRAME_BYTES) / framed_bytes(BODY.len());
@@ -173,7 +172,7 @@ fn rot_at_the_end_of_an_earlier_segment_is_refused() {
 }
 
 #[test]
-fn a_missing_or_cut_segment_is_refused() {
+fn missing_or_truncated_segment_is_rejected() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
@@ -200,7 +199,7 @@ fn a_missing_or_cut_segment_is_refused() {
 }
 
 #[test]
-fn another_directorys_segments_are_refused_and_not_taken_for_unused() {
+fn segments_of_other_directory_are_rejected() {
     sim(async {
         let disk = written(3).await;
         let before = dump(&disk);
@@ -212,7 +211,7 @@ fn another_directorys_segments_are_refused_and_not_taken_for_unused() {
 }
 
 #[test]
-fn a_newer_programs_log_is_refused_by_name() {
+fn newer_log_format_is_rejected() {
     sim(async {
         let disk = written(1).await;
         let framing = Framing::new(DirectoryId([0x1d; 16]), 1);
@@ -229,14 +228,14 @@ fn a_newer_programs_log_is_refused_by_name() {
 }
 
 #[test]
-fn truncated_entries_stay_gone_and_their_successors_stay() {
+fn truncation_and_later_appends_survive_crash() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
         for index in 1..=6 {
             append(&log, A, record(index, 1, "old")).await;
         }
-        log.truncate_after(A, Index(3), drop).expect("taken");
+        log.truncate_after(A, Index(3), drop).expect("accepted");
         append(&log, A, record(4, 2, "new")).await;
         let disk = disk.crash();
         let log = open(&disk).await;
@@ -249,7 +248,7 @@ fn truncated_entries_stay_gone_and_their_successors_stay() {
 }
 
 #[test]
-fn what_a_start_found_is_made_durable_before_it_counts() {
+fn recovery_makes_cached_writes_durable() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
@@ -261,14 +260,14 @@ fn what_a_start_found_is_made_durable_before_it_counts() {
         let disk = disk.kill();
         let log = open(&disk).await;
         assert_eq!(indices(&log, A), [1, 2]);
-        // Others may have been told of it by now. Then the power goes.
+        // Peers may have seen the record by now, so it must survive a power loss.
         let log = open(&disk.crash()).await;
         assert_eq!(indices(&log, A), [1, 2]);
     });
 }
 
 #[test]
-fn a_crash_while_the_first_segment_is_made_leaves_a_log_that_opens() {
+fn log_opens_after_crash_in_first_write() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
@@ -287,13 +286,13 @@ fn a_crash_while_the_first_segment_is_made_leaves_a_log_that_opens() {
 }
 
 #[test]
-fn the_position_of_what_is_durable_never_goes_back() {
+fn durable_position_never_decreases() {
     sim(async {
         let mut disk = MemoryDisk::new();
         let mut before = 0;
         for life in 1..=8 {
             let log = open(&disk).await;
-            assert!(log.counts().position >= before, "life {life} begins behind the last");
+            assert!(log.counts().position >= before, "position decreased in boot {life}");
             before = log.counts().position;
             for _ in 0..100 {
                 vote(&log, A, "some words that fill a segment of 4 KiB in a while").await;
@@ -302,7 +301,7 @@ fn the_position_of_what_is_durable_never_goes_back() {
             }
             disk = if life % 2 == 0 { disk.crash() } else { disk.kill() };
         }
-        // What a failed write was to hold is not durable, whatever segment it had begun.
+        // A failed write must not advance the position, even if it started a new segment.
         let log = open(&disk).await;
         disk.fail_syncs_after(0);
         while told::<SimRuntime>(|done| log.save_vote(A, Bytes::from_static(&[7; 900]), done))
@@ -311,8 +310,8 @@ fn the_position_of_what_is_durable_never_goes_back() {
         {}
         assert_eq!(log.counts().position, before);
         let disk = disk.crash();
-        // Rot in the last write looks torn; the position tells whoever remembers it.
-        let (segment, end) = (before >> 32, usize::try_from(before & 0xffff_ffff).expect("small"));
+        // Bit rot in the last write looks like tearing, but peers notice the lower position.
+        let (segment, end) = (before >> 32, usize::try_from(before & 0xffff_ffff).expect("fits"));
         disk.tamper(&path_of(segment), |bytes| bytes[end - 8] ^= 1);
         assert!(open(&disk).await.counts().position < before);
     });

@@ -1,4 +1,4 @@
-//! A damaged log is reported and written anew, whole or not at all.
+//! Tests that a corrupt log is reported and then replaced atomically.
 
 use super::salvage::{Anew, Remains, Salvage};
 use super::segments::path_of;
@@ -6,7 +6,7 @@ use super::*;
 
 const BODY: &str = "an entry of some length that fills segments of four kilobytes in a while";
 
-/// A log of several segments, its third byte-rotten in the middle.
+/// Builds a log of several segments and flips a bit in the third.
 async fn damaged() -> (MemoryDisk, OpenError) {
     let disk = MemoryDisk::new();
     let log = open(&disk).await;
@@ -23,10 +23,10 @@ async fn damaged() -> (MemoryDisk, OpenError) {
 }
 
 async fn look(disk: &MemoryDisk, error: OpenError) -> Salvage {
-    Salvage::of(disk, &options(4096), error).await.expect("readable").expect("others can help")
+    Salvage::of(disk, &options(4096), error).await.expect("readable").expect("repairable")
 }
 
-/// What another voter has.
+/// Another voter's data.
 fn anew() -> BTreeMap<GroupId, Anew> {
     let vote = Some(Bytes::from_static(b"a higher term"));
     let a = Anew {
@@ -45,14 +45,14 @@ async fn rewrite(salvage: &Salvage, disk: &MemoryDisk) -> Result<(), super::salv
 fn assert_anew(log: &SimLog) {
     let vote = Some(Bytes::from_static(b"a higher term"));
     let purged = Some((Index(40), Term(1)));
-    let entries = anew().remove(&A).expect("there").records;
+    let entries = anew().remove(&A).expect("exists").records;
     assert_eq!(seen(log, A), Seen { entries, purged, vote: vote.clone() });
     assert_eq!(seen(log, B), Seen { entries: Vec::new(), purged: None, vote });
     assert_eq!(log.committed(A), Some(Bytes::from_static(b"mark")));
 }
 
 #[test]
-fn what_is_readable_of_a_damaged_log_is_reported() {
+fn salvage_reports_readable_frames() {
     sim(async {
         let (disk, error) = damaged().await;
         let before = dump(&disk);
@@ -64,24 +64,24 @@ fn what_is_readable_of_a_damaged_log_is_reported() {
         };
         assert_eq!(salvage.groups.get(&A), Some(&a));
         assert_eq!(salvage.groups[&B].votes, [Bytes::from_static(b"b's vote")]);
-        assert!(salvage.damage.to_string().contains("damaged at byte"));
-        assert_eq!(dump(&disk), before, "looking changes nothing");
+        assert!(salvage.damage.to_string().contains("corrupt at byte"));
+        assert_eq!(dump(&disk), before, "inspection is read-only");
     });
 }
 
 #[test]
-fn a_log_written_anew_opens_goes_on_and_frees_the_damaged_one() {
+fn rewritten_log_opens_and_frees_corrupt_segments() {
     sim(async {
         let (disk, error) = damaged().await;
         let position = {
             let segment = disk.paths().len();
-            u64::try_from(segment).expect("small") << 32
+            u64::try_from(segment).expect("fits") << 32
         };
         rewrite(&look(&disk, error).await, &disk).await.expect("written");
         let disk = disk.crash();
         let log = open(&disk).await;
         assert_anew(&log);
-        assert!(log.counts().position > position, "it does not go back");
+        assert!(log.counts().position > position, "the position never decreases");
         for index in 211..=600 {
             append(&log, A, record(index, 4, BODY)).await;
         }
@@ -97,7 +97,7 @@ fn a_log_written_anew_opens_goes_on_and_frees_the_damaged_one() {
 }
 
 #[test]
-fn a_crash_at_any_sync_of_a_rewrite_leaves_the_damaged_log_or_the_new_one() {
+fn rewrite_is_atomic_under_crash_at_any_sync() {
     sim(async {
         let (mut refused, mut opened) = (0, 0);
         for syncs in 0..40 {
@@ -116,7 +116,7 @@ fn a_crash_at_any_sync_of_a_rewrite_leaves_the_damaged_log_or_the_new_one() {
                     Err(error) => {
                         assert!(rewritten.is_err(), "{error}");
                         let again = look(&disk, error).await;
-                        rewrite(&again, &disk).await.expect("it is tried again");
+                        rewrite(&again, &disk).await.expect("the retry succeeds");
                         assert_anew(&open(&disk.crash()).await);
                         refused += 1;
                     }
@@ -127,9 +127,9 @@ fn a_crash_at_any_sync_of_a_rewrite_leaves_the_damaged_log_or_the_new_one() {
     });
 }
 
-/// Folder syncs do not count in the disk's faults, so a death between two renames is made by hand.
+/// The disk cannot fail a directory sync, so this test fakes a crash between two renames.
 #[test]
-fn segments_that_moved_before_the_first_are_not_yet_a_log() {
+fn partly_moved_rewrite_does_not_open() {
     sim(async {
         let (disk, error) = damaged().await;
         let newest =
@@ -145,22 +145,22 @@ fn segments_that_moved_before_the_first_are_not_yet_a_log() {
         for missing in 1..added.len() {
             let half = done.fork();
             for path in &added[..missing] {
-                half.remove(path).await.expect("there");
+                half.remove(path).await.expect("exists");
             }
             let error = refusal(&half).await;
             assert!(
                 matches!(&error, OpenError::Missing { file } if added[..missing].contains(file)),
                 "{error}"
             );
-            rewrite(&look(&half, error).await, &half).await.expect("it is tried again");
+            rewrite(&look(&half, error).await, &half).await.expect("the retry succeeds");
             assert_anew(&open(&half.crash()).await);
         }
-        assert!(added[0] > newest, "behind all that ever was");
+        assert!(added[0] > newest, "new segments have higher numbers");
     });
 }
 
 #[test]
-fn what_is_no_log_is_not_written_and_what_is_no_damage_is_not_repaired() {
+fn salvage_rejects_invalid_contents_and_other_errors() {
     sim(async {
         let (disk, error) = damaged().await;
         let salvage = look(&disk, error).await;
@@ -172,7 +172,7 @@ fn what_is_no_log_is_not_written_and_what_is_no_damage_is_not_repaired() {
         };
         let zeroth = Anew { records: vec![record(0, 1, "x")], ..Anew::default() };
         let large = Anew { records: vec![record(1, 1, &"x".repeat(5_000))], ..Anew::default() };
-        // A log may begin anywhere where nothing was cut.
+        // A log without a purge mark may start at any positive index.
         let wrong =
             [(gap, "entry 7"), (behind, "entry 9"), (zeroth, "entry 0"), (large, "holds at most")];
         for (wrong, why) in wrong {

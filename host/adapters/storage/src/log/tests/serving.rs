@@ -1,23 +1,23 @@
-//! An open log: what readers see, what is refused, how many syncs it takes.
+//! Tests of an open log: visibility to readers, rejected operations and group commit.
 
 use openraft_rt_tokio::TokioRuntime;
 
 use super::*;
 
-/// The whole life of a small log on any runtime.
+/// Writes, crashes and recovers a small log on any runtime.
 async fn round_trip<RT: AsyncRuntime>() {
     let disk = MemoryDisk::new();
     let none = Faults::none();
     let (log, recovered) = open_with::<RT>(&disk, 4096, &none).await.expect("opens");
     assert_eq!(recovered, Recovered::default());
     let records: Vec<_> = (1..=5).map(|index| record(index, 1, "body")).collect();
-    log.append(A, records.clone(), drop).expect("taken");
-    assert_eq!(log.read(A, Index(2)..Index(4)), records[1..3], "seen before it is durable");
+    log.append(A, records.clone(), drop).expect("accepted");
+    assert_eq!(log.read(A, Index(2)..Index(4)), records[1..3], "visible before it is durable");
     assert_eq!((log.last(A), log.last(B)), (Some((Index(5), Term(1))), None));
-    log.save_vote(B, Bytes::from_static(b"for b"), drop).expect("taken");
-    log.truncate_after(A, Index(3), drop).expect("taken");
-    log.append(A, vec![record(4, 2, "instead")], drop).expect("taken");
-    log.save_committed(A, Bytes::from_static(b"3")).expect("taken");
+    log.save_vote(B, Bytes::from_static(b"for b"), drop).expect("accepted");
+    log.truncate_after(A, Index(3), drop).expect("accepted");
+    log.append(A, vec![record(4, 2, "instead")], drop).expect("accepted");
+    log.save_committed(A, Bytes::from_static(b"3")).expect("accepted");
     told::<RT>(|done| log.purge_upto(A, Index(1), Term(1), done)).await.expect("durable");
     let before = (seen(&log, A), seen(&log, B));
     assert_eq!(before.0.purged, Some((Index(1), Term(1))));
@@ -42,34 +42,34 @@ async fn round_trip<RT: AsyncRuntime>() {
 }
 
 #[test]
-fn a_log_comes_back_as_it_was_on_the_seeded_runtime() {
+fn log_round_trips_on_deterministic_runtime() {
     sim(round_trip::<SimRuntime>());
 }
 
 #[test]
-fn a_log_comes_back_as_it_was_on_tokio() {
+fn log_round_trips_on_tokio() {
     TokioRuntime::run(round_trip::<TokioRuntime>());
 }
 
 #[test]
-fn many_appends_at_once_cost_one_sync() {
+fn queued_appends_share_one_sync() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
         append(&log, A, record(1, 1, "first")).await;
         let before = disk.syncs();
         for index in 2..=15 {
-            log.append(A, vec![record(index, 1, "in a batch")], drop).expect("taken");
+            log.append(A, vec![record(index, 1, "in a batch")], drop).expect("accepted");
         }
         append(&log, A, record(16, 1, "last")).await;
         assert_eq!(disk.syncs() - before, 1, "fifteen appends");
         append(&log, A, record(17, 1, "alone")).await;
-        assert_eq!(disk.syncs() - before, 2, "an append on an idle log waits for nobody");
+        assert_eq!(disk.syncs() - before, 2, "a lone append is synced immediately");
     });
 }
 
 #[test]
-fn tasks_that_append_at_once_share_syncs() {
+fn concurrent_tasks_share_syncs() {
     const TASKS: u32 = 400;
     const ROUNDS: u64 = 5;
     sim(async {
@@ -106,19 +106,20 @@ fn completions_come_in_order() {
         let order = Arc::new(Mutex::new(Vec::new()));
         for index in 1..=9 {
             let order = Arc::clone(&order);
-            let done = move |_| order.lock().expect("sound").push(index);
-            log.append(A, vec![record(index, 1, "x")], done).expect("taken");
+            let done = move |_| order.lock().expect("not poisoned").push(index);
+            log.append(A, vec![record(index, 1, "x")], done).expect("accepted");
         }
         vote(&log, B, "last").await;
-        assert_eq!(*order.lock().expect("sound"), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
+        assert_eq!(*order.lock().expect("not poisoned"), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
     });
 }
 
 #[test]
-fn what_does_not_follow_is_refused_and_changes_nothing() {
+fn out_of_order_operations_are_rejected() {
     sim(async {
         let log = open(&MemoryDisk::new()).await;
-        log.append(A, (5..=9).map(|index| record(index, 1, "x")).collect(), drop).expect("taken");
+        log.append(A, (5..=9).map(|index| record(index, 1, "x")).collect(), drop)
+            .expect("accepted");
         let before = seen(&log, A);
         for wrong in [
             vec![record(9, 2, "again")],
@@ -130,15 +131,15 @@ fn what_does_not_follow_is_refused_and_changes_nothing() {
         }
         assert!(log.append(B, vec![record(0, 1, "no such index")], drop).is_err());
         assert_eq!(seen(&log, A), before);
-        log.purge_upto(A, Index(7), Term(1), drop).expect("taken");
+        log.purge_upto(A, Index(7), Term(1), drop).expect("accepted");
         let refused = log.truncate_after(A, Index(6), drop);
-        assert!(matches!(refused, Err(SubmitError::OutOfOrder { .. })), "it was purged");
+        assert!(matches!(refused, Err(SubmitError::OutOfOrder { .. })), "the index was purged");
         assert_eq!(indices(&log, A), [8, 9]);
     });
 }
 
 #[test]
-fn a_body_that_no_segment_holds_is_refused_and_the_largest_is_kept() {
+fn body_size_is_limited_by_segment_size() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
@@ -156,7 +157,7 @@ fn a_body_that_no_segment_holds_is_refused_and_the_largest_is_kept() {
 }
 
 #[test]
-fn a_full_queue_says_busy_and_room_comes_back() {
+fn full_queue_returns_busy_until_drained() {
     sim(async {
         let disk = MemoryDisk::new();
         let opened = open_with::<SimRuntime>(&disk, 16 << 20, &Faults::none()).await;
@@ -171,28 +172,28 @@ fn a_full_queue_says_busy_and_room_comes_back() {
         }
         let refused = log.append(A, big(17), drop);
         assert!(matches!(refused, Err(SubmitError::Busy { queued: 16, .. })), "{refused:?}");
-        assert_eq!(log.last(A), Some((Index(16), Term(1))), "a refused append is not seen");
-        log.save_vote(A, Bytes::from_static(b"v"), drop).expect("a vote is never held up");
+        assert_eq!(log.last(A), Some((Index(16), Term(1))), "a rejected append is invisible");
+        log.save_vote(A, Bytes::from_static(b"v"), drop).expect("votes bypass the append limit");
         log.room(&big(17)).await;
-        log.append(A, big(17), drop).expect("there is room");
+        log.append(A, big(17), drop).expect("enough space");
     });
 }
 
 #[test]
-fn a_failed_sync_is_final_and_told_to_all() {
+fn failed_sync_is_fatal() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
         append(&log, A, record(1, 1, "durable")).await;
         disk.fail_syncs_after(0);
         let first = told::<SimRuntime>(|done| log.append(A, vec![record(2, 1, "lost")], done));
-        let failed = first.await.expect_err("told so");
+        let failed = first.await.expect_err("the sync fails");
         let LogError::Disk(error) = &*failed;
         assert_eq!(
             (error.act, error.file.as_str()),
             ("write and sync", "log/00000000000000000001.wal")
         );
-        // The disk would sync again. The log must not believe it.
+        // The disk would now accept a sync, but the log must stay failed.
         disk.fail_syncs_after(100);
         let later = log.append(A, vec![record(3, 1, "too late")], drop);
         assert!(matches!(later, Err(SubmitError::Failed(_))));
@@ -207,7 +208,7 @@ fn a_failed_sync_is_final_and_told_to_all() {
 }
 
 #[test]
-fn operations_behind_a_failed_batch_are_told_too() {
+fn operations_after_failed_batch_also_fail() {
     sim(async {
         let disk = MemoryDisk::new();
         let opened = open_with::<SimRuntime>(&disk, 16 << 20, &Faults::none()).await;
@@ -217,20 +218,20 @@ fn operations_behind_a_failed_batch_are_told_too() {
         for index in 1..=3 {
             let results = Arc::clone(&results);
             let done = move |result: Result<(), _>| {
-                results.lock().expect("sound").push(result.is_err());
+                results.lock().expect("not poisoned").push(result.is_err());
             };
             // Each is a batch of its own.
             let payload = Bytes::from(vec![0; 5 << 20]);
             let big = Record { index: Index(index), term: Term(1), payload };
-            log.append(A, vec![big], done).expect("taken");
+            log.append(A, vec![big], done).expect("accepted");
         }
         assert!(log.close().await.is_err());
-        assert_eq!(*results.lock().expect("sound"), [true; 3]);
+        assert_eq!(*results.lock().expect("not poisoned"), [true; 3]);
     });
 }
 
 #[test]
-fn a_committed_mark_is_never_ahead_of_its_entries() {
+fn committed_mark_is_never_ahead_of_entries() {
     sim(async {
         let disk = MemoryDisk::new();
         let opened = open_with::<SimRuntime>(&disk, 16 << 20, &Faults::none()).await;
@@ -238,9 +239,9 @@ fn a_committed_mark_is_never_ahead_of_its_entries() {
         for index in 1..=2 {
             let payload = Bytes::from(vec![0; 5 << 20]);
             let a_batch_of_its_own = Record { index: Index(index), term: Term(1), payload };
-            log.append(A, vec![a_batch_of_its_own], drop).expect("taken");
+            log.append(A, vec![a_batch_of_its_own], drop).expect("accepted");
         }
-        log.save_committed(A, Bytes::from_static(b"2")).expect("taken");
+        log.save_committed(A, Bytes::from_static(b"2")).expect("accepted");
         disk.fail_syncs_after(1);
         assert!(log.close().await.is_err());
         let opened = open_with::<SimRuntime>(&disk.crash(), 16 << 20, &Faults::none()).await;
@@ -250,11 +251,11 @@ fn a_committed_mark_is_never_ahead_of_its_entries() {
 }
 
 #[test]
-fn a_log_whose_writer_is_gone_takes_nothing() {
+fn log_rejects_operations_after_writer_panics() {
     sim(async {
         let log = open(&MemoryDisk::new()).await;
-        let caller_with_a_bug = |_| panic!("planted");
-        log.append(A, vec![record(1, 1, "x")], caller_with_a_bug).expect("taken");
+        let caller_with_a_bug = |_| panic!("injected panic");
+        log.append(A, vec![record(1, 1, "x")], caller_with_a_bug).expect("accepted");
         log.room(&[]).await;
         SimRuntime::sleep(std::time::Duration::from_millis(1)).await;
         assert!(matches!(log.append(A, vec![record(2, 1, "x")], drop), Err(SubmitError::Closed)));
@@ -262,59 +263,59 @@ fn a_log_whose_writer_is_gone_takes_nothing() {
 }
 
 #[test]
-fn a_closed_log_is_whole_and_takes_nothing_more() {
+fn close_flushes_and_rejects_later_operations() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
-        log.append(A, vec![record(1, 1, "x")], drop).expect("taken");
-        log.save_committed(A, Bytes::from_static(b"lazy")).expect("taken");
+        log.append(A, vec![record(1, 1, "x")], drop).expect("accepted");
+        log.save_committed(A, Bytes::from_static(b"lazy")).expect("accepted");
         log.close().await.expect("closed");
         assert!(matches!(log.append(A, vec![record(2, 1, "x")], drop), Err(SubmitError::Closed)));
         assert!(matches!(log.save_committed(A, Bytes::new()), Err(SubmitError::Closed)));
-        log.close().await.expect("closing twice is closing once");
+        log.close().await.expect("close is idempotent");
         let disk = disk.crash();
         let opened = open_with::<SimRuntime>(&disk, 4096, &Faults::none()).await;
         let (log, recovered) = opened.expect("opens");
-        assert!(recovered.sealed, "it was closed");
+        assert!(recovered.sealed, "closed cleanly");
         assert_eq!(indices(&log, A), [1]);
         assert_eq!(log.committed(A), Some(Bytes::from_static(b"lazy")));
         append(&log, A, record(2, 1, "y")).await;
         let opened = open_with::<SimRuntime>(&disk.crash(), 4096, &Faults::none()).await;
-        assert!(!opened.expect("opens").1.sealed, "it was written to and not closed");
+        assert!(!opened.expect("opens").1.sealed, "written to after the close");
     });
 }
 
 #[test]
-fn what_was_taken_is_written_when_the_last_handle_goes() {
+fn accepted_operations_are_written_after_last_handle_drops() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
         let waits = {
             let (tell, waits) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
             let done = move |result| drop(openraft_rt::OneshotSender::send(tell, result));
-            log.append(A, vec![record(1, 1, "x")], done).expect("taken");
+            log.append(A, vec![record(1, 1, "x")], done).expect("accepted");
             waits
         };
         drop(log);
-        let result: Result<(), Arc<LogError>> = waits.await.expect("told");
+        let result: Result<(), Arc<LogError>> = waits.await.expect("completed");
         result.expect("durable");
         assert_eq!(indices(&open(&disk.crash()).await, A), [1]);
     });
 }
 
 #[test]
-fn equal_seeds_leave_equal_bytes() {
+fn same_seed_writes_same_bytes() {
     let run = || {
         SimRuntime::with_seed(99).block_on(async {
             let disk = MemoryDisk::new();
             let log = open(&disk).await;
             for index in 1..=200 {
-                log.append(A, vec![record(index, 1, "some content")], drop).expect("taken");
+                log.append(A, vec![record(index, 1, "some content")], drop).expect("accepted");
                 if index % 7 == 0 {
                     vote(&log, B, "again").await;
                 }
                 if index % 50 == 0 {
-                    log.purge_upto(A, Index(index - 10), Term(1), drop).expect("taken");
+                    log.purge_upto(A, Index(index - 10), Term(1), drop).expect("accepted");
                 }
             }
             log.close().await.expect("closed");

@@ -1,5 +1,4 @@
-//! Whoever looks at a directory that no node has open is told what a start would find,
-//! and what lies in each file.
+//! Tests that offline inspection reports each file's contents and the result of recovery.
 
 use super::*;
 
@@ -9,11 +8,11 @@ const BODY: &str = "an entry that leaves no byte of a segment over when thirty-s
 async fn survey(disk: &MemoryDisk) -> LogSurvey {
     let before = dump(disk);
     let survey = LogSurvey::take(disk, &options(4096)).await.expect("readable");
-    assert_eq!(dump(disk), before, "looking changes nothing");
+    assert_eq!(dump(disk), before, "inspection is read-only");
     survey
 }
 
-/// A log with entries 1 to 100 of one group, each written by itself, after power loss.
+/// Returns a disk after separate writes of entries 1 to 100 and a power loss.
 async fn hundred() -> MemoryDisk {
     let disk = MemoryDisk::new();
     let log = open(&disk).await;
@@ -28,7 +27,7 @@ fn entries(count: u64, first: u64, last: u64) -> BTreeMap<GroupId, (u64, Index, 
 }
 
 #[test]
-fn a_survey_names_what_lies_in_each_segment() {
+fn inspect_reports_segment_contents() {
     sim(async {
         let disk = hundred().await;
         let found = survey(&disk).await;
@@ -68,22 +67,22 @@ fn a_survey_names_what_lies_in_each_segment() {
 }
 
 #[test]
-fn a_survey_tells_what_a_start_will_find() {
+fn inspect_predicts_recovery() {
     sim(async {
         let disk = hundred().await;
         let log = open(&disk).await;
         vote(&log, B, "for b").await;
-        log.save_committed(A, Bytes::from_static(b"100")).expect("taken");
+        log.save_committed(A, Bytes::from_static(b"100")).expect("accepted");
         // Three entries in one write, of which the first did not reach the disk.
         let position = log.counts().position;
         let three = (101..=103).map(|index| record(index, 1, BODY)).collect();
         told::<SimRuntime>(|done| log.append(A, three, done)).await.expect("durable");
         let disk = disk.crash();
         let (segment, end) = (position >> 32, usize::try_from(position & 0xffff_ffff));
-        let end = end.expect("small");
+        let end = end.expect("fits");
         assert!(disk.tamper(&super::segments::path_of(segment), |bytes| bytes[end] = 0));
 
-        let told = survey(&disk).await.recovered.expect("it opens");
+        let told = survey(&disk).await.recovered.expect("recoverable");
         let (_log, found) =
             open_with::<SimRuntime>(&disk, 4096, &Faults::none()).await.expect("opens");
         assert_eq!(told, found);
@@ -91,12 +90,12 @@ fn a_survey_tells_what_a_start_will_find() {
         assert_eq!(found.groups[&A].last, Some((Index(100), Term(1))));
         let (_log, again) =
             open_with::<SimRuntime>(&disk, 4096, &Faults::none()).await.expect("opens");
-        assert_eq!(again.torn_bytes, 0, "it was erased");
+        assert_eq!(again.torn_bytes, 0, "the torn tail was erased");
     });
 }
 
 #[test]
-fn a_survey_of_a_damaged_log_says_why_a_start_refuses_and_what_is_readable() {
+fn inspect_reports_corruption_and_readable_entries() {
     sim(async {
         let disk = hundred().await;
         disk.tamper(&super::segments::path_of(2), |bytes| bytes[64 + 112 + 50] ^= 1);
@@ -105,6 +104,6 @@ fn a_survey_of_a_damaged_log_says_why_a_start_refuses_and_what_is_readable() {
         let readable: Vec<_> =
             found.segments.iter().map(|segment| segment.entries.clone()).collect();
         assert_eq!(readable, [entries(36, 1, 36), entries(1, 37, 37), entries(28, 73, 100)]);
-        assert!(found.records(A).is_empty(), "nothing of it is trusted");
+        assert!(found.records(A).is_empty(), "a corrupt log yields no records");
     });
 }
