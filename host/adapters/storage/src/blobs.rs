@@ -15,8 +15,8 @@ use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, DiskFile};
 use sha2::{Digest as _, Sha256};
 
+use crate::atomic_file::{PIECE_BYTES, make_dir, open_if_there, write_whole};
 use crate::disk_error::{DiskError, failed};
-use crate::durable::{PIECE_BYTES, make_dir, open_if_there, write_whole};
 
 const DIR: &str = "blobs";
 const TEMPORARY: &str = "blobs/tmp";

@@ -13,8 +13,8 @@ use std::fmt;
 use quorate_types::{Disk, DiskFile, Era, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::atomic_file::{checked, open_if_there, with_checksum, write_whole};
 use crate::disk_error::{DiskError, failed};
-use crate::durable::{checked, open_if_there, with_checksum, write_whole};
 
 /// The data directory format version that this binary reads and writes.
 pub const FORMAT: u32 = 2;

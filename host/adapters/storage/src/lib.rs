@@ -10,39 +10,39 @@
 
 #![forbid(unsafe_code)]
 
+mod atomic_file;
 mod backup;
-mod beneath;
 mod blobs;
+mod boot_counter;
 mod data_dir;
-mod directories;
 mod disk_error;
-mod disowned;
-mod durable;
-mod kept_members;
-mod life;
 mod log;
+mod member_cache;
 mod memory_disk;
 mod record;
+mod rejected_generations;
 mod snapshots;
+mod subdir;
 #[cfg(test)]
 mod tests;
+mod voter_directories;
 
+pub use atomic_file::{open_if_there, write_whole};
 pub use backup::{
     BACKUP_FORMAT, BackupError, BackupGroup, BackupHead, BackupItem, BackupReader, BackupTotals,
     BackupWriter,
 };
 pub use blobs::{BlobError, Blobs};
+pub use boot_counter::{LifeError, begin_life, lives};
 pub use data_dir::{DataDir, DataDirError, DirectoryId, FORMAT, Identity, JOIN_ANEW, join_anew};
-pub use directories::{Directories, DirectoriesError, Life, Verdict};
 pub use disk_error::{DiskError, is_full};
-pub use disowned::{disown_era, disowned_eras};
-pub use durable::{open_if_there, write_whole};
-pub use kept_members::{keep_members, kept_members};
-pub use life::{LifeError, begin_life, lives};
 pub use log::{
     Anew, Log, LogCounts, LogError, LogOptions, LogSurvey, OnDone, OpenError, Recovered,
     RecoveredGroup, Remains, RewriteError, Salvage, SegmentState, SegmentSurvey, SubmitError,
 };
+pub use member_cache::{keep_members, kept_members};
 pub use memory_disk::{MemoryDisk, MemoryFile};
 pub use record::Record;
+pub use rejected_generations::{disown_era, disowned_eras};
 pub use snapshots::{DamagedSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, Snapshots};
+pub use voter_directories::{Directories, DirectoriesError, Life, Verdict};

@@ -16,15 +16,15 @@
 mod counters;
 mod error;
 mod frame;
-mod pen;
+mod group_state;
+mod inspect;
 mod queue;
 mod recover;
 mod replay;
 mod salvage;
+mod segment_writer;
 mod segments;
 mod space;
-mod survey;
-mod tail;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -43,13 +43,13 @@ use crate::data_dir::DirectoryId;
 use crate::record::Record;
 pub use counters::LogCounts;
 pub use error::{LogError, OpenError, SubmitError};
-use pen::{Pen, body_bytes_max};
+use group_state::Tail;
+pub use inspect::{LogSurvey, SegmentState, SegmentSurvey};
 use queue::{Act, Done, Shared};
 pub use salvage::{Anew, Remains, RewriteError, Salvage};
+use segment_writer::{Pen, body_bytes_max};
 use segments::Segments;
 use space::Space;
-pub use survey::{LogSurvey, SegmentState, SegmentSurvey};
-use tail::Tail;
 use writer::{Live, Writer};
 
 /// Minimum segment size in bytes: a few small records, for tests of segment rolling.
@@ -145,7 +145,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
     ) -> Result<(Self, Recovered), OpenError> {
         let limit = body_bytes_max(options.segment_bytes);
         if options.segment_bytes < SEGMENT_BYTES_MIN {
-            let (got, least) = (options.segment_bytes, pen::wide(SEGMENT_BYTES_MIN));
+            let (got, least) = (options.segment_bytes, segment_writer::wide(SEGMENT_BYTES_MIN));
             return Err(OpenError::SegmentBytes { got, least });
         }
         let mut found = recover::recover(&disk, &options, faults).await?;
@@ -330,7 +330,7 @@ fn check_fits(live: &Live, options: &LogOptions) -> Result<(), OpenError> {
     let largest = live.values().map(Tail::largest_body).max().unwrap_or(0);
     let limit = body_bytes_max(options.segment_bytes);
     if largest > limit {
-        let least = largest + pen::wide(options.segment_bytes) - limit;
+        let least = largest + segment_writer::wide(options.segment_bytes) - limit;
         return Err(OpenError::SegmentBytes { got: options.segment_bytes, least });
     }
     Ok(())

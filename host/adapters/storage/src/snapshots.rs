@@ -29,9 +29,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 use quorate_types::{Disk, DiskFile, GroupId, Index, Term};
 
+use crate::atomic_file::{make_dir, open_if_there, write_whole};
 use crate::data_dir::JOIN_ANEW;
 use crate::disk_error::{DiskError, failed};
-use crate::durable::{make_dir, open_if_there, write_whole};
 use crate::record::Record;
 
 const DIR: &str = "snapshots";

@@ -3,7 +3,7 @@
 
 mod backups;
 mod crashes;
-mod kept;
+mod formats;
 
 use openraft_rt::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;

@@ -24,14 +24,14 @@ use quorate_types::time::micros;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, PolicyEpoch, Refusal, Time, Wanted};
 
-use crate::arms::Arms;
 use crate::endpoints::Candidate;
-use crate::memory::{Learnt, Memory};
+use crate::policy_loader::{PolicyRef, PolicySource};
+use crate::policy_state::{Learnt, Memory};
 use crate::pool::{Decided, Pool};
 use crate::pools::{PoolId, Pools};
 use crate::recorder::Recorder;
 use crate::registry::Registry;
-use crate::source::{PolicyRef, PolicySource};
+use crate::version_stats::Arms;
 use crate::versions::Versions;
 
 mod routing;

@@ -13,27 +13,27 @@
 
 #![forbid(unsafe_code)]
 
-pub mod arms;
 pub mod calls;
+pub mod canary_analysis;
 pub mod endpoints;
-mod memory;
+pub mod policy_loader;
+mod policy_state;
 pub mod pool;
 pub mod pools;
 pub mod recorder;
 pub mod registry;
 pub mod router;
-pub mod source;
-pub mod verdict;
+pub mod version_stats;
 pub mod versions;
 
-pub use arms::{Arms, Toll};
 pub use calls::{CallEffect, Calls, Delivery};
+pub use canary_analysis::{is_judged, verdict};
 pub use endpoints::{Candidate, Endpoint, Endpoints, SlotTable};
+pub use policy_loader::{Guarded, NativeSource, PolicyRef, PolicySource};
 pub use pool::{Choice, Decided, Pool, Said};
 pub use pools::{POOLS_MAX, PoolId, Pools};
 pub use recorder::Recorder;
 pub use registry::{Entry, Registry};
 pub use router::{Pick, Router};
-pub use source::{Guarded, NativeSource, PolicyRef, PolicySource};
-pub use verdict::{is_judged, verdict};
+pub use version_stats::{Arms, Toll};
 pub use versions::{Beside, CONTROL_PPM, Versions};

@@ -10,9 +10,9 @@ use quorate_policy::{Outcome, Slot, Snapshot};
 use quorate_types::{AgentId, LoadReading, PolicyEpoch};
 
 use crate::endpoints::{Candidate, Endpoints, SlotTable};
-use crate::memory::Learnt;
+use crate::policy_loader::{Guarded, PolicyRef};
+use crate::policy_state::Learnt;
 use crate::router::{Pick, Router};
-use crate::source::{Guarded, PolicyRef};
 use crate::versions::{Versions, is_within};
 
 /// A token that identifies a choice, for closing it.

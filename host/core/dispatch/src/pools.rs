@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate_policy::Snapshot;
 use quorate_types::{Time, Wanted};
 
+use crate::policy_loader::{Guarded, PolicyRef};
 use crate::pool::Pool;
-use crate::source::{Guarded, PolicyRef};
 use crate::versions::Versions;
 
 /// Limit of open pools. Each holds one component instance, or two during a rollout. A node has 128
@@ -178,7 +178,7 @@ mod tests {
     use quorate_types::{CapabilitySet, PolicyEpoch};
 
     use super::*;
-    use crate::source::{NativeSource, PolicySource as _};
+    use crate::policy_loader::{NativeSource, PolicySource as _};
 
     #[test]
     fn pools_switch_version_on_use_or_one_at_a_time() {

@@ -168,7 +168,7 @@ impl Record {
 mod tests {
     use super::*;
     use crate::endpoints::Candidate;
-    use crate::source::{NativeSource, PolicyRef, PolicySource as _};
+    use crate::policy_loader::{NativeSource, PolicyRef, PolicySource as _};
 
     fn pool() -> Pool {
         let versions = PolicyRef { name: "round-robin".to_owned(), ..PolicyRef::default() }.into();

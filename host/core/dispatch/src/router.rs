@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::endpoints::Endpoints;
-use crate::source::Guarded;
+use crate::policy_loader::Guarded;
 use quorate_policy::{Descriptor, Feature, Observation, Outcome, Slot, Snapshot};
 
 /// One pick from a policy.

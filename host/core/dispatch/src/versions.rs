@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use quorate_types::rollout::WHOLE_PPM;
 
-use crate::source::PolicyRef;
+use crate::policy_loader::PolicyRef;
 
 /// The share of calls, in parts per million, that the previous version keeps as a control group. A
 /// comparison is fair only if both versions route calls at the same time.

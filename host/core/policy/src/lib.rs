@@ -8,22 +8,10 @@
 #![forbid(unsafe_code)]
 
 pub mod balancer;
-pub mod bandit;
-pub mod bounded_hash;
-mod choices;
+pub mod builtin;
+mod endpoint_table;
 pub mod failure;
-pub mod least_connections;
-pub mod least_used;
-pub mod load_aware;
 pub mod native;
-pub mod peak_ewma;
-pub mod prequal;
-pub mod q_learning;
-mod reward;
-pub mod round_robin;
-mod seats;
-pub mod softmax;
-pub mod weighted;
 
 pub use balancer::{Balancer, Descriptor, Fault, Feature, Observation, Outcome, Slot, Snapshot};
 pub use native::{by_name, open};

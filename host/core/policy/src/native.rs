@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use crate::balancer::{Balancer, Fault, Snapshot};
-use crate::bandit::{self, Bandit};
-use crate::bounded_hash::{self, BoundedHash};
-use crate::least_connections::{self, LeastConnections};
-use crate::least_used::{self, LeastUsed};
-use crate::load_aware::{self, LoadAware};
-use crate::peak_ewma::{self, PeakEwma};
-use crate::prequal::{self, Prequal};
-use crate::q_learning::{self, QLearning};
-use crate::round_robin::{self, RoundRobin};
-use crate::seats::invalid;
-use crate::softmax::{self, Softmax};
-use crate::weighted::{self, Weighted};
+use crate::builtin::bandit::{self, Bandit};
+use crate::builtin::bounded_hash::{self, BoundedHash};
+use crate::builtin::least_connections::{self, LeastConnections};
+use crate::builtin::least_used::{self, LeastUsed};
+use crate::builtin::load_aware::{self, LoadAware};
+use crate::builtin::peak_ewma::{self, PeakEwma};
+use crate::builtin::prequal::{self, Prequal};
+use crate::builtin::q_learning::{self, QLearning};
+use crate::builtin::round_robin::{self, RoundRobin};
+use crate::builtin::softmax::{self, Softmax};
+use crate::builtin::weighted::{self, Weighted};
+use crate::endpoint_table::invalid;
 
 /// The built-in policies; each is also a component of the same name.
 pub const NAMES: [&str; 11] = [

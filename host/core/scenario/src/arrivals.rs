@@ -3,7 +3,7 @@
 use quorate_types::Time;
 use quorate_types::rng::Rng;
 
-use crate::draw::{exponential, heavy_tailed, within};
+use crate::distributions::{exponential, heavy_tailed, within};
 use crate::scenario::{Conditions, Work};
 
 /// Number of calling nodes, as in a small cluster. Each runs its own policy instance.

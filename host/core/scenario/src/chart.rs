@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use crate::contest::{Comparison, Standing};
+use crate::comparison::{Comparison, Standing};
 use crate::figures::{Figures, latency, share};
 
 /// A chart with one panel per comparison. `to_string` returns the SVG file.
@@ -251,7 +251,7 @@ fn escaped(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::contest::Entrant;
+    use crate::comparison::Entrant;
     use crate::scenario::{Scenario, Setup};
 
     fn comparison(scenario: Scenario) -> Comparison {

@@ -10,7 +10,7 @@ use quorate_types::{LoadReading, Time};
 
 use crate::arrivals::{Arrival, Arrivals, CALLERS};
 use crate::caller::Caller;
-use crate::draw::within;
+use crate::distributions::within;
 use crate::endpoint::{Brought, Endpoint};
 use crate::figures::Record;
 use crate::scenario::{Conditions, Trouble};

@@ -18,8 +18,8 @@
 mod arrivals;
 mod caller;
 pub mod chart;
-pub mod contest;
-mod draw;
+pub mod comparison;
+mod distributions;
 mod endpoint;
 mod engine;
 pub mod figures;
@@ -29,7 +29,7 @@ pub mod scenario;
 mod tests;
 
 pub use chart::Chart;
-pub use contest::{Comparison, Entrant, Standing};
+pub use comparison::{Comparison, Entrant, Standing};
 pub use engine::RunError;
 pub use figures::{Figures, Spread};
 pub use replay::{Replay, ReplayError, Took};

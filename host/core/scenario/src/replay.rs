@@ -13,7 +13,7 @@ use quorate_types::replay::{How, Recorded, Seen, Work};
 use serde::Serialize;
 
 use crate::caller::value;
-use crate::contest::Entrant;
+use crate::comparison::Entrant;
 
 /// An error that ended a replay.
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,7 @@ use quorate_policy::{
 use quorate_types::rng::Rng;
 
 use crate::arrivals::{Arrivals, WORK_US};
-use crate::contest::{Comparison, Entrant};
+use crate::comparison::{Comparison, Entrant};
 use crate::engine::{RunError, run};
 use crate::figures::Record;
 use crate::scenario::{Conditions, Scenario, Setup};

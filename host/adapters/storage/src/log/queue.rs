@@ -10,8 +10,8 @@ use quorate_types::{GroupId, Index, Term};
 
 use super::counters::Counters;
 use super::frame::framed_bytes;
+use super::group_state::Tail;
 use super::space::Space;
-use super::tail::Tail;
 use super::{LogError, SubmitError};
 use crate::record::Record;
 

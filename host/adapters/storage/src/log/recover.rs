@@ -14,8 +14,8 @@ use quorate_types::{Disk, DiskFile, Faults, Open};
 use super::frame::{
     ALIGN, FORMAT, Frame, Framing, Kind, NoFrame, SEGMENT_FRAME_BYTES, SegmentBody, format_of,
 };
-use super::pen::{narrow, wide};
 use super::replay::Replay;
+use super::segment_writer::{narrow, wide};
 use super::segments::{Active, DIR, NEW, SPARE, is_usable, number_of, path_of};
 use super::writer::Live;
 use super::{LogOptions, OpenError};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_types::{GroupId, Index, Term};
 
 use super::frame::{Frame, Framing, Kind};
-use super::tail::Tail;
+use super::group_state::Tail;
 use super::writer::Live;
 use super::{LogOptions, OpenError};
 use crate::record::Record;

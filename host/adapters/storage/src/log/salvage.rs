@@ -38,13 +38,13 @@ use openraft_rt::AsyncRuntime;
 use quorate_types::{Disk, GroupId, Index, Open, Term};
 
 use super::frame::{Framing, Head, Kind};
-use super::pen::{Pen, body_bytes_max};
+use super::segment_writer::{Pen, body_bytes_max};
 use super::segments::{DIR, Segments, number_of, path_of};
 use super::space::Space;
 use super::{LogOptions, OpenError, SubmitError};
-use crate::beneath::Beneath;
 use crate::disk_error::{DiskError, failed};
 use crate::record::Record;
+use crate::subdir::Beneath;
 
 /// The scratch directory for the new log.
 const REPAIR: &str = "repair";

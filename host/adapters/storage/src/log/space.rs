@@ -9,7 +9,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::pen::wide;
+use super::segment_writer::wide;
 
 /// Interval between attempts to allocate the spare.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(1);

@@ -3,13 +3,13 @@
 
 mod faults;
 mod full;
+mod inspect;
 mod misplaced;
 mod model;
 mod recovery;
 mod recycling;
 mod repair;
 mod serving;
-mod survey;
 
 use openraft_rt::Oneshot;
 use openraft_rt_sim::SimRuntime;

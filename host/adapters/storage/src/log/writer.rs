@@ -25,10 +25,10 @@ use quorate_types::{Disk, Faults, GroupId, Index};
 
 use super::LogError;
 use super::frame::{HEAD_BYTES, Head, Kind, SEGMENT_FRAME_BYTES, framed_bytes};
-use super::pen::{Pen, wide};
+use super::group_state::Tail;
 use super::queue::{Act, BATCH_BYTES_MAX, Next, Shared, Waiting};
+use super::segment_writer::{Pen, wide};
 use super::space::{RETRY_AFTER, Space};
-use super::tail::Tail;
 use crate::disk_error::DiskError;
 
 /// Segments allowed to be without live data before relocation starts: the active one, its

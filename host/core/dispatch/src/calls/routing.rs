@@ -8,7 +8,7 @@ use quorate_types::{AgentId, CallId, Digest, TraceId};
 
 use super::Call;
 use crate::endpoints::Candidate;
-use crate::memory::{Learnt, Memory};
+use crate::policy_state::{Learnt, Memory};
 use crate::pool::{Choice, Pool};
 use crate::pools::{PoolId, Pools};
 use crate::registry::Registry;

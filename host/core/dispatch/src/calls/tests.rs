@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use quorate_types::{CapabilitySet, Digest, LoadReading, TraceId};
 
 use super::*;
+use crate::policy_loader::{Guarded, NativeSource};
 use crate::pools::POOLS_MAX;
 use crate::registry::Entry;
-use crate::source::{Guarded, NativeSource};
 use crate::versions::is_within;
 
 const CALL: CallId = CallId(1);

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicI64;
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation};
 
 use super::*;
-use crate::source::{NativeSource, PolicySource as _};
+use crate::policy_loader::{NativeSource, PolicySource as _};
 use crate::versions::Beside;
 
 fn policy(name: &str, epoch: u64) -> PolicyRef {

@@ -7,7 +7,7 @@ use quorate_types::rng::Rng;
 
 use super::{Action, Cause, Failure, FailurePolicy, Heard, begin, small};
 use crate::balancer::{Fault, Snapshot};
-use crate::seats::wrong_length;
+use crate::endpoint_table::wrong_length;
 
 const SCHEMA: u32 = 0x4152_0001;
 const KEYS: [&str; 4] = ["pause-ms", "pause-max-ms", "failures-max", "eject-ms"];

@@ -2,7 +2,7 @@
 
 use quorate_types::{Digest, Wanted};
 
-use crate::memory::Memory;
+use crate::policy_state::Memory;
 
 /// The SHA-256 of the content, then the content.
 const FILE: &[u8] = include_bytes!("../../../../../../tests/fixtures/v1/policy-state");

@@ -6,8 +6,8 @@ use quorate_policy::Outcome;
 use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Arm;
 
+use crate::policy_loader::PolicyRef;
 use crate::pool::Choice;
-use crate::source::PolicyRef;
 use crate::versions::Versions;
 
 /// A version's statistics are halved when they reach this many calls.

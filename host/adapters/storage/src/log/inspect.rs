@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use quorate_types::{Disk, DiskFile, Faults, GroupId, Index, Open};
 
 use super::frame::{Framing, Kind, SegmentBody};
-use super::pen::narrow;
+use super::group_state::Tail;
 use super::recover::understand;
+use super::segment_writer::narrow;
 use super::segments::{DIR, number_of};
-use super::tail::Tail;
 use super::writer::Live;
 use super::{LogOptions, OpenError, Recovered, report};
 use crate::disk_error::{DiskError, failed};

@@ -8,8 +8,10 @@
 use quorate_types::rng::Rng;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Outcome, Slot, Snapshot};
+use crate::endpoint_table::{
+    Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length,
+};
 use crate::native::Config;
-use crate::seats::{Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length};
 
 /// The schema of the saved state: "PE", version 1.
 pub const STATE_SCHEMA: u32 = 0x5045_0001;

@@ -5,8 +5,8 @@
 use quorate_types::rng::Rng;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
+use crate::endpoint_table::{Row, Seats, counted, descriptor, invalid, wrong_length};
 use crate::native::Config;
-use crate::seats::{Row, Seats, counted, descriptor, invalid, wrong_length};
 
 /// The schema of the saved state, which is empty: "BH", version 1.
 pub const STATE_SCHEMA: u32 = 0x4248_0001;

@@ -5,8 +5,10 @@
 //! again. In-flight picks raise a slot's price and count as observations.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Outcome, Slot, Snapshot};
+use crate::endpoint_table::{
+    Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length,
+};
 use crate::native::Config;
-use crate::seats::{Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length};
 
 /// The schema of the saved state: "BA", version 1.
 pub const STATE_SCHEMA: u32 = 0x4241_0001;

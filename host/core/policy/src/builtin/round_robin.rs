@@ -2,7 +2,7 @@
 //! previous pick, wrapping around to the lowest.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::seats::{Seats, counted, descriptor, wrong_length};
+use crate::endpoint_table::{Seats, counted, descriptor, wrong_length};
 
 /// The schema of the saved state: "RR", version 1.
 pub const STATE_SCHEMA: u32 = 0x5252_0001;

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 use quorate_types::{Disk, DiskFile, Faults, NodeId};
 
+use crate::atomic_file::{checked, open_if_there, with_checksum, write_whole};
 use crate::data_dir::{DirectoryId, directory_id};
 use crate::disk_error::{DiskError, failed};
-use crate::durable::{checked, open_if_there, with_checksum, write_whole};
 
 const FILE: &str = "directories";
 const TEMPORARY: &str = "directories.tmp";

@@ -3,8 +3,8 @@
 use quorate_types::rng::Rng;
 
 use crate::balancer::{Fault, Snapshot};
+use crate::endpoint_table::wrong_length;
 use crate::native::Config;
-use crate::seats::wrong_length;
 
 const CHOICES_MAX: u64 = 16;
 

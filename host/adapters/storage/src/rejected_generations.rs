@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use quorate_types::{Disk, DiskFile, Era};
 
+use crate::atomic_file::{checked, open_if_there, with_checksum, write_whole};
 use crate::disk_error::{DiskError, failed};
-use crate::durable::{checked, open_if_there, with_checksum, write_whole};
 
 const FILE: &str = "disowned";
 const TEMPORARY: &str = "disowned.tmp";

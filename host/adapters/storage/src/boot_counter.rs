@@ -5,9 +5,9 @@
 
 use quorate_types::{Disk, DiskFile};
 
+use crate::atomic_file::{checked, open_if_there, with_checksum, write_whole};
 use crate::data_dir::JOIN_ANEW;
 use crate::disk_error::{DiskError, failed};
-use crate::durable::{checked, open_if_there, with_checksum, write_whole};
 
 const FILE: &str = "life";
 const TEMPORARY: &str = "life.tmp";

@@ -2,7 +2,7 @@
 //! flight, counting its own picks immediately.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::seats::{Row, Seats, counted, descriptor, wrong_length};
+use crate::endpoint_table::{Row, Seats, counted, descriptor, wrong_length};
 
 /// The schema of the saved state, which is empty: "LU", version 1.
 pub const STATE_SCHEMA: u32 = 0x4c55_0001;

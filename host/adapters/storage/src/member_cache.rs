@@ -7,8 +7,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_types::{Disk, DiskFile};
 
+use crate::atomic_file::{open_if_there, write_whole};
 use crate::disk_error::{DiskError, failed};
-use crate::durable::{open_if_there, write_whole};
 
 const FILE: &str = "members";
 const TEMPORARY: &str = "members.tmp";

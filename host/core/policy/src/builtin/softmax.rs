@@ -4,9 +4,9 @@
 use quorate_types::rng::Rng;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
+use crate::builtin::reward::{approach, reward};
+use crate::endpoint_table::{Row, Seats, counted, descriptor, snapshot, take, wrong_length};
 use crate::native::Config;
-use crate::reward::{approach, reward};
-use crate::seats::{Row, Seats, counted, descriptor, snapshot, take, wrong_length};
 
 /// The schema of the saved state: "SM", version 1.
 pub const STATE_SCHEMA: u32 = 0x534d_0001;

@@ -4,8 +4,10 @@
 use quorate_types::rng::Rng;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::reward::{approach, reward};
-use crate::seats::{Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length};
+use crate::builtin::reward::{approach, reward};
+use crate::endpoint_table::{
+    Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length,
+};
 
 /// The schema of the saved state: "QL", version 1.
 pub const STATE_SCHEMA: u32 = 0x514c_0001;

@@ -2,9 +2,9 @@
 //! picks the one with the fewest picks in flight.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::choices::Choices;
+use crate::builtin::choices::Choices;
+use crate::endpoint_table::{Seats, counted, descriptor};
 use crate::native::Config;
-use crate::seats::{Seats, counted, descriptor};
 
 /// The schema of the saved state: "LC", version 1.
 pub const STATE_SCHEMA: u32 = 0x4c43_0001;

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::seats::{Row, Seats, counted, descriptor, snapshot, take};
+use crate::endpoint_table::{Row, Seats, counted, descriptor, snapshot, take};
 
 /// The schema of the saved state: "WR", version 1.
 pub const STATE_SCHEMA: u32 = 0x5752_0001;

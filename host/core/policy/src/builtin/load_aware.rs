@@ -3,7 +3,7 @@
 //! Scores are scaled by ten million, which makes them exact integers.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::seats::{Row, Seats, counted, descriptor, wrong_length};
+use crate::endpoint_table::{Row, Seats, counted, descriptor, wrong_length};
 
 /// The schema of the saved state, which is empty: "LA", version 1.
 pub const STATE_SCHEMA: u32 = 0x4c41_0001;

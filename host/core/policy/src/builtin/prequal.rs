@@ -2,9 +2,9 @@
 //! the fastest cold one, or the least busy if all are hot.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::choices::Choices;
+use crate::builtin::choices::Choices;
+use crate::endpoint_table::{Row, Seats, counted, descriptor};
 use crate::native::Config;
-use crate::seats::{Row, Seats, counted, descriptor};
 
 /// The schema of the saved state: "PQ", version 1.
 pub const STATE_SCHEMA: u32 = 0x5051_0001;
