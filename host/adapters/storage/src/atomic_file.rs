@@ -8,12 +8,13 @@ use crate::disk_error::{DiskError, failed};
 
 /// Bytes per read or write of a large file: enough to amortise the hop to a disk thread, yet
 /// hashing one chunk does not stall the runtime (SHA-256 of 1 MiB takes about 1 ms).
-pub(crate) const PIECE_BYTES: usize = 1 << 20;
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
 /// Atomically and durably writes the concatenated `parts` to `dir`/`name`, via `temporary`.
 ///
 /// # Errors
 /// The disk failed. The previous content is preserved.
+// RENAME: write_atomic
 pub async fn write_whole<D: Disk>(
     disk: &D,
     temporary: &str,
@@ -22,8 +23,7 @@ pub async fn write_whole<D: Disk>(
 ) -> Result<(), DiskError> {
     let written = fill(disk, temporary, parts).await;
     if written.is_err() {
-        // Free the partial file's space for other writers. If this fails too, the next start
-        // removes the file.
+        // Free the space for other writers. If this fails too, the next start removes the file.
         disk.remove(temporary).await.ok();
     }
     written?;
@@ -43,9 +43,9 @@ async fn fill<D: Disk>(
     let mut offset = 0;
     for mut part in parts {
         while !part.is_empty() {
-            let piece = part.split_to(part.len().min(PIECE_BYTES));
-            let next = offset + u64::try_from(piece.len()).unwrap_or(u64::MAX);
-            file.write_at(offset, piece).await.map_err(failed("write", temporary))?;
+            let chunk = part.split_to(part.len().min(CHUNK_BYTES));
+            let next = offset + u64::try_from(chunk.len()).unwrap_or(u64::MAX);
+            file.write_at(offset, chunk).await.map_err(failed("write", temporary))?;
             offset = next;
         }
     }
@@ -56,6 +56,7 @@ async fn fill<D: Disk>(
 ///
 /// # Errors
 /// The disk fails.
+// RENAME: open_if_exists
 pub async fn open_if_there<D: Disk>(disk: &D, path: &str) -> Result<Option<D::File>, DiskError> {
     match disk.open(path, Open::Existing).await {
         Ok(file) => Ok(Some(file)),
@@ -78,7 +79,7 @@ pub(crate) fn with_checksum(lines: String) -> String {
 }
 
 /// Verifies the checksum line and returns the text above it.
-pub(crate) fn checked(bytes: &[u8]) -> Result<&str, &'static str> {
+pub(crate) fn verify_checksum(bytes: &[u8]) -> Result<&str, &'static str> {
     let text = std::str::from_utf8(bytes).map_err(|_source| "invalid UTF-8")?;
     let end = text.find("checksum ").ok_or("no checksum")?;
     let (lines, sum) = text.split_at(end);

@@ -34,13 +34,13 @@ pub const BACKUP_FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"quorback";
 /// Size limit of a frame's payload. Snapshots and blobs are split into parts of this size.
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-const FRAME_HEAD_BYTES: usize = 5;
-const SUM_BYTES: usize = 4;
+const FRAME_HEADER_BYTES: usize = 5;
+const CHECKSUM_BYTES: usize = 4;
 
 /// Frame kinds. Their numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Head,
+enum FrameType {
+    Header,
     Group,
     Blob,
     Absent,
@@ -48,10 +48,10 @@ enum Kind {
     End,
 }
 
-impl Kind {
+impl FrameType {
     const fn number(self) -> u8 {
         match self {
-            Self::Head => 1,
+            Self::Header => 1,
             Self::Group => 2,
             Self::Blob => 3,
             Self::Absent => 4,
@@ -61,7 +61,7 @@ impl Kind {
     }
 
     fn of(number: u8) -> Option<Self> {
-        [Self::Head, Self::Group, Self::Blob, Self::Absent, Self::Part, Self::End]
+        [Self::Header, Self::Group, Self::Blob, Self::Absent, Self::Part, Self::End]
             .into_iter()
             .find(|kind| kind.number() == number)
     }
@@ -70,10 +70,13 @@ impl Kind {
 /// The origin of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: BackupHeader
 pub struct BackupHead {
     /// The cluster's id.
     pub cluster: String,
     /// The cluster generation.
+    #[serde(rename = "era")]
+    // RENAME: generation
     pub era: Era,
     /// The number of shards.
     pub shards: u16,
@@ -132,6 +135,7 @@ pub enum BackupError {
     Io(#[from] std::io::Error),
     /// The file does not start with the backup magic.
     #[error("not a Quorate backup; check the file path")]
+    // RENAME: NotABackup
     Strange,
     /// The format version is not supported.
     #[error("unsupported backup format {found} (expected {known}); use the release that wrote it")]
@@ -143,12 +147,14 @@ pub enum BackupError {
     },
     /// The file ends before its end frame.
     #[error("the backup is truncated at byte {at}; copy it again or take a new backup")]
+    // RENAME: Truncated
     Cut {
         /// Byte offset of the incomplete read.
         at: u64,
     },
     /// The content failed verification.
     #[error("the backup is corrupt at byte {at}: {reason}; copy it again or take a new backup")]
+    // RENAME: Corrupt
     Damaged {
         /// Byte offset at which the error was detected.
         at: u64,
@@ -158,10 +164,10 @@ pub enum BackupError {
 }
 
 /// Computes the checksum of the frame with sequence number `number`.
-fn sum_of(number: u64, head: &[u8], payload: &[u8]) -> u32 {
+fn checksum(number: u64, header: &[u8], payload: &[u8]) -> u32 {
     let mut sum = crc32fast::Hasher::new();
     sum.update(&number.to_le_bytes());
-    sum.update(head);
+    sum.update(header);
     sum.update(payload);
     sum.finalize()
 }

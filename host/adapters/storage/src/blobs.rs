@@ -15,7 +15,7 @@ use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, DiskFile};
 use sha2::{Digest as _, Sha256};
 
-use crate::atomic_file::{PIECE_BYTES, make_dir, open_if_there, write_whole};
+use crate::atomic_file::{CHUNK_BYTES, make_dir, open_if_there, write_whole};
 use crate::disk_error::{DiskError, failed};
 
 const DIR: &str = "blobs";
@@ -58,24 +58,24 @@ impl BlobError {
 }
 
 #[derive(Debug, Default)]
-struct Shared {
+struct BlobsState {
     /// Numbers temporary files, so that two writers never share one.
     writes: AtomicU64,
     /// Directories whose entries are known to be durable; at most 256.
     folders: Mutex<BTreeSet<String>>,
     /// Bytes of in-flight writes, which the disk may not count as used yet.
-    coming: AtomicU64,
+    in_flight: AtomicU64,
 }
 
 /// A reservation of disk space, released on drop.
-struct Room<'a> {
-    coming: &'a AtomicU64,
+struct Reservation<'a> {
+    in_flight: &'a AtomicU64,
     bytes: u64,
 }
 
-impl Drop for Room<'_> {
+impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        self.coming.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.in_flight.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -83,7 +83,7 @@ impl Drop for Room<'_> {
 #[derive(Clone, Debug)]
 pub struct Blobs<D> {
     disk: D,
-    shared: Arc<Shared>,
+    shared: Arc<BlobsState>,
 }
 
 impl<D: Disk> Blobs<D> {
@@ -99,12 +99,12 @@ impl<D: Disk> Blobs<D> {
     }
 
     /// Opens the store for inspection, without creating or removing anything.
+    // RENAME: open_read_only
     pub fn as_they_lie(disk: D) -> Self {
         Self { disk, shared: Arc::default() }
     }
 
-    /// Stores `content` durably under `digest`. Keeps a valid existing copy and replaces a corrupt
-    /// one.
+    /// Stores `content` durably. Keeps a valid existing copy and replaces a corrupt one.
     pub async fn put(&self, digest: Digest, content: Bytes) -> Result<(), BlobError> {
         let got = u64::try_from(content.len()).unwrap_or(u64::MAX);
         if got > BLOB_BYTES_MAX {
@@ -114,18 +114,17 @@ impl<D: Disk> Blobs<D> {
         if found != digest {
             return Err(BlobError::Mismatch { wanted: digest, found });
         }
-        let (dir, name) = place_of(&digest);
+        let (dir, name) = blob_path(&digest);
         self.make_folder(&dir).await?;
         match self.get(digest).await {
-            // Content is synced before its rename, but a process may have died before it synced the
-            // directory.
+            // The content is durable, but a process may have died before syncing the directory.
             Ok(Some(_)) => {
                 return Ok(self.disk.sync_dir(&dir).await.map_err(failed("sync", &dir))?);
             }
             Ok(None) | Err(BlobError::Mismatch { .. }) => {}
             Err(error @ (BlobError::Disk(_) | BlobError::TooLarge { .. })) => return Err(error),
         }
-        let _room = self.leave_room(got, 1).await?;
+        let _reservation = self.reserve(got, 1).await?;
         let number = self.shared.writes.fetch_add(1, Ordering::Relaxed);
         let temporary = format!("{TEMPORARY}/{number}");
         Ok(write_whole(&self.disk, &temporary, (&dir, &name), [content]).await?)
@@ -136,29 +135,32 @@ impl<D: Disk> Blobs<D> {
     ///
     /// # Errors
     /// An error for which [`BlobError::is_full`] is true, if there is too little space.
+    // RENAME: check_space_for_agents
     pub async fn check_room_for_agents(&self, bytes: u64) -> Result<(), BlobError> {
-        self.leave_room(bytes, 2).await.map(drop)
+        self.reserve(bytes, 2).await.map(drop)
     }
 
     /// Reserves `bytes` unless that would leave less than `reserves` times the log's reserve free.
     /// Otherwise any client that may write blobs could block all writes.
-    async fn leave_room(&self, bytes: u64, reserves: u64) -> Result<Room<'_>, BlobError> {
-        let coming = &self.shared.coming;
+    async fn reserve(&self, bytes: u64, reserves: u64) -> Result<Reservation<'_>, BlobError> {
+        let in_flight = &self.shared.in_flight;
         // Count the bytes before querying the disk, so that concurrent writers see each other.
-        let all_coming = bytes + coming.fetch_add(bytes, Ordering::Relaxed);
-        let room = Room { coming, bytes };
+        let total_in_flight = bytes + in_flight.fetch_add(bytes, Ordering::Relaxed);
+        let reservation = Reservation { in_flight, bytes };
         let space = self.disk.space().await.map_err(failed("query the free space of", DIR))?;
         match space {
-            Some([free, all]) if free < all_coming + reserves * (all / 20).min(RESERVED_MAX) => {
+            Some([free, all])
+                if free < total_in_flight + reserves * (all / 20).min(RESERVED_MAX) =>
+            {
                 Err(failed("write", DIR)(io::ErrorKind::StorageFull.into()).into())
             }
-            Some(_) | None => Ok(room),
+            Some(_) | None => Ok(reservation),
         }
     }
 
     /// Reads and verifies a blob. Returns `None` if it is absent.
     pub async fn get(&self, digest: Digest) -> Result<Option<Bytes>, BlobError> {
-        let (dir, name) = place_of(&digest);
+        let (dir, name) = blob_path(&digest);
         let path = format!("{dir}/{name}");
         let Some(file) = open_if_there(&self.disk, &path).await? else {
             return Ok(None);
@@ -171,10 +173,10 @@ impl<D: Disk> Blobs<D> {
         let mut hash = Sha256::new();
         loop {
             let offset = u64::try_from(content.len()).unwrap_or(u64::MAX);
-            let piece = file.read_at(offset, PIECE_BYTES).await.map_err(failed("read", &path))?;
-            hash.update(&piece);
-            content.put_slice(&piece);
-            if piece.len() < PIECE_BYTES {
+            let chunk = file.read_at(offset, CHUNK_BYTES).await.map_err(failed("read", &path))?;
+            hash.update(&chunk);
+            content.put_slice(&chunk);
+            if chunk.len() < CHUNK_BYTES {
                 break;
             }
         }
@@ -185,15 +187,14 @@ impl<D: Disk> Blobs<D> {
         Ok(Some(content.freeze()))
     }
 
-    /// Returns the blob's total length and up to `bytes_max` unverified bytes from `offset`, or
-    /// `None` if it is absent.
+    /// Returns the total length and up to `bytes_max` unverified bytes from `offset`, if present.
     pub async fn part(
         &self,
         digest: Digest,
         offset: u64,
         bytes_max: usize,
     ) -> Result<Option<(u64, Bytes)>, BlobError> {
-        let (dir, name) = place_of(&digest);
+        let (dir, name) = blob_path(&digest);
         let path = format!("{dir}/{name}");
         let Some(file) = open_if_there(&self.disk, &path).await? else {
             return Ok(None);
@@ -205,7 +206,7 @@ impl<D: Disk> Blobs<D> {
 
     /// Whether the blob exists. Does not read its content.
     pub async fn has(&self, digest: Digest) -> Result<bool, BlobError> {
-        let (dir, name) = place_of(&digest);
+        let (dir, name) = blob_path(&digest);
         Ok(open_if_there(&self.disk, &format!("{dir}/{name}")).await?.is_some())
     }
 
@@ -227,7 +228,7 @@ impl<D: Disk> Blobs<D> {
 
     /// Removes a blob durably. Returns whether it existed.
     pub async fn remove(&self, digest: Digest) -> Result<bool, BlobError> {
-        let (dir, name) = place_of(&digest);
+        let (dir, name) = blob_path(&digest);
         let path = format!("{dir}/{name}");
         match self.disk.remove(&path).await {
             Ok(()) => {}
@@ -249,8 +250,7 @@ impl<D: Disk> Blobs<D> {
     }
 }
 
-/// Returns a blob's directory and file name.
-fn place_of(digest: &Digest) -> (String, String) {
+fn blob_path(digest: &Digest) -> (String, String) {
     (format!("{DIR}/{:02x}", digest.0[0]), digest.to_string())
 }
 
@@ -292,7 +292,7 @@ mod tests {
         sim(async {
             let disk = MemoryDisk::new();
             let (digest, text) = content("renamed, and then the process died");
-            let (dir, name) = place_of(&digest);
+            let (dir, name) = blob_path(&digest);
             let file = disk.open("blobs/tmp/0", quorate_types::Open::New).await.expect("new");
             file.write_and_sync(0, text.clone()).await.expect("durable");
             disk.rename("blobs/tmp/0", &format!("{dir}/{name}")).await.expect("renamed");
@@ -308,7 +308,7 @@ mod tests {
     fn blobs_round_trip_across_chunk_boundaries() {
         sim(async {
             let blobs = Blobs::open(MemoryDisk::new()).await.expect("opens");
-            for bytes in [0, PIECE_BYTES - 1, PIECE_BYTES, 2 * PIECE_BYTES + 3] {
+            for bytes in [0, CHUNK_BYTES - 1, CHUNK_BYTES, 2 * CHUNK_BYTES + 3] {
                 let whole = Bytes::from(vec![7; bytes]);
                 let digest = Digest::of(&whole);
                 blobs.put(digest, whole.clone()).await.expect("stored");
@@ -327,8 +327,8 @@ mod tests {
         sim(async {
             let blobs = Blobs::open(MemoryDisk::new()).await.expect("opens");
             let ((name, _), (_, other)) = (content("one"), content("two"));
-            let refused = blobs.put(name, other).await;
-            assert!(matches!(refused, Err(BlobError::Mismatch { wanted, .. }) if wanted == name));
+            let rejected = blobs.put(name, other).await;
+            assert!(matches!(rejected, Err(BlobError::Mismatch { wanted, .. }) if wanted == name));
             assert!(!blobs.has(name).await.expect("readable"));
         });
     }
@@ -362,7 +362,7 @@ mod tests {
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
             let (digest, text) = content("some content");
             blobs.put(digest, text.clone()).await.expect("stored");
-            let (dir, name) = place_of(&digest);
+            let (dir, name) = blob_path(&digest);
             assert!(disk.tamper(&format!("{dir}/{name}"), |bytes| bytes[3] ^= 1));
             assert!(matches!(blobs.get(digest).await, Err(BlobError::Mismatch { .. })));
             blobs.put(digest, text.clone()).await.expect("repaired");
@@ -377,8 +377,8 @@ mod tests {
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
             let (digest, text) = content("does not fit");
             disk.fill_after(3);
-            let refused = blobs.put(digest, text.clone()).await;
-            assert!(refused.is_err_and(|error| error.is_full()));
+            let rejected = blobs.put(digest, text.clone()).await;
+            assert!(rejected.is_err_and(|error| error.is_full()));
             assert!(disk.paths().is_empty(), "{:?}", disk.paths());
             assert!(!blobs.has(digest).await.expect("readable"));
             disk.free_up();
@@ -393,10 +393,10 @@ mod tests {
             let disk = MemoryDisk::new();
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
             disk.fill_after(1_000);
-            let first = blobs.leave_room(600, 1).await.expect("enough space");
-            assert!(blobs.leave_room(600, 1).await.is_err_and(|error| error.is_full()));
+            let first = blobs.reserve(600, 1).await.expect("enough space");
+            assert!(blobs.reserve(600, 1).await.is_err_and(|error| error.is_full()));
             drop(first);
-            assert!(blobs.leave_room(600, 1).await.is_ok());
+            assert!(blobs.reserve(600, 1).await.is_ok());
         });
     }
 }

@@ -5,7 +5,7 @@
 
 use quorate_types::{Disk, DiskFile};
 
-use crate::atomic_file::{checked, open_if_there, with_checksum, write_whole};
+use crate::atomic_file::{open_if_there, verify_checksum, with_checksum, write_whole};
 use crate::data_dir::JOIN_ANEW;
 use crate::disk_error::{DiskError, failed};
 
@@ -15,12 +15,14 @@ const FILE_BYTES_MAX: usize = 256;
 
 /// An error from reading or incrementing the boot counter.
 #[derive(Debug, thiserror::Error)]
+// RENAME: BootCounterError
 pub enum LifeError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The file is corrupt.
     #[error("`life` is corrupt: {reason}. Restore it from a copy. Otherwise, {JOIN_ANEW}")]
+    // RENAME: Corrupt
     Damaged {
         /// The check that failed.
         reason: &'static str,
@@ -28,19 +30,21 @@ pub enum LifeError {
 }
 
 /// Durably increments the boot count and returns it. The first boot is 1.
+// RENAME: increment_boot_count
 pub async fn begin_life<D: Disk>(disk: &D) -> Result<u64, LifeError> {
-    let life = lives(disk).await? + 1;
-    let text = with_checksum(format!("life {life}\n"));
+    let boot_count = lives(disk).await? + 1;
+    let text = with_checksum(format!("life {boot_count}\n"));
     write_whole(disk, TEMPORARY, ("", FILE), [text.into()]).await?;
-    Ok(life)
+    Ok(boot_count)
 }
 
 /// Reads the boot count, which is 0 for a new directory.
+// RENAME: read_boot_count
 pub async fn lives<D: Disk>(disk: &D) -> Result<u64, LifeError> {
     let Some(file) = open_if_there(disk, FILE).await? else { return Ok(0) };
     let bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
     let bad = |reason| LifeError::Damaged { reason };
-    let line = checked(&bytes).map_err(bad)?;
+    let line = verify_checksum(&bytes).map_err(bad)?;
     let number = line.strip_prefix("life ").and_then(|rest| rest.trim_end().parse().ok());
     number.ok_or_else(|| bad("no boot count"))
 }
@@ -57,9 +61,9 @@ mod tests {
     fn boot_count_increments_across_crashes_and_kills() {
         SimRuntime::with_seed(1).block_on(async {
             let mut disk = MemoryDisk::new();
-            for life in 1..=6 {
-                assert_eq!(begin_life(&disk).await.expect("incremented"), life);
-                disk = if life % 2 == 0 { disk.crash() } else { disk.kill() };
+            for boot_count in 1..=6 {
+                assert_eq!(begin_life(&disk).await.expect("incremented"), boot_count);
+                disk = if boot_count % 2 == 0 { disk.crash() } else { disk.kill() };
             }
             disk.fail_syncs_after(0);
             assert!(begin_life(&disk).await.is_err());

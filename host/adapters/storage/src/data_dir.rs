@@ -13,7 +13,7 @@ use std::fmt;
 use quorate_types::{Disk, DiskFile, Era, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::atomic_file::{checked, open_if_there, with_checksum, write_whole};
+use crate::atomic_file::{open_if_there, verify_checksum, with_checksum, write_whole};
 use crate::disk_error::{DiskError, failed};
 
 /// The data directory format version that this binary reads and writes.
@@ -25,18 +25,20 @@ const TEMPORARY: &str = "identity.tmp";
 const FILE_BYTES_MAX: usize = 4096;
 /// Instructions for replacing a node whose directory cannot be repaired and must not be voted from.
 /// All such errors share this text.
-pub const JOIN_ANEW: &str = "move the data directory aside and rejoin as a new node with an empty one: configure an unused \
- ID, `joins = true` under [node], and a key and port that no member uses, then start the node. On \
- any other node, run `quorate cluster member replace OLD NEW@ADDRESS --peer PEER` (`quorate node \
- key FILE` prints PEER)";
+// RENAME: REJOIN_HINT
+pub const JOIN_ANEW: &str = "move the data directory aside and rejoin as a new node with an empty \
+    one: configure an unused ID, `joins = true` under [node], and a key and port that no member \
+    uses, then start the node. On any other node, run \
+    `quorate cluster member replace OLD NEW@ADDRESS --peer PEER` (`quorate node key FILE` prints \
+    PEER)";
 
 /// Returns the rejoin instructions with the old node's ID filled in.
+// RENAME: rejoin_hint
 pub fn join_anew(old: &NodeId) -> String {
     JOIN_ANEW.replace("OLD", &old.0.to_string())
 }
 
-/// A data directory's ID: 16 random bytes chosen at creation, which distinguish the directory from
-/// any replacement.
+/// 16 random bytes, chosen at creation, that distinguish a data directory from any replacement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DirectoryId(pub [u8; 16]);
 
@@ -64,6 +66,8 @@ pub struct Identity {
     /// The directory's own ID.
     pub directory: DirectoryId,
     /// The cluster generation, or `None` until a joining node has learned it.
+    #[serde(rename = "era")]
+    // RENAME: generation
     pub era: Option<Era>,
 }
 
@@ -83,6 +87,7 @@ pub enum DataDirError {
     },
     /// The identity file is corrupt.
     #[error("`identity` is corrupt: {reason}. Restore it from a copy. Otherwise, {JOIN_ANEW}")]
+    // RENAME: Corrupt
     Damaged {
         /// The check that failed.
         reason: &'static str,
@@ -161,6 +166,7 @@ impl DataDir {
     }
 
     /// Durably records the generation of the cluster that this node joins. It can be set only once.
+    // RENAME: set_generation
     pub async fn learn_era<D: Disk>(disk: &D, era: Era) -> Result<(), DataDirError> {
         let Some(found) = Self::read(disk).await? else {
             return Err(DataDirError::Damaged { reason: "the file is missing" });
@@ -169,7 +175,7 @@ impl DataDir {
             Some(known) if known == era => Ok(()),
             Some(known) => {
                 let (found, wanted) = (known.to_string(), era.to_string());
-                Err(DataDirError::Foreign { what: "era", found, wanted })
+                Err(DataDirError::Foreign { what: "generation", found, wanted })
             }
             None => {
                 let text = write(&Identity { era: Some(era), ..found });
@@ -225,7 +231,7 @@ fn parse(bytes: &[u8]) -> Result<Identity, DataDirError> {
     if format != FORMAT {
         return Err(DataDirError::Format { found: format, known: FORMAT });
     }
-    let lines = checked(bytes).map_err(bad)?;
+    let lines = verify_checksum(bytes).map_err(bad)?;
     let value = |name: &str| {
         let line = lines.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.map(str::to_owned).ok_or_else(|| bad("a line is missing"))
@@ -242,8 +248,8 @@ fn parse(bytes: &[u8]) -> Result<Identity, DataDirError> {
 }
 
 pub(crate) fn directory_id(text: &str) -> Option<DirectoryId> {
-    let sound = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let number = sound.then(|| u128::from_str_radix(text, 16).ok()).flatten()?;
+    let valid = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let number = valid.then(|| u128::from_str_radix(text, 16).ok()).flatten()?;
     Some(DirectoryId(number.to_be_bytes()))
 }
 
@@ -269,7 +275,7 @@ mod tests {
         SimRuntime::with_seed(1).block_on(DataDir::open_or_create(disk, wanted))
     }
 
-    fn refusal(disk: &MemoryDisk, change: impl FnOnce(&mut Identity)) -> String {
+    fn open_error(disk: &MemoryDisk, change: impl FnOnce(&mut Identity)) -> String {
         let mut wanted = identity();
         change(&mut wanted);
         open(disk, wanted).expect_err("rejected").to_string()
@@ -280,8 +286,8 @@ mod tests {
         let disk = MemoryDisk::new();
         assert!(open(&disk, identity()).expect("an empty directory").created());
         let disk = disk.crash();
-        let drawn_anew = Identity { directory: DirectoryId([1; 16]), ..identity() };
-        let found = open(&disk, drawn_anew).expect("same identity");
+        let new_id = Identity { directory: DirectoryId([1; 16]), ..identity() };
+        let found = open(&disk, new_id).expect("same identity");
         assert_eq!((found.created(), found.identity()), (false, &identity()));
     }
 
@@ -301,7 +307,10 @@ mod tests {
         assert_eq!(read(&disk), Some(era));
         block(DataDir::learn_era(&disk, era)).expect("idempotent");
         let other = SimRuntime::with_seed(1).block_on(DataDir::learn_era(&disk, era.next(1)));
-        assert!(matches!(other, Err(DataDirError::Foreign { what: "era", .. })), "{other:?}");
+        assert!(
+            matches!(other, Err(DataDirError::Foreign { what: "generation", .. })),
+            "{other:?}"
+        );
         let before = MemoryDisk::new();
         open(&before, identity()).expect("an empty directory");
         let text = String::from_utf8(before.bytes(FILE).expect("written")).expect("text");
@@ -313,11 +322,11 @@ mod tests {
         let disk = MemoryDisk::new();
         open(&disk, identity()).expect("an empty directory");
         let before = disk.bytes(FILE);
-        let cluster = refusal(&disk, |wanted| wanted.cluster = "lagoon".to_owned());
+        let cluster = open_error(&disk, |wanted| wanted.cluster = "lagoon".to_owned());
         assert!(cluster.contains("cluster `harbour`") && cluster.contains("cluster `lagoon`"));
-        let node = refusal(&disk, |wanted| wanted.node = NodeId(4));
+        let node = open_error(&disk, |wanted| wanted.node = NodeId(4));
         assert!(node.contains("node `n3`") && node.contains("node `n4`"));
-        let peer = refusal(&disk, |wanted| wanted.peer = "12D3KooWxyz".to_owned());
+        let peer = open_error(&disk, |wanted| wanted.peer = "12D3KooWxyz".to_owned());
         assert!(peer.contains("12D3KooWabc") && peer.contains("12D3KooWxyz"));
         assert_eq!(disk.bytes(FILE), before, "a rejected directory is unchanged");
     }
@@ -327,8 +336,8 @@ mod tests {
         let disk = MemoryDisk::new();
         open(&disk, identity()).expect("an empty directory");
         disk.tamper(FILE, |bytes| *bytes = b"format 9\nsomething new\n".to_vec());
-        let refused = open(&disk, identity());
-        assert!(matches!(refused, Err(DataDirError::Format { found: 9, known: FORMAT })));
+        let rejected = open(&disk, identity());
+        assert!(matches!(rejected, Err(DataDirError::Format { found: 9, known: FORMAT })));
     }
 
     #[test]
@@ -349,14 +358,16 @@ mod tests {
         let disk = MemoryDisk::new();
         let write = write_whole(&disk, "log/new.tmp", ("log", "1.wal"), []);
         SimRuntime::with_seed(1).block_on(write).expect("written");
-        let refused = open(&disk, identity()).expect_err("no identity").to_string();
-        assert!(refused.contains("log/1.wal"), "{refused}");
+        let rejected = open(&disk, identity()).expect_err("no identity").to_string();
+        assert!(rejected.contains("log/1.wal"), "{rejected}");
     }
 
     #[test]
     fn empty_or_multiline_ids_are_rejected() {
         let disk = MemoryDisk::new();
-        assert!(refusal(&disk, |wanted| wanted.cluster = "a\nnode n9".to_owned()).contains("line"));
-        assert!(refusal(&disk, |wanted| wanted.peer = String::new()).contains("empty"));
+        assert!(
+            open_error(&disk, |wanted| wanted.cluster = "a\nnode n9".to_owned()).contains("line")
+        );
+        assert!(open_error(&disk, |wanted| wanted.peer = String::new()).contains("empty"));
     }
 }

@@ -5,10 +5,10 @@ use std::io;
 
 /// A failed call to the disk.
 #[derive(Debug, thiserror::Error)]
-#[error("could not {act} `{file}`")]
+#[error("could not {operation} `{file}`")]
 pub struct DiskError {
     /// The attempted operation.
-    pub act: &'static str,
+    pub operation: &'static str,
     /// The file or directory.
     pub file: String,
     /// The underlying I/O error.
@@ -17,8 +17,7 @@ pub struct DiskError {
 }
 
 impl DiskError {
-    /// Whether the disk was full. Existing data is unchanged, and a retry may succeed. Never true
-    /// for a failed sync.
+    /// Whether the disk was full: no data changed and a retry may succeed. Never true for a sync.
     pub fn is_full(&self) -> bool {
         is_full(&self.source)
     }
@@ -36,7 +35,7 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// Returns a `map_err` closure that adds the operation and path.
-pub(crate) fn failed(act: &'static str, file: &str) -> impl FnOnce(io::Error) -> DiskError {
+pub(crate) fn failed(operation: &'static str, file: &str) -> impl FnOnce(io::Error) -> DiskError {
     let file = file.to_owned();
-    move |source| DiskError { act, file, source }
+    move |source| DiskError { operation, file, source }
 }

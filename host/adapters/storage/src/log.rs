@@ -43,14 +43,14 @@ use crate::data_dir::DirectoryId;
 use crate::record::Record;
 pub use counters::LogCounts;
 pub use error::{LogError, OpenError, SubmitError};
-use group_state::Tail;
+use group_state::GroupState;
 pub use inspect::{LogSurvey, SegmentState, SegmentSurvey};
-use queue::{Act, Done, Shared};
+use queue::{Done, Operation, Shared};
 pub use salvage::{Anew, Remains, RewriteError, Salvage};
-use segment_writer::{Pen, body_bytes_max};
+use segment_writer::{SegmentWriter, body_bytes_max};
 use segments::Segments;
 use space::Space;
-use writer::{Live, Writer};
+use writer::{LiveGroups, Writer};
 
 /// Minimum segment size in bytes: a few small records, for tests of segment rolling.
 const SEGMENT_BYTES_MIN: u32 = 1024;
@@ -115,7 +115,7 @@ struct Handle<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> Drop for Handle<RT> {
     fn drop(&mut self) {
-        self.shared.space.desert();
+        self.shared.space.abandon();
     }
 }
 
@@ -145,12 +145,12 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
     ) -> Result<(Self, Recovered), OpenError> {
         let limit = body_bytes_max(options.segment_bytes);
         if options.segment_bytes < SEGMENT_BYTES_MIN {
-            let (got, least) = (options.segment_bytes, segment_writer::wide(SEGMENT_BYTES_MIN));
+            let (got, least) = (options.segment_bytes, segment_writer::to_usize(SEGMENT_BYTES_MIN));
             return Err(OpenError::SegmentBytes { got, least });
         }
         let mut found = recover::recover(&disk, &options, faults).await?;
         if faults.recovery_drops_last {
-            found.live.values_mut().for_each(Tail::drop_last);
+            found.live.values_mut().for_each(GroupState::drop_last);
         }
         check_fits(&found.live, &options)?;
         let groups = report(&found.live);
@@ -162,14 +162,14 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
                 let active = (found.first, active);
                 (Segments::resume(disk, size, active, found.free, Arc::clone(&space)), end)
             }
-            None => (Segments::begin(disk, size, 1, Arc::clone(&space)).await?, 0),
+            None => (Segments::create(disk, size, 1, Arc::clone(&space)).await?, 0),
         };
-        let view = found.live.iter().map(|(group, tail)| (*group, tail.map(|_| ()))).collect();
+        let view = found.live.iter().map(|(group, state)| (*group, state.map(|_| ()))).collect();
         let shared = Arc::new(Shared::new(view, space));
-        let pen = Pen::<RT, D>::new(segments, options.directory, end);
-        let (segment, end) = pen.durable();
+        let output = SegmentWriter::<RT, D>::new(segments, options.directory, end);
+        let (segment, end) = output.durable();
         shared.counters.durable(segment, end);
-        let writer = Writer::new(Arc::clone(&shared), pen, found.live, faults.clone());
+        let writer = Writer::new(Arc::clone(&shared), output, found.live, faults.clone());
         let (wake, woken) = RT::Watch::channel(0);
         let (batches, progress) = RT::Watch::channel(0);
         let _detached = RT::spawn(writer.run(woken, batches));
@@ -187,7 +187,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         done: impl OnDone,
     ) -> Result<(), SubmitError> {
         records.iter().try_for_each(|record| self.check_size(&record.payload))?;
-        self.submit(group, Act::Append(records), Box::new(done))
+        self.submit(group, Operation::Append(records), Box::new(done))
     }
 
     /// Replaces the group's vote.
@@ -199,9 +199,9 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
     ) -> Result<(), SubmitError> {
         self.check_size(&vote)?;
         if !self.0.vote_acked_early {
-            return self.submit(group, Act::Vote(vote), Box::new(done));
+            return self.submit(group, Operation::Vote(vote), Box::new(done));
         }
-        self.submit(group, Act::Vote(vote), Box::new(drop))?;
+        self.submit(group, Operation::Vote(vote), Box::new(drop))?;
         done(Ok(()));
         Ok(())
     }
@@ -220,7 +220,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         index: Index,
         done: impl OnDone,
     ) -> Result<(), SubmitError> {
-        self.submit(group, Act::Truncate(index), Box::new(done))
+        self.submit(group, Operation::Truncate(index), Box::new(done))
     }
 
     /// Removes entries up to `index`, which a snapshot covers and which may be past the last entry.
@@ -232,7 +232,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         term: Term,
         done: impl OnDone,
     ) -> Result<(), SubmitError> {
-        self.submit(group, Act::Purge(index, term), Box::new(done))
+        self.submit(group, Operation::Purge(index, term), Box::new(done))
     }
 
     /// Every group that has data in the log.
@@ -242,27 +242,27 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
 
     /// The entries in `range` that exist, in order, as submitted.
     pub fn read(&self, group: GroupId, range: Range<Index>) -> Vec<Record> {
-        self.look(group, |tail| tail.read(&range)).unwrap_or_default()
+        self.with_group(group, |state| state.read(&range)).unwrap_or_default()
     }
 
     /// The position of the last entry, or else the last purged position.
     pub fn last(&self, group: GroupId) -> Option<(Index, Term)> {
-        self.look(group, Tail::last).flatten()
+        self.with_group(group, GroupState::last).flatten()
     }
 
     /// The group's last purged position.
     pub fn purged(&self, group: GroupId) -> Option<(Index, Term)> {
-        self.look(group, Tail::purged).flatten()
+        self.with_group(group, GroupState::purged).flatten()
     }
 
     /// The group's vote as last submitted.
     pub fn vote(&self, group: GroupId) -> Option<Bytes> {
-        self.look(group, |tail| tail.vote().cloned()).flatten()
+        self.with_group(group, |state| state.vote().cloned()).flatten()
     }
 
     /// The group's committed mark as last submitted.
     pub fn committed(&self, group: GroupId) -> Option<Bytes> {
-        self.look(group, |tail| tail.committed().cloned()).flatten()
+        self.with_group(group, |state| state.committed().cloned()).flatten()
     }
 
     /// The writer's counters since the log was opened.
@@ -278,6 +278,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
 
     /// Waits until appending `records` would not fail with [`SubmitError::Busy`] or
     /// [`SubmitError::Full`]. Returns immediately if the log has failed or is closed.
+    // RENAME: wait_for_capacity
     pub async fn room(&self, records: &[Record]) {
         let mut progress = self.0.progress.clone();
         while self.0.shared.lock().busy(records) {
@@ -291,7 +292,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
     /// marker so that recovery can distinguish bit rot in the last write from a torn write.
     pub async fn close(&self) -> Result<(), Arc<LogError>> {
         self.0.shared.lock().closing = true;
-        self.0.shared.space.desert();
+        self.0.shared.space.abandon();
         self.wake();
         let mut progress = self.0.progress.clone();
         while progress.changed().await.is_ok() {}
@@ -308,8 +309,8 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         if got > limit { Err(SubmitError::TooLarge { got, limit }) } else { Ok(()) }
     }
 
-    fn submit(&self, group: GroupId, act: Act, done: Done) -> Result<(), SubmitError> {
-        self.0.shared.lock().submit(group, act, done)?;
+    fn submit(&self, group: GroupId, operation: Operation, done: Done) -> Result<(), SubmitError> {
+        self.0.shared.lock().submit(group, operation, done)?;
         self.wake();
         Ok(())
     }
@@ -320,29 +321,29 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         wake.send_if_modified(|_unchanged| true);
     }
 
-    fn look<T>(&self, group: GroupId, ask: impl FnOnce(&Tail<()>) -> T) -> Option<T> {
-        self.0.shared.lock().view.get(&group).map(ask)
+    fn with_group<T>(&self, group: GroupId, read: impl FnOnce(&GroupState<()>) -> T) -> Option<T> {
+        self.0.shared.lock().view.get(&group).map(read)
     }
 }
 
 /// Checks that every live body fits a new segment, because it may have to be relocated.
-fn check_fits(live: &Live, options: &LogOptions) -> Result<(), OpenError> {
-    let largest = live.values().map(Tail::largest_body).max().unwrap_or(0);
+fn check_fits(live: &LiveGroups, options: &LogOptions) -> Result<(), OpenError> {
+    let largest = live.values().map(GroupState::largest_body).max().unwrap_or(0);
     let limit = body_bytes_max(options.segment_bytes);
     if largest > limit {
-        let least = largest + segment_writer::wide(options.segment_bytes) - limit;
+        let least = largest + segment_writer::to_usize(options.segment_bytes) - limit;
         return Err(OpenError::SegmentBytes { got: options.segment_bytes, least });
     }
     Ok(())
 }
 
-fn report(live: &Live) -> BTreeMap<GroupId, RecoveredGroup> {
-    let group = |tail: &Tail<u64>| RecoveredGroup {
-        vote: tail.vote().cloned(),
-        committed: tail.committed().cloned(),
-        purged: tail.purged(),
-        last: tail.last(),
-        entries: tail.len(),
+fn report(live: &LiveGroups) -> BTreeMap<GroupId, RecoveredGroup> {
+    let group = |state: &GroupState<u64>| RecoveredGroup {
+        vote: state.vote().cloned(),
+        committed: state.committed().cloned(),
+        purged: state.purged(),
+        last: state.last(),
+        entries: state.len(),
     };
-    live.iter().map(|(id, tail)| (*id, group(tail))).collect()
+    live.iter().map(|(id, state)| (*id, group(state))).collect()
 }

@@ -16,6 +16,7 @@ const TEMPORARY: &str = "members.tmp";
 const FILE_BYTES_MAX: usize = 256 << 10;
 
 /// Replaces the cached list.
+// RENAME: save_members
 pub async fn keep_members<D: Disk>(disk: &D, list: Bytes) -> Result<(), DiskError> {
     let mut sum = BytesMut::new();
     sum.put_u32_le(crc32fast::hash(&list));
@@ -23,6 +24,7 @@ pub async fn keep_members<D: Disk>(disk: &D, list: Bytes) -> Result<(), DiskErro
 }
 
 /// Reads the cached list. Returns `None` if it is missing or corrupt.
+// RENAME: load_members
 pub async fn kept_members<D: Disk>(disk: &D) -> Result<Option<Bytes>, DiskError> {
     let Some(file) = open_if_there(disk, FILE).await? else { return Ok(None) };
     let mut bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
@@ -30,11 +32,11 @@ pub async fn kept_members<D: Disk>(disk: &D) -> Result<Option<Bytes>, DiskError>
         return Ok(None);
     }
     let sum = bytes.split_to(4);
-    let sound = crc32fast::hash(&bytes).to_le_bytes() == sum[..];
-    if !sound {
+    let valid = crc32fast::hash(&bytes).to_le_bytes() == sum[..];
+    if !valid {
         tracing::warn!("`members` is corrupt; dialling the members in the config file instead");
     }
-    Ok(sound.then_some(bytes))
+    Ok(valid.then_some(bytes))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ struct Change {
     old_len: usize,
     new: Bytes,
     /// Whether a sync of this change failed. It stays readable, but never becomes durable.
-    doomed: bool,
+    sync_failed: bool,
 }
 
 impl Change {
@@ -48,7 +48,7 @@ type Names = BTreeMap<String, Arc<Mutex<Content>>>;
 
 #[derive(Default)]
 struct State {
-    life: u64,
+    epoch: u64,
     names: Names,
     durable: Names,
     syncs: u64,
@@ -62,7 +62,7 @@ struct State {
 #[derive(Clone)]
 pub struct MemoryDisk {
     state: Arc<Mutex<State>>,
-    life: u64,
+    epoch: u64,
 }
 
 impl Default for MemoryDisk {
@@ -73,14 +73,14 @@ impl Default for MemoryDisk {
 
 impl std::fmt::Debug for MemoryDisk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MemoryDisk").field("life", &self.life).finish_non_exhaustive()
+        f.debug_struct("MemoryDisk").field("epoch", &self.epoch).finish_non_exhaustive()
     }
 }
 
 impl MemoryDisk {
     /// An empty disk.
     pub fn new() -> Self {
-        Self { state: Arc::default(), life: 0 }
+        Self { state: Arc::default(), epoch: 0 }
     }
 
     /// Simulates a power loss, which drops unsynced data and invalidates all handles.
@@ -92,7 +92,7 @@ impl MemoryDisk {
     /// sector of an unsynced write survives. Unsynced directory entries are lost.
     pub fn crash_keeping(&self, mut keep: impl FnMut() -> bool) -> Self {
         let mut state = lock(&self.state);
-        state.life += 1;
+        state.epoch += 1;
         state.names = state.durable.clone();
         for content in state.names.values() {
             let mut content = lock(content);
@@ -100,26 +100,26 @@ impl MemoryDisk {
             for change in pending.iter().rev() {
                 undo(&mut content.now, change);
             }
-            for change in pending.iter().filter(|change| !change.doomed) {
-                for (at, piece) in sectors(change) {
+            for change in pending.iter().filter(|change| !change.sync_failed) {
+                for (at, chunk) in sectors(change) {
                     if keep() {
-                        put(&mut content.now, at, piece);
+                        put(&mut content.now, at, chunk);
                     }
                 }
             }
         }
         state.syncs_left = None;
         state.space_left = None;
-        Self { state: Arc::clone(&self.state), life: state.life }
+        Self { state: Arc::clone(&self.state), epoch: state.epoch }
     }
 
     /// Simulates a process kill: handles are invalidated, and unsynced writes stay pending.
     pub fn kill(&self) -> Self {
         let mut state = lock(&self.state);
-        state.life += 1;
+        state.epoch += 1;
         state.syncs_left = None;
         state.space_left = None;
-        Self { state: Arc::clone(&self.state), life: state.life }
+        Self { state: Arc::clone(&self.state), epoch: state.epoch }
     }
 
     /// Syncs so far, `sync_dir` not counted.
@@ -179,11 +179,11 @@ impl MemoryDisk {
             })
             .collect();
         let state = State { durable: names.clone(), names, ..State::default() };
-        Self { state: Arc::new(Mutex::new(state)), life: 0 }
+        Self { state: Arc::new(Mutex::new(state)), epoch: 0 }
     }
 
     fn live(&self) -> io::Result<MutexGuard<'_, State>> {
-        live(&self.state, self.life)
+        live(&self.state, self.epoch)
     }
 }
 
@@ -202,7 +202,7 @@ impl Disk for MemoryDisk {
                 content
             }
         };
-        Ok(MemoryFile { state: Arc::clone(&self.state), life: self.life, content })
+        Ok(MemoryFile { state: Arc::clone(&self.state), epoch: self.epoch, content })
     }
 
     async fn space(&self) -> io::Result<Option<[u64; 2]>> {
@@ -253,13 +253,13 @@ impl Disk for MemoryDisk {
 /// An open file of a [`MemoryDisk`].
 pub struct MemoryFile {
     state: Arc<Mutex<State>>,
-    life: u64,
+    epoch: u64,
     content: Arc<Mutex<Content>>,
 }
 
 impl MemoryFile {
     fn live(&self) -> io::Result<MutexGuard<'_, State>> {
-        live(&self.state, self.life)
+        live(&self.state, self.epoch)
     }
 }
 
@@ -286,17 +286,17 @@ impl DiskFile for MemoryFile {
         let mut content = lock(&self.content);
         if let Some(left) = state.syncs_left.as_mut() {
             *left = left.checked_sub(1).ok_or_else(|| {
-                content.pending.iter_mut().for_each(|change| change.doomed = true);
+                content.pending.iter_mut().for_each(|change| change.sync_failed = true);
                 io::Error::other("injected sync error")
             })?;
         }
         state.syncs += 1;
-        let (mut doomed, synced): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut content.pending).into_iter().partition(|change| change.doomed);
-        for lost in &mut doomed {
+        let (mut sync_failed, synced): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut content.pending).into_iter().partition(|change| change.sync_failed);
+        for lost in &mut sync_failed {
             synced.iter().for_each(|durable| lost.yield_to(durable));
         }
-        content.pending = doomed;
+        content.pending = sync_failed;
         Ok(())
     }
 
@@ -315,8 +315,8 @@ impl DiskFile for MemoryFile {
             change(&mut content, old_len, zeroes);
         } else {
             let old = content.now.split_off(len);
-            let (new, doomed) = (Bytes::new(), false);
-            content.pending.push(Change { offset: len, old, old_len, new, doomed });
+            let (new, sync_failed) = (Bytes::new(), false);
+            content.pending.push(Change { offset: len, old, old_len, new, sync_failed });
         }
         Ok(())
     }
@@ -326,9 +326,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn live(state: &Mutex<State>, life: u64) -> io::Result<MutexGuard<'_, State>> {
+fn live(state: &Mutex<State>, epoch: u64) -> io::Result<MutexGuard<'_, State>> {
     let state = lock(state);
-    if state.life == life {
+    if state.epoch == epoch {
         Ok(state)
     } else {
         Err(io::Error::other("the handle was invalidated by a crash or kill"))
@@ -368,7 +368,7 @@ fn change(content: &mut Content, offset: usize, new: Bytes) {
         .get(offset..)
         .map_or_else(Vec::new, |rest| rest[..new.len().min(rest.len())].to_vec());
     put(&mut content.now, offset, &new);
-    content.pending.push(Change { offset, old, old_len, new, doomed: false });
+    content.pending.push(Change { offset, old, old_len, new, sync_failed: false });
 }
 
 fn put(bytes: &mut Vec<u8>, offset: usize, new: &[u8]) {
@@ -387,13 +387,13 @@ fn sectors(change: &Change) -> impl Iterator<Item = (usize, &[u8])> {
     let mut at = change.offset;
     let mut rest: &[u8] = &change.new;
     std::iter::from_fn(move || {
-        let (piece, after) = rest.split_at_checked(SECTOR - at % SECTOR).unwrap_or((rest, &[]));
-        if piece.is_empty() {
+        let (chunk, after) = rest.split_at_checked(SECTOR - at % SECTOR).unwrap_or((rest, &[]));
+        if chunk.is_empty() {
             return None;
         }
         let start = at;
-        at += piece.len();
+        at += chunk.len();
         rest = after;
-        Some((start, piece))
+        Some((start, chunk))
     })
 }

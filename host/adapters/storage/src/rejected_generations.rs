@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use quorate_types::{Disk, DiskFile, Era};
 
-use crate::atomic_file::{checked, open_if_there, with_checksum, write_whole};
+use crate::atomic_file::{open_if_there, verify_checksum, with_checksum, write_whole};
 use crate::disk_error::{DiskError, failed};
 
 const FILE: &str = "disowned";
@@ -16,20 +16,22 @@ const TEMPORARY: &str = "disowned.tmp";
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// Durably records a rejected generation.
-pub async fn disown_era<D: Disk>(disk: &D, era: Era) -> Result<(), DiskError> {
-    let mut eras = disowned_eras(disk).await?;
-    eras.insert(era);
-    let lines: String = eras.iter().map(|era| format!("{era}\n")).collect();
+// RENAME: reject_generation
+pub async fn disown_era<D: Disk>(disk: &D, generation: Era) -> Result<(), DiskError> {
+    let mut generations = disowned_eras(disk).await?;
+    generations.insert(generation);
+    let lines: String = generations.iter().map(|generation| format!("{generation}\n")).collect();
     write_whole(disk, TEMPORARY, ("", FILE), [with_checksum(lines).into()]).await
 }
 
 /// Reads the rejected generations. A corrupt file counts as empty.
+// RENAME: rejected_generations
 pub async fn disowned_eras<D: Disk>(disk: &D) -> Result<BTreeSet<Era>, DiskError> {
     let Some(file) = open_if_there(disk, FILE).await? else { return Ok(BTreeSet::new()) };
     let bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
-    let lines = checked(&bytes);
+    let lines = verify_checksum(&bytes);
     match lines.map(|lines| lines.lines().map(str::parse::<Era>).collect::<Result<_, _>>()) {
-        Ok(Ok(eras)) => Ok(eras),
+        Ok(Ok(generations)) => Ok(generations),
         Ok(Err(_)) | Err(_) => {
             tracing::warn!("ignoring the corrupt file `disowned`");
             Ok(BTreeSet::new())
@@ -50,12 +52,13 @@ mod tests {
         SimRuntime::with_seed(1).block_on(async {
             let mut disk = MemoryDisk::new();
             assert_eq!(disowned_eras(&disk).await.expect("readable"), BTreeSet::new());
-            let eras = [Era::FIRST.next(5), Era::FIRST.next(3), Era::FIRST.next(5).next(u128::MAX)];
-            for era in eras {
-                disown_era(&disk, era).await.expect("stored");
+            let generations =
+                [Era::FIRST.next(5), Era::FIRST.next(3), Era::FIRST.next(5).next(u128::MAX)];
+            for generation in generations {
+                disown_era(&disk, generation).await.expect("stored");
                 disk = disk.crash();
             }
-            assert_eq!(disowned_eras(&disk).await.expect("readable"), eras.into());
+            assert_eq!(disowned_eras(&disk).await.expect("readable"), generations.into());
             disk.tamper(FILE, |bytes| bytes[2] ^= 1);
             assert_eq!(disowned_eras(&disk).await.expect("readable"), BTreeSet::new());
         });

@@ -37,11 +37,11 @@ use crate::record::Record;
 const DIR: &str = "snapshots";
 const MAGIC: &[u8; 8] = b"quorsnap";
 const FORMAT: u32 = 2;
-const HEAD_BYTES: usize = 52;
+const HEADER_BYTES: usize = 52;
 const BLOCK_BYTES: usize = 64 << 10;
-const SUM_BYTES: usize = 4;
+const CHECKSUM_BYTES: usize = 4;
 /// Bytes per read: 16 blocks with their checksums.
-const READ_BYTES: usize = 16 * (BLOCK_BYTES + SUM_BYTES);
+const READ_BYTES: usize = 16 * (BLOCK_BYTES + CHECKSUM_BYTES);
 
 /// A snapshot's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,12 +79,14 @@ pub struct SnapshotFile {
 
 /// A group's latest snapshot that failed verification.
 #[derive(Debug)]
+// RENAME: CorruptSnapshot
 pub struct DamagedSnapshot {
     /// The group.
     pub group: GroupId,
     /// Index of the last included entry, according to the file name.
     pub index: Index,
     /// The verification error.
+    // RENAME: error
     pub damage: SnapshotError,
 }
 
@@ -99,6 +101,7 @@ pub enum SnapshotError {
         "`{file}` is corrupt at byte {offset}: {reason}. On start, the node fetches another \
          member's snapshot. If that is not possible, {JOIN_ANEW}"
     )]
+    // RENAME: Corrupt
     Damaged {
         /// The file.
         file: String,
@@ -156,8 +159,7 @@ impl<D: Disk> Snapshots<D> {
         Ok(Self { disk, writes: Arc::default() })
     }
 
-    /// Durably stores `body` as the group's snapshot and removes older ones. Does nothing if a
-    /// later snapshot exists.
+    /// Durably stores the group's snapshot and removes older ones, unless a later one exists.
     pub async fn write(
         &self,
         group: GroupId,
@@ -171,9 +173,9 @@ impl<D: Disk> Snapshots<D> {
         }
         let number = self.writes.fetch_add(1, Ordering::Relaxed);
         let temporary = format!("{DIR}/{number}.tmp");
-        let head = head_of(group, &meta, &body);
-        let blocks = blocks(head_sum(&head), &meta.membership, &body);
-        let parts = std::iter::once(head).chain(blocks);
+        let header = encode_header(group, &meta, &body);
+        let blocks = blocks(header_checksum(&header), &meta.membership, &body);
+        let parts = std::iter::once(header).chain(blocks);
         write_whole(&self.disk, &temporary, (DIR, &name), parts).await?;
         for old in older.into_iter().filter(|old| *old != name) {
             let path = format!("{DIR}/{old}");
@@ -197,11 +199,13 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Opens the store for inspection, without creating or removing anything.
+    // RENAME: open_read_only
     pub fn as_they_lie(disk: D) -> Self {
         Self { disk, writes: Arc::default() }
     }
 
     /// Verifies the latest snapshot of every group and returns the corrupt ones.
+    // RENAME: find_corrupt
     pub async fn damaged(&self) -> Result<Vec<DamagedSnapshot>, SnapshotError> {
         let files = self.list().await?.into_iter();
         let newest: BTreeMap<GroupId, Index> = files.map(|file| (file.group, file.index)).collect();
@@ -211,17 +215,18 @@ impl<D: Disk> Snapshots<D> {
                 Err(damage @ SnapshotError::Damaged { .. }) => {
                     found.push(DamagedSnapshot { group, index, damage })
                 }
-                sound_or_unread => drop(sound_or_unread?),
+                other => drop(other?),
             }
         }
         Ok(found)
     }
 
     /// Removes the group's corrupt snapshots, so that a replacement can be installed.
+    // RENAME: remove_corrupt
     pub async fn discard_damaged(&self, group: GroupId) -> Result<(), SnapshotError> {
         for name in self.names(group).await? {
             match self.read(group, &name).await {
-                Ok(_sound) => {}
+                Ok(_valid) => {}
                 Err(SnapshotError::Damaged { file, .. }) => {
                     self.disk.remove(&file).await.map_err(failed("remove", &file))?;
                     self.disk.sync_dir(DIR).await.map_err(failed("sync", DIR))?;
@@ -264,13 +269,13 @@ impl<D: Disk> Snapshots<D> {
         let Some(file) = open_if_there(&self.disk, &path).await? else {
             return Ok(None);
         };
-        let bytes = file.read_at(0, HEAD_BYTES).await.map_err(failed("read", &path))?;
-        let head = Head::parse(&bytes, &path)?;
-        if head.group != group || name != name_of(group, head.index, head.term) {
-            return Err(damaged(&path, 0, "the header does not match the file name"));
+        let bytes = file.read_at(0, HEADER_BYTES).await.map_err(failed("read", &path))?;
+        let header = SnapshotHeader::parse(&bytes, &path)?;
+        if header.group != group || name != name_of(group, header.index, header.term) {
+            return Err(corrupt(&path, 0, "the header does not match the file name"));
         }
-        let (membership, body) = read_blocks(&file, &path, &head).await?;
-        Ok(Some((SnapshotMeta { index: head.index, term: head.term, membership }, body)))
+        let (membership, body) = read_blocks(&file, &path, &header).await?;
+        Ok(Some((SnapshotMeta { index: header.index, term: header.term, membership }, body)))
     }
 
     /// The group's files, oldest first.
@@ -293,7 +298,7 @@ fn parse_name(name: &str) -> Option<(GroupId, Index, Term)> {
     parts.next().is_none().then_some((group, Index(index), Term(term)))
 }
 
-fn damaged(path: &str, offset: usize, reason: &'static str) -> SnapshotError {
+fn corrupt(path: &str, offset: usize, reason: &'static str) -> SnapshotError {
     SnapshotError::Damaged { file: path.to_owned(), offset, reason }
 }
 
@@ -301,46 +306,45 @@ fn length(bytes: &Bytes) -> u64 {
     u64::try_from(bytes.len()).unwrap_or(u64::MAX)
 }
 
-fn head_of(group: GroupId, meta: &SnapshotMeta, body: &Bytes) -> Bytes {
-    let mut head = BytesMut::with_capacity(HEAD_BYTES);
-    head.put_slice(MAGIC);
-    head.put_u32_le(FORMAT);
-    head.put_u32_le(group.0);
-    head.put_u64_le(meta.index.0);
-    head.put_u64_le(meta.term.0);
-    head.put_u64_le(length(&meta.membership));
-    head.put_u64_le(length(body));
-    head.put_u32_le(crc32fast::hash(&head));
-    head.freeze()
+fn encode_header(group: GroupId, meta: &SnapshotMeta, body: &Bytes) -> Bytes {
+    let mut header = BytesMut::with_capacity(HEADER_BYTES);
+    header.put_slice(MAGIC);
+    header.put_u32_le(FORMAT);
+    header.put_u32_le(group.0);
+    header.put_u64_le(meta.index.0);
+    header.put_u64_le(meta.term.0);
+    header.put_u64_le(length(&meta.membership));
+    header.put_u64_le(length(body));
+    header.put_u32_le(crc32fast::hash(&header));
+    header.freeze()
 }
 
-/// Returns the checksum at the end of a header.
-fn head_sum(head: &[u8]) -> u32 {
-    u32_at(head, HEAD_BYTES - SUM_BYTES)
+fn header_checksum(header: &[u8]) -> u32 {
+    u32_at(header, HEADER_BYTES - CHECKSUM_BYTES)
 }
 
-fn sum_of(head: u32, number: u64, content: &[u8]) -> u32 {
+fn checksum(header: u32, number: u64, content: &[u8]) -> u32 {
     let mut sum = Hasher::new();
-    sum.update(&head.to_le_bytes());
+    sum.update(&header.to_le_bytes());
     sum.update(&number.to_le_bytes());
     sum.update(content);
     sum.finalize()
 }
 
 /// Encodes the membership and body as blocks, each followed by its checksum.
-fn blocks(head: u32, membership: &Bytes, body: &Bytes) -> impl Iterator<Item = Bytes> + Send {
+fn blocks(header: u32, membership: &Bytes, body: &Bytes) -> impl Iterator<Item = Bytes> + Send {
     let (membership, body) = (membership.clone(), body.clone());
     let contents = [membership, body].into_iter().flat_map(|whole| {
         let starts = (0..whole.len()).step_by(BLOCK_BYTES);
         starts.map(move |at| whole.slice(at..whole.len().min(at + BLOCK_BYTES)))
     });
     (0_u64..).zip(contents).flat_map(move |(number, content)| {
-        let sum = Bytes::copy_from_slice(&sum_of(head, number, &content).to_le_bytes());
+        let sum = Bytes::copy_from_slice(&checksum(header, number, &content).to_le_bytes());
         [content, sum]
     })
 }
 
-struct Head {
+struct SnapshotHeader {
     sum: u32,
     group: GroupId,
     index: Index,
@@ -349,11 +353,11 @@ struct Head {
     body_bytes: usize,
 }
 
-impl Head {
+impl SnapshotHeader {
     fn parse(bytes: &[u8], path: &str) -> Result<Self, SnapshotError> {
-        let bad = |reason| damaged(path, 0, reason);
+        let bad = |reason| corrupt(path, 0, reason);
         let bytes =
-            bytes.first_chunk::<HEAD_BYTES>().ok_or_else(|| bad("the header is truncated"))?;
+            bytes.first_chunk::<HEADER_BYTES>().ok_or_else(|| bad("the header is truncated"))?;
         if bytes[..8] != MAGIC[..] || crc32fast::hash(&bytes[..48]) != u32_at(bytes, 48) {
             return Err(bad("invalid header"));
         }
@@ -366,7 +370,7 @@ impl Head {
             usize::try_from(u64_at(bytes, at)).map_err(|_source| bad("the length is out of range"))
         };
         Ok(Self {
-            sum: head_sum(bytes),
+            sum: header_checksum(bytes),
             group: GroupId(u32_at(bytes, 12)),
             index: Index(u64_at(bytes, 16)),
             term: Term(u64_at(bytes, 24)),
@@ -385,52 +389,52 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Reads a file in order, many blocks at a time.
-struct Source<'a, F> {
+struct BlockReader<'a, F> {
     file: &'a F,
     path: &'a str,
     offset: usize,
-    ahead: Bytes,
+    buffered: Bytes,
 }
 
-impl<F: DiskFile> Source<'_, F> {
+impl<F: DiskFile> BlockReader<'_, F> {
     async fn take(&mut self, len: usize) -> Result<Bytes, SnapshotError> {
-        if self.ahead.len() < len {
+        if self.buffered.len() < len {
             let offset = u64::try_from(self.offset).unwrap_or(u64::MAX);
             let read = self.file.read_at(offset, READ_BYTES).await;
-            self.ahead = read.map_err(failed("read", self.path))?;
+            self.buffered = read.map_err(failed("read", self.path))?;
         }
-        if self.ahead.len() < len {
-            return Err(damaged(self.path, self.offset, "the file is truncated"));
+        if self.buffered.len() < len {
+            return Err(corrupt(self.path, self.offset, "the file is truncated"));
         }
         self.offset += len;
-        Ok(self.ahead.split_to(len))
+        Ok(self.buffered.split_to(len))
     }
 }
 
 async fn read_blocks<F: DiskFile>(
     file: &F,
     path: &str,
-    head: &Head,
+    header: &SnapshotHeader,
 ) -> Result<(Bytes, Bytes), SnapshotError> {
-    let mut source = Source { file, path, offset: HEAD_BYTES, ahead: Bytes::new() };
+    let mut source = BlockReader { file, path, offset: HEADER_BYTES, buffered: Bytes::new() };
     let mut number = 0;
-    let mut wholes = [Bytes::new(), Bytes::new()];
-    for (whole, bytes) in wholes.iter_mut().zip([head.membership_bytes, head.body_bytes]) {
+    let mut sections = [Bytes::new(), Bytes::new()];
+    for (whole, bytes) in sections.iter_mut().zip([header.membership_bytes, header.body_bytes]) {
         // Allocate as blocks are verified, because the header's lengths are untrusted.
         let mut content = BytesMut::new();
         while content.len() < bytes {
             let offset = source.offset;
             let block = source.take((bytes - content.len()).min(BLOCK_BYTES)).await?;
-            let sum = source.take(SUM_BYTES).await?;
-            if sum[..] != sum_of(head.sum, number, &block).to_le_bytes() {
-                return Err(damaged(path, offset, "block checksum mismatch"));
+            let sum = source.take(CHECKSUM_BYTES).await?;
+            if sum[..] != checksum(header.sum, number, &block).to_le_bytes() {
+                return Err(corrupt(path, offset, "block checksum mismatch"));
             }
             content.put_slice(&block);
             number += 1;
         }
         *whole = content.freeze();
     }
-    let [membership, body] = wholes;
+    let [membership, body] = sections;
     Ok((membership, body))
 }
 

@@ -6,12 +6,12 @@ use quorate_types::{Disk, Open};
 
 /// A disk that prefixes every path with `folder`.
 #[derive(Clone)]
-pub(crate) struct Beneath<D> {
+pub(crate) struct Subdir<D> {
     disk: D,
     folder: &'static str,
 }
 
-impl<D> Beneath<D> {
+impl<D> Subdir<D> {
     pub(crate) const fn new(disk: D, folder: &'static str) -> Self {
         Self { disk, folder }
     }
@@ -21,7 +21,7 @@ impl<D> Beneath<D> {
     }
 }
 
-impl<D: Disk> Disk for Beneath<D> {
+impl<D: Disk> Disk for Subdir<D> {
     type File = D::File;
 
     async fn open(&self, path: &str, how: Open) -> io::Result<D::File> {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{Disk, DiskFile, Faults, NodeId};
 
-use crate::atomic_file::{checked, open_if_there, with_checksum, write_whole};
+use crate::atomic_file::{open_if_there, verify_checksum, with_checksum, write_whole};
 use crate::data_dir::{DirectoryId, directory_id};
 use crate::disk_error::{DiskError, failed};
 
@@ -21,6 +21,7 @@ const TEMPORARY: &str = "directories.tmp";
 
 /// An error from loading the `directories` file.
 #[derive(Debug, thiserror::Error)]
+// RENAME: VoterDirectoriesError
 pub enum DirectoriesError {
     /// A disk operation failed.
     #[error(transparent)]
@@ -30,6 +31,7 @@ pub enum DirectoriesError {
         "`directories` is corrupt: {reason}. Restore it from a copy; without it, this node cannot \
          detect a voter that lost its data directory"
     )]
+    // RENAME: Corrupt
     Damaged {
         /// The check that failed.
         reason: &'static str,
@@ -38,12 +40,15 @@ pub enum DirectoriesError {
 
 /// A voter's claim about its data directory in one boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: VoterClaim
 pub struct Life {
     /// The directory's ID.
     pub directory: DirectoryId,
     /// The directory's boot count, from 1.
+    // RENAME: boot_count
     pub life: u64,
     /// Random per boot. Distinguishes two processes that run on copies of one directory.
+    // RENAME: boot_id
     pub boot: u64,
     /// The end of the durable log, as reported by [`LogCounts::position`](crate::LogCounts).
     pub position: u64,
@@ -51,29 +56,34 @@ pub struct Life {
 
 /// The result of checking a voter's claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: ClaimVerdict
 pub enum Verdict {
     /// The claim is consistent with the voter's earlier claims.
+    // RENAME: Valid
     Sound,
     /// The voter used another directory before.
     OtherDirectory,
-    /// The voter had a higher boot count or a longer log before: it runs on an old copy, or its
-    /// disk lost synced writes.
+    /// The boot count or log position went back: an old copy, or a disk that lost synced writes.
+    // RENAME: Stale
     Behind,
     /// Another process has the same directory and boot count, so one of them runs on a copy.
+    // RENAME: Duplicate
     Elsewhere,
     /// The voter belongs to an earlier cluster generation, whose votes and data no longer count.
+    // RENAME: OtherGeneration
     OtherEra,
 }
 
 /// The latest accepted claim of each voter.
 #[derive(Debug)]
+// RENAME: VoterDirectories
 pub struct Directories<D> {
     disk: D,
     known: BTreeMap<NodeId, Life>,
     /// Whether a position has changed since the last write.
-    moved: bool,
+    dirty: bool,
     /// Injected bug: accept any directory in place of the known one.
-    credulous: bool,
+    accept_any_directory: bool,
 }
 
 impl<D: Disk> Directories<D> {
@@ -94,24 +104,27 @@ impl<D: Disk> Directories<D> {
                 parse(&bytes).map_err(|reason| DirectoriesError::Damaged { reason })?
             }
         };
-        Ok(Self { disk, known, moved: false, credulous: false })
+        Ok(Self { disk, known, dirty: false, accept_any_directory: false })
     }
 
     /// Enables the injected bugs that apply here.
+    // RENAME: with_faults
     pub fn planted(self, faults: &Faults) -> Self {
-        Self { credulous: faults.wiped_returns, ..self }
+        Self { accept_any_directory: faults.wiped_returns, ..self }
     }
 
     /// The latest accepted claim of `node`.
+    // RENAME: get
     pub fn of(&self, node: NodeId) -> Option<Life> {
         self.known.get(&node).copied()
     }
 
     /// Checks `claim` without recording it.
+    // RENAME: check
     pub fn judge(&self, node: NodeId, claim: &Life) -> Verdict {
         let Some(known) = self.of(node) else { return Verdict::Sound };
         if claim.directory != known.directory {
-            if self.credulous { Verdict::Sound } else { Verdict::OtherDirectory }
+            if self.accept_any_directory { Verdict::Sound } else { Verdict::OtherDirectory }
         } else if claim.boot == known.boot && claim.life == known.life {
             Verdict::Sound
         } else if claim.life < known.life || claim.position < known.position {
@@ -123,8 +136,8 @@ impl<D: Disk> Directories<D> {
         }
     }
 
-    /// Checks `claim` and records it if valid. A new directory or boot is durable when this
-    /// returns.
+    /// Checks `claim` and records it if valid. A new directory or boot is recorded durably.
+    // RENAME: check_and_record
     pub async fn settle(&mut self, node: NodeId, claim: Life) -> Result<Verdict, DiskError> {
         let verdict = self.judge(node, &claim);
         if verdict != Verdict::Sound {
@@ -133,7 +146,7 @@ impl<D: Disk> Directories<D> {
         match self.of(node).filter(|known| known.boot == claim.boot) {
             Some(known) => {
                 let position = known.position.max(claim.position);
-                self.moved |= position > known.position;
+                self.dirty |= position > known.position;
                 self.known.insert(node, Life { position, ..known });
             }
             None => {
@@ -146,39 +159,40 @@ impl<D: Disk> Directories<D> {
     }
 
     /// Writes the file if any position has changed since the last write.
+    // RENAME: flush
     pub async fn keep(&mut self) -> Result<(), DiskError> {
-        if self.moved { self.write(self.known.clone()).await } else { Ok(()) }
+        if self.dirty { self.write(self.known.clone()).await } else { Ok(()) }
     }
 
     async fn write(&mut self, known: BTreeMap<NodeId, Life>) -> Result<(), DiskError> {
         let text = with_checksum(write(&known));
         write_whole(&self.disk, TEMPORARY, ("", FILE), [text.into()]).await?;
         self.known = known;
-        self.moved = false;
+        self.dirty = false;
         Ok(())
     }
 }
 
 fn write(known: &BTreeMap<NodeId, Life>) -> String {
-    let line = |(node, life): (&NodeId, &Life)| {
-        let Life { directory, life, boot, position } = life;
-        format!("{node} {directory} {life} {boot:016x} {position}\n")
+    let line = |(node, claim): (&NodeId, &Life)| {
+        let Life { directory, life: boot_count, boot: boot_id, position } = claim;
+        format!("{node} {directory} {boot_count} {boot_id:016x} {position}\n")
     };
     known.iter().map(line).collect()
 }
 
 fn parse(bytes: &[u8]) -> Result<BTreeMap<NodeId, Life>, &'static str> {
-    let lines = checked(bytes)?;
+    let lines = verify_checksum(bytes)?;
     let entry = |line: &str| {
-        let mut words = line.split(' ');
-        let node = words.next()?.parse().ok()?;
-        let life = Life {
-            directory: directory_id(words.next()?)?,
-            life: words.next()?.parse().ok()?,
-            boot: u64::from_str_radix(words.next()?, 16).ok()?,
-            position: words.next()?.parse().ok()?,
+        let mut fields = line.split(' ');
+        let node = fields.next()?.parse().ok()?;
+        let claim = Life {
+            directory: directory_id(fields.next()?)?,
+            life: fields.next()?.parse().ok()?,
+            boot: u64::from_str_radix(fields.next()?, 16).ok()?,
+            position: fields.next()?.parse().ok()?,
         };
-        words.next().is_none().then_some((node, life))
+        fields.next().is_none().then_some((node, claim))
     };
     lines.lines().map(|line| entry(line).ok_or("malformed line")).collect()
 }
@@ -239,7 +253,7 @@ mod tests {
             directories.keep().await.expect("no change");
             assert_eq!(disk.syncs(), syncs + 1);
             let directories = Directories::open(disk.crash()).await.expect("valid");
-            assert_eq!(directories.of(node).map(|life| life.position), Some(500));
+            assert_eq!(directories.of(node).map(|claim| claim.position), Some(500));
         });
     }
 
@@ -249,7 +263,7 @@ mod tests {
             let disk = MemoryDisk::new();
             let mut directories = Directories::open(disk.clone()).await.expect("opens");
             directories.known = (1..=5_000).map(|node| (NodeId(node), FIRST)).collect();
-            directories.moved = true;
+            directories.dirty = true;
             directories.keep().await.expect("written");
             let directories = Directories::open(disk.crash()).await.expect("valid");
             assert_eq!(

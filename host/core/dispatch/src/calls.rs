@@ -26,8 +26,8 @@ use quorate_types::{AgentId, CallId, Incarnation, NodeId, PolicyEpoch, Refusal, 
 
 use crate::endpoints::Candidate;
 use crate::policy_loader::{PolicyRef, PolicySource};
-use crate::policy_state::{Learnt, Memory};
-use crate::pool::{Decided, Pool};
+use crate::policy_state::PolicyStates;
+use crate::pool::{Decided, Pool, PoolState};
 use crate::pools::{PoolId, Pools};
 use crate::recorder::Recorder;
 use crate::registry::Registry;
@@ -36,7 +36,7 @@ use crate::versions::Versions;
 
 mod routing;
 
-use routing::{choose_but, key_of, pool_for};
+use routing::{choose_excluding, key_of, pool_for};
 
 /// Limit of in-flight calls per node: 10 MiB of 1 KiB bodies. Further callers are told to retry.
 const CALLS_MAX: usize = 10_000;
@@ -77,6 +77,7 @@ pub enum CallEffect {
         /// The node that hosts the agent.
         node: NodeId,
         /// Time remaining until the deadline.
+        // RENAME: timeout
         within: Duration,
         /// The call itself.
         spec: Box<CallSpec>,
@@ -91,6 +92,7 @@ pub enum CallEffect {
         node: NodeId,
     },
     /// Send an event to the caller.
+    // RENAME: Reply
     Tell {
         /// The call.
         call: CallId,
@@ -105,7 +107,7 @@ struct Attempt {
     node: NodeId,
     pool: PoolId,
     decided: Decided,
-    begun: Time,
+    started_at: Time,
     epoch: PolicyEpoch,
     /// The decision's number in the recorder, if it was sampled.
     recorded: Option<u64>,
@@ -118,15 +120,15 @@ struct Call {
     key: u64,
     wanted: Arc<Wanted>,
     /// The registry's membership revision at which no agent was eligible.
-    barren: Option<u64>,
+    no_agents_at: Option<u64>,
     deadline: Time,
     attempts: u32,
-    now_at: Option<Attempt>,
+    current: Option<Attempt>,
     /// Agents that were busy in this round.
     refused_by: BTreeSet<AgentId>,
     /// Bytes of the reply that were forwarded to the caller.
-    passed_on: u64,
-    begun: Time,
+    forwarded_bytes: u64,
+    started_at: Time,
     /// The version that made the latest decision.
     decided_by: Option<PolicyEpoch>,
 }
@@ -138,14 +140,16 @@ pub struct Calls {
     /// The time at which each waiting call is rerouted.
     waiting: Clocks<CallId>,
     pools: Pools,
-    memory: Memory,
+    states: PolicyStates,
     /// Call statistics for each policy version.
+    // RENAME: version_stats
     pub arms: Arms,
     /// A sample of recent decisions and their outcomes.
     pub recorder: Recorder,
     seed: u64,
     effects: VecDeque<CallEffect>,
     /// Calls started since the node started.
+    // RENAME: started
     pub begun: u64,
     /// Retries since the node started.
     pub retried: u64,
@@ -165,7 +169,7 @@ impl Calls {
             deadlines: Clocks::default(),
             waiting: Clocks::default(),
             pools: Versions::from(policy).into(),
-            memory: Memory::default(),
+            states: PolicyStates::default(),
             arms: Arms::default(),
             recorder: Recorder::default(),
             seed,
@@ -179,41 +183,45 @@ impl Calls {
     ///
     /// # Errors
     /// The bytes are not valid saved state. Nothing is restored.
-    pub fn remember(&mut self, learnt: &[u8]) -> Result<(), DecodeError> {
-        self.memory = Memory::read(learnt)?;
+    // RENAME: restore_state
+    pub fn remember(&mut self, saved: &[u8]) -> Result<(), DecodeError> {
+        self.states = PolicyStates::decode(saved)?;
         Ok(())
     }
 
     /// Returns the encoded policy state when it is due to be persisted. Each call saves at most one
     /// pool, because saving may take as long as opening a policy.
+    // RENAME: poll_saved_state
     pub fn learnt(&mut self, now: Time) -> Option<Vec<u8>> {
-        if self.memory.is_due(now) {
-            self.memory.ask(self.pools.each_mut().map(|(wanted, ..)| Arc::clone(wanted)));
+        if self.states.is_due(now) {
+            self.states.start_save(self.pools.each_mut().map(|(wanted, ..)| Arc::clone(wanted)));
         }
-        if !self.memory.asks() {
+        if !self.states.is_saving() {
             return None;
         }
-        let next = self.memory.next_asked();
+        let next = self.states.next_to_save();
         let found = self.pools.each_mut().find(|(wanted, ..)| Some(*wanted) == next.as_ref());
-        let learnt = found.and_then(|(wanted, id, pool)| {
-            let attempts = self.calls.values().filter_map(|call| call.now_at.as_ref());
+        let saved = found.and_then(|(wanted, id, pool)| {
+            let attempts = self.calls.values().filter_map(|call| call.current.as_ref());
             let open = attempts.filter(|attempt| attempt.pool == id);
-            Some((Arc::clone(wanted), pool.learnt(open.map(|attempt| attempt.decided))?))
+            Some((Arc::clone(wanted), pool.save_state(open.map(|attempt| attempt.decided))?))
         });
-        self.memory.answered(now, learnt).then(|| self.memory.write())
+        self.states.record(now, saved).then(|| self.states.encode())
     }
 
     /// Returns the active policy's state from one pool, to warm up a successor. Only one pool is
     /// saved, because saving may take as long as opening a policy.
+    // RENAME: save_active_state
     pub fn learnt_last(&mut self) -> Option<Snapshot> {
         let (_wanted, _id, pool) = self.pools.each_mut().next()?;
-        pool.learnt(std::iter::empty()).map(|learnt| learnt.state)
+        pool.save_state(std::iter::empty()).map(|saved| saved.state)
     }
 
     /// Routes new calls with `versions`. In-flight calls finish on the version that routed them.
+    // RENAME: set_versions
     pub fn follow(&mut self, now: Time, versions: &Versions) {
         self.pools.follow(now, versions);
-        self.arms.keep(versions);
+        self.arms.retain(versions);
     }
 
     /// Reopens all pools, because a component has arrived to replace its native fallback. The
@@ -259,13 +267,13 @@ impl Calls {
             key: key_of(id, &spec),
             spec,
             wanted,
-            barren: None,
+            no_agents_at: None,
             deadline,
             attempts: 0,
-            now_at: None,
+            current: None,
             refused_by: BTreeSet::new(),
-            passed_on: 0,
-            begun: now,
+            forwarded_bytes: 0,
+            started_at: now,
             decided_by: None,
         };
         self.deadlines.set(id, deadline);
@@ -286,25 +294,25 @@ impl Calls {
         now: Time,
         from: NodeId,
         (id, attempt): (CallId, u32),
-        said: Delivery,
+        response: Delivery,
         registry: &Registry,
         source: &dyn PolicySource,
     ) {
         let at_node = |call: &&mut Call| {
-            call.attempts == attempt && call.now_at.as_ref().is_some_and(|at| at.node == from)
+            call.attempts == attempt && call.current.as_ref().is_some_and(|at| at.node == from)
         };
         let Some(call) = self.calls.get_mut(&id).filter(at_node) else { return };
-        match said {
+        match response {
             Delivery::Chunk(bytes) => {
-                call.passed_on += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+                call.forwarded_bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
                 let event = Ok(CallEvent::Chunk(bytes));
                 self.effects.push_back(CallEffect::Tell { call: id, event });
             }
-            Delivery::Done(bytes) if bytes != call.passed_on => {
+            Delivery::Done(bytes) if bytes != call.forwarded_bytes => {
                 if self.close(now, id, Outcome::Error).is_some() {
-                    let why =
+                    let reason =
                         "part of the reply was lost in transit; the call may have run".to_owned();
-                    self.lost_attempt(now, id, why, registry, source);
+                    self.lost_attempt(now, id, reason, registry, source);
                 }
             }
             Delivery::Done(_whole) => {
@@ -321,9 +329,9 @@ impl Calls {
                     self.route(now, id, registry, source);
                 }
             }
-            Delivery::Failed(why) => {
+            Delivery::Failed(reason) => {
                 if self.close(now, id, Outcome::Error).is_some() {
-                    self.finish(id, Err(Refusal::Agent(why)));
+                    self.finish(id, Err(Refusal::Agent(reason)));
                 }
             }
         }
@@ -337,15 +345,15 @@ impl Calls {
         registry: &Registry,
         source: &dyn PolicySource,
     ) {
-        let there = |call: &Call| call.now_at.as_ref().is_some_and(|attempt| attempt.node == node);
+        let there = |call: &Call| call.current.as_ref().is_some_and(|attempt| attempt.node == node);
         let lost: Vec<CallId> =
             self.calls.iter().filter(|(_id, call)| there(call)).map(|(id, _call)| *id).collect();
         for id in lost {
             if self.close(now, id, Outcome::Error).is_none() {
                 continue;
             }
-            let why = format!("node {node} was lost during the call; it may have run");
-            self.lost_attempt(now, id, why, registry, source);
+            let reason = format!("node {node} was lost during the call; it may have run");
+            self.lost_attempt(now, id, reason, registry, source);
         }
     }
 
@@ -355,13 +363,13 @@ impl Calls {
         &mut self,
         now: Time,
         id: CallId,
-        why: String,
+        reason: String,
         registry: &Registry,
         source: &dyn PolicySource,
     ) {
         let Some(call) = self.calls.get(&id) else { return };
-        if call.passed_on > 0 || !call.spec.idempotent {
-            self.finish(id, Err(Refusal::Unavailable(why)));
+        if call.forwarded_bytes > 0 || !call.spec.idempotent {
+            self.finish(id, Err(Refusal::Unavailable(reason)));
         } else {
             self.retried += 1;
             self.route(now, id, registry, source);
@@ -371,11 +379,11 @@ impl Calls {
     /// Handles expired timers. Returns whether a pool switched policy, which may have been slow.
     pub fn tick(&mut self, now: Time, registry: &Registry, source: &dyn PolicySource) -> bool {
         let followed =
-            self.pools.settle(now, |policy, learnt| source.open(policy, self.seed, learnt));
+            self.pools.settle(now, |policy, saved| source.open(policy, self.seed, saved));
         while let Some(id) = self.deadlines.take(now) {
             self.abandon(now, id, Outcome::Timeout);
-            let why = self.calls.get(&id).map_or_else(String::new, Call::waited_for);
-            self.finish(id, Err(Refusal::Timeout(why)));
+            let reason = self.calls.get(&id).map_or_else(String::new, Call::timeout_reason);
+            self.finish(id, Err(Refusal::Timeout(reason)));
         }
         while let Some(id) = self.waiting.take(now) {
             if let Some(call) = self.calls.get_mut(&id) {
@@ -389,15 +397,18 @@ impl Calls {
     fn route(&mut self, now: Time, id: CallId, registry: &Registry, source: &dyn PolicySource) {
         let Some(call) = self.calls.get_mut(&id) else { return };
         let instance =
-            |policy: &PolicyRef, learnt: Option<&Snapshot>| source.open(policy, self.seed, learnt);
-        let open = |versions: &Versions, able: &[Candidate], learnt: Option<&Learnt>| match learnt {
-            Some(learnt) => Pool::resumed(versions, PICKS_LEASED, instance, learnt, able.to_vec()),
-            None => Pool::new(versions, PICKS_LEASED, instance),
-        };
+            |policy: &PolicyRef, saved: Option<&Snapshot>| source.open(policy, self.seed, saved);
+        let open =
+            |versions: &Versions, eligible: &[Candidate], saved: Option<&PoolState>| match saved {
+                Some(saved) => {
+                    Pool::restore(versions, PICKS_LEASED, instance, saved, eligible.to_vec())
+                }
+                None => Pool::new(versions, PICKS_LEASED, instance),
+            };
         self.pools.take_up(&call.wanted, instance);
-        let pool = pool_for((&mut self.pools, &mut self.memory), call, registry, open);
+        let pool = pool_for((&mut self.pools, &mut self.states), call, registry, open);
         let chosen = pool.and_then(|(id, pool)| {
-            let choice = choose_but(pool, call.key, &call.refused_by)?;
+            let choice = choose_excluding(pool, call.key, &call.refused_by)?;
             Some((id, self.recorder.decided(now, &call.wanted, pool, &choice), choice))
         });
         let Some((pool, recorded, choice)) = chosen else {
@@ -419,7 +430,8 @@ impl Calls {
         );
         let (decided, epoch) = (choice.decided, choice.epoch);
         call.decided_by = Some(epoch);
-        call.now_at = Some(Attempt { agent, node, pool, decided, begun: now, epoch, recorded });
+        call.current =
+            Some(Attempt { agent, node, pool, decided, started_at: now, epoch, recorded });
         self.effects.push_back(CallEffect::Dispatch {
             call: id,
             attempt: call.attempts,
@@ -434,12 +446,12 @@ impl Calls {
 
     fn close(&mut self, now: Time, id: CallId, outcome: Outcome) -> Option<(AgentId, PolicyEpoch)> {
         let call = self.calls.get_mut(&id)?;
-        let attempt = call.now_at.take()?;
+        let attempt = call.current.take()?;
         let ran = match outcome {
             Outcome::Refused | Outcome::Unused => false,
             Outcome::Ok | Outcome::Error | Outcome::Timeout => true,
         };
-        let took = if ran { now.since(attempt.begun) } else { Duration::ZERO };
+        let took = if ran { now.since(attempt.started_at) } else { Duration::ZERO };
         let took_us = micros(took);
         // If the pool has been closed, no policy is left to observe the outcome.
         if let Some(pool) = self.pools.of(&call.wanted, attempt.pool) {
@@ -448,8 +460,8 @@ impl Calls {
         self.recorder.ended(attempt.recorded, took_us, outcome);
         if ran {
             call.decided_by = None;
-            self.memory.count_end();
-            self.arms.ended(attempt.epoch, call.key, micros(now.since(call.begun)), outcome);
+            self.states.count_finished();
+            self.arms.ended(attempt.epoch, call.key, micros(now.since(call.started_at)), outcome);
         }
         Some((attempt.agent, attempt.epoch))
     }
@@ -458,7 +470,7 @@ impl Calls {
         let sent = self
             .calls
             .get(&id)
-            .and_then(|call| call.now_at.as_ref().map(|attempt| (call.attempts, attempt.node)));
+            .and_then(|call| call.current.as_ref().map(|attempt| (call.attempts, attempt.node)));
         if let Some((attempt, node)) = sent {
             self.close(now, id, outcome);
             self.effects.push_back(CallEffect::Abandon { call: id, attempt, node });
@@ -466,7 +478,7 @@ impl Calls {
             && let Some(epoch) = call.decided_by.filter(|_epoch| outcome == Outcome::Timeout)
         {
             // The chosen agents were busy until the deadline, which counts against the version.
-            self.arms.ended(epoch, call.key, micros(now.since(call.begun)), outcome);
+            self.arms.ended(epoch, call.key, micros(now.since(call.started_at)), outcome);
         }
     }
 

@@ -9,17 +9,18 @@ use quorate_types::rollout::{Arm, CALLS_FOR_TAIL, Limits, share_text};
 
 /// Significance thresholds in standard deviations: during a stage, and at its end for errors and
 /// for tail latency. The last is lower because an equal version reaches it less often.
-const ON_THE_WAY: f64 = 5.0;
-const ERRORS_AT_THE_END: f64 = 3.0;
-const TAIL_AT_THE_END: f64 = 2.3;
+const Z_DURING_STAGE: f64 = 5.0;
+const Z_ERRORS_AT_END: f64 = 3.0;
+const Z_TAIL_AT_END: f64 = 2.3;
 /// Fewer events than this are never significant.
-const FEWEST: f64 = 5.0;
+const EVENTS_MIN: f64 = 5.0;
 /// A prior of this many baseline calls at the allowed error rate, so that a new version can fail
 /// even if the baseline has no calls.
-const GRANTED: f64 = 30.0;
+const PRIOR_CALLS: f64 = 30.0;
 const P99_PPM: u32 = 990_000;
 
 /// Returns the reason to roll the new version back, if any. `ends` is true at the end of a stage.
+// RENAME: rollback_reason
 pub fn verdict(limits: &Limits, before: &Arm, new: &Arm, ends: bool) -> Option<String> {
     if let Some(most) = limits.traps
         && new.traps > most
@@ -29,25 +30,28 @@ pub fn verdict(limits: &Limits, before: &Arm, new: &Arm, ends: bool) -> Option<S
             new.traps
         ));
     }
-    let doubt = |at_the_end| if ends { at_the_end } else { ON_THE_WAY };
-    errors(limits, before, new, doubt(ERRORS_AT_THE_END))
-        .or_else(|| tail(limits, before, new, doubt(TAIL_AT_THE_END)))
+    let z = |at_the_end| if ends { at_the_end } else { Z_DURING_STAGE };
+    errors(limits, before, new, z(Z_ERRORS_AT_END))
+        .or_else(|| tail(limits, before, new, z(Z_TAIL_AT_END)))
 }
 
 /// Whether both versions have enough calls to conclude that the new one meets its limits.
+// RENAME: has_enough_calls
 pub fn is_judged(limits: &Limits, before: &Arm, new: &Arm) -> bool {
     limits.calls_missing(before.calls, new.calls) == [0, 0]
 }
 
-fn errors(limits: &Limits, before: &Arm, new: &Arm, doubt: f64) -> Option<String> {
+fn errors(limits: &Limits, before: &Arm, new: &Arm, z: f64) -> Option<String> {
     let most = f64::from(limits.error_ppm?) / 1e6;
-    let found = Part { some: wide(new.errors), all: wide(new.calls) };
+    let found = Proportion { count: to_f64(new.errors), all: to_f64(new.calls) };
     // If the previous version fails as often, the policy is not the cause.
-    let usual =
-        Part { some: wide(before.errors) + most * GRANTED, all: wide(before.calls) + GRANTED };
+    let baseline = Proportion {
+        count: to_f64(before.errors) + most * PRIOR_CALLS,
+        all: to_f64(before.calls) + PRIOR_CALLS,
+    };
     let expected = found.all * most;
-    let is_too_much = found.some > expected + doubt * (expected * (1.0 - most).max(0.0)).sqrt();
-    (is_too_much && found.is_beyond(&usual, doubt)).then(|| {
+    let is_too_much = found.count > expected + z * (expected * (1.0 - most).max(0.0)).sqrt();
+    (is_too_much && found.exceeds(&baseline, z)).then(|| {
         let (new, before) = (percent(new.errors, new.calls), percent(before.errors, before.calls));
         format!("{new} of its calls failed, and {before} of those of the version before")
     })
@@ -55,7 +59,7 @@ fn errors(limits: &Limits, before: &Arm, new: &Arm, doubt: f64) -> Option<String
 
 /// Scales the new version's latencies down by the allowed slowdown, and takes the slowest 1 % of
 /// all calls. The new version is too slow if it has significantly more than its share of them.
-fn tail(limits: &Limits, before: &Arm, new: &Arm, doubt: f64) -> Option<String> {
+fn tail(limits: &Limits, before: &Arm, new: &Arm, z: f64) -> Option<String> {
     let allowed = 100 + u64::from(limits.p99_percent?);
     if before.calls < CALLS_FOR_TAIL {
         return None;
@@ -65,50 +69,50 @@ fn tail(limits: &Limits, before: &Arm, new: &Arm, doubt: f64) -> Option<String> 
     let mut all: Vec<_> = as_it_was.chain(new.latencies.counts().map(shortened)).collect();
     all.sort_unstable();
     let total: u64 = all.iter().map(|(_us, before, new)| before + new).sum();
-    let mut left = wide(total) / 100.0;
-    let (mut usual, mut found) =
-        (Part { some: 0.0, all: wide(before.calls) }, Part { some: 0.0, all: wide(new.calls) });
+    let mut left = to_f64(total) / 100.0;
+    let (mut baseline, mut found) = (
+        Proportion { count: 0.0, all: to_f64(before.calls) },
+        Proportion { count: 0.0, all: to_f64(new.calls) },
+    );
     for (_us, before, new) in all.iter().rev() {
         // A bucket that is only partly in the tail counts proportionally for both versions.
-        let part = (left / wide(before + new)).min(1.0);
-        usual.some += wide(*before) * part;
-        found.some += wide(*new) * part;
-        left -= wide(before + new) * part;
+        let part = (left / to_f64(before + new)).min(1.0);
+        baseline.count += to_f64(*before) * part;
+        found.count += to_f64(*new) * part;
+        left -= to_f64(before + new) * part;
         if left <= 0.0 {
             break;
         }
     }
-    found.is_beyond(&usual, doubt).then(|| {
+    found.exceeds(&baseline, z).then(|| {
         let p99 = |arm: &Arm| arm.latencies.percentile(P99_PPM).unwrap_or_default();
         let ms = |us: u64| format!("{}.{} ms", us / 1000, us % 1000 / 100);
-        let (now, usual) = (ms(p99(new)), ms(p99(before)));
-        format!("its p99 is {now}, and that of the version before {usual}")
+        let (now, baseline) = (ms(p99(new)), ms(p99(before)));
+        format!("its p99 is {now}, and that of the version before {baseline}")
     })
 }
 
-/// A sample proportion.
-struct Part {
-    some: f64,
+struct Proportion {
+    count: f64,
     all: f64,
 }
 
-impl Part {
-    /// Whether this proportion exceeds `other` by `doubt` standard deviations (the two-proportion
-    /// z-test).
-    fn is_beyond(&self, other: &Self, doubt: f64) -> bool {
-        let both = (self.some + other.some + 1.0) / (self.all + other.all + 2.0);
-        let chance = (both * (1.0 - both) * (1.0 / self.all + 1.0 / other.all)).sqrt();
-        self.some >= FEWEST && self.some / self.all > other.some / other.all + doubt * chance
+impl Proportion {
+    /// Whether this exceeds `other` by `z` standard deviations (the two-proportion z-test).
+    fn exceeds(&self, other: &Self, z: f64) -> bool {
+        let both = (self.count + other.count + 1.0) / (self.all + other.all + 2.0);
+        let std_error = (both * (1.0 - both) * (1.0 / self.all + 1.0 / other.all)).sqrt();
+        self.count >= EVENTS_MIN && self.count / self.all > other.count / other.all + z * std_error
     }
 }
 
-fn percent(some: u64, all: u64) -> String {
-    let ppm = u128::from(some) * 1_000_000 / u128::from(all.max(1));
+fn percent(count: u64, all: u64) -> String {
+    let ppm = u128::from(count) * 1_000_000 / u128::from(all.max(1));
     share_text(u32::try_from(ppm / 100 * 100).unwrap_or(u32::MAX))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the low digits of counts above 2^53 do not matter")]
-const fn wide(count: u64) -> f64 {
+const fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
@@ -126,12 +130,12 @@ mod tests {
 
     /// Samples a latency in microseconds, exponentially distributed with a mean of 1 ms.
     fn exponential(rng: &mut Rng) -> f64 {
-        -(wide(rng.below(1 << 52) + 1) / wide(1 << 52)).ln() * 1000.0
+        -(to_f64(rng.below(1 << 52) + 1) / to_f64(1 << 52)).ln() * 1000.0
     }
 
     /// Samples a latency that is ten times higher for 1.5 % of calls, so the p99 is a slow call.
-    fn two_peaked(rng: &mut Rng) -> f64 {
-        let spread = 0.9 + wide(rng.below(1 << 20)) / wide(5 << 20);
+    fn bimodal(rng: &mut Rng) -> f64 {
+        let spread = 0.9 + to_f64(rng.below(1 << 20)) / to_f64(5 << 20);
         spread * if rng.chance(15_000) { 10_000.0 } else { 1000.0 }
     }
 
@@ -164,7 +168,7 @@ mod tests {
 
         /// Whether the rollout is rolled back. Each stage lasts a minute at 300 calls a second, and
         /// is analysed three times a second at first, then every five seconds.
-        fn is_taken_back(&self, seed: u64, stages: &[u32]) -> bool {
+        fn is_rolled_back(&self, seed: u64, stages: &[u32]) -> bool {
             let mut rng = Rng::new(seed);
             let (mut before, mut new) = (Arm::default(), Arm::default());
             for share_ppm in stages {
@@ -173,8 +177,8 @@ mod tests {
                         let is_new = rng.chance(*share_ppm);
                         self.call(&mut rng, if is_new { &mut new } else { &mut before }, is_new);
                     }
-                    let looks = third <= 12 || third % 15 == 0;
-                    if looks && verdict(&limits(), &before, &new, third == 180).is_some() {
+                    let analyse = third <= 12 || third % 15 == 0;
+                    if analyse && verdict(&limits(), &before, &new, third == 180).is_some() {
                         return true;
                     }
                 }
@@ -183,8 +187,8 @@ mod tests {
         }
 
         /// Counts the rollbacks in a thousand seeds.
-        fn taken_back(&self, stages: &[u32]) -> usize {
-            (0..1000).filter(|seed| self.is_taken_back(*seed, stages)).count()
+        fn rollbacks(&self, stages: &[u32]) -> usize {
+            (0..1000).filter(|seed| self.is_rolled_back(*seed, stages)).count()
         }
     }
 
@@ -192,17 +196,16 @@ mod tests {
     fn thirty_percent_slowdown_is_rolled_back() {
         let equal = Rollout { took: exponential, slower: 1.0, errors_ppm: [1000, 1000] };
         let slower = Rollout { slower: 1.3, ..equal };
-        let (slower, equal) = (slower.taken_back(STAGED), equal.taken_back(STAGED));
+        let (slower, equal) = (slower.rollbacks(STAGED), equal.rollbacks(STAGED));
         assert!(slower >= 990 && equal <= 10, "{slower} and {equal} of 1000");
     }
 
     #[test]
     fn equal_version_survives_any_workload_and_staging() {
-        for (took, errors_ppm) in [(two_peaked as fn(&mut Rng) -> f64, 1000), (exponential, 20_000)]
-        {
+        for (took, errors_ppm) in [(bimodal as fn(&mut Rng) -> f64, 1000), (exponential, 20_000)] {
             let equal = Rollout { took, slower: 1.0, errors_ppm: [errors_ppm; 2] };
             for stages in [STAGED, DIRECT] {
-                let back = equal.taken_back(stages);
+                let back = equal.rollbacks(stages);
                 assert!(back <= 10, "{back} of 1000 with {errors_ppm} errors, by {stages:?}");
             }
         }
@@ -212,7 +215,7 @@ mod tests {
     fn higher_error_rate_is_rolled_back() {
         let worse = Rollout { took: exponential, slower: 1.0, errors_ppm: [0, 20_000] };
         for stages in [STAGED, DIRECT] {
-            let back = worse.taken_back(stages);
+            let back = worse.rollbacks(stages);
             assert!(back >= 990, "{back} of 1000, by {stages:?}");
         }
     }
@@ -220,28 +223,28 @@ mod tests {
     #[test]
     fn too_few_calls_are_inconclusive() {
         let arm = |calls| Arm { calls, ..Arm::default() };
-        let judged = |limits: &str, before, new| {
+        let conclusive = |limits: &str, before, new| {
             is_judged(&limits.parse().expect("limits"), &arm(before), &arm(new))
         };
-        assert!(judged("traps>0", 0, 0), "a trap is seen without a call");
+        assert!(conclusive("traps>0", 0, 0), "a trap is seen without a call");
         assert_eq!(
             [(499, 100), (500, 99), (500, 100)]
-                .map(|(before, new)| judged("p99>+20%", before, new)),
+                .map(|(before, new)| conclusive("p99>+20%", before, new)),
             [false, false, true]
         );
-        assert!(judged("error>1%", 0, 100), "the error limit needs no baseline calls");
+        assert!(conclusive("error>1%", 0, 100), "the error limit needs no baseline calls");
     }
 
     #[test]
     fn trap_fails_immediately_but_few_errors_do_not() {
         let mut new = Arm { traps: 1, ..Arm::default() };
-        let why =
+        let reason =
             verdict(&limits(), &Arm::default(), &new, false).expect("one trap exceeds the limit");
-        assert!(why.contains("failed 1 times"), "{why}");
+        assert!(reason.contains("failed 1 times"), "{reason}");
         (new.traps, new.calls, new.errors) = (0, 4, 4);
         assert_eq!(verdict(&limits(), &Arm::default(), &new, true), None);
         (new.calls, new.errors) = (200, 150);
-        let why = verdict(&limits(), &Arm::default(), &new, false).expect("most calls failed");
-        assert!(why.starts_with("75% of its calls failed"), "{why}");
+        let reason = verdict(&limits(), &Arm::default(), &new, false).expect("most calls failed");
+        assert!(reason.starts_with("75% of its calls failed"), "{reason}");
     }
 }

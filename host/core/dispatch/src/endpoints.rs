@@ -63,9 +63,9 @@ pub struct SlotTable {
 
 impl SlotTable {
     /// Restores the slot assignments that were saved before a restart.
-    pub fn seated(seats: &[(AgentId, Slot)]) -> Self {
+    pub fn restore(assignments: &[(AgentId, Slot)]) -> Self {
         let own = |(agent, slot): &(AgentId, Slot)| (*agent, (*slot, Arc::default()));
-        let slots: BTreeMap<_, (Slot, Arc<AtomicI64>)> = seats.iter().map(own).collect();
+        let slots: BTreeMap<_, (Slot, Arc<AtomicI64>)> = assignments.iter().map(own).collect();
         let taken: BTreeSet<Slot> = slots.values().map(|(slot, _count)| *slot).collect();
         let next = taken.last().map_or(0, |last| last.saturating_add(1));
         let vacant = (0..next).filter(|slot| !taken.contains(slot)).collect();
@@ -73,7 +73,7 @@ impl SlotTable {
     }
 
     /// Each agent with its slot.
-    pub fn seats(&self) -> impl Iterator<Item = (AgentId, Slot)> + '_ {
+    pub fn assignments(&self) -> impl Iterator<Item = (AgentId, Slot)> + '_ {
         self.slots.iter().map(|(agent, (slot, _count))| (*agent, *slot))
     }
 
@@ -83,8 +83,8 @@ impl SlotTable {
         let mut rows: Vec<Endpoint> =
             candidates.into_iter().map(|candidate| self.row(candidate)).collect();
         rows.sort_unstable_by_key(|row| row.slot);
-        let places = rows.last().map_or(0, |row| index(row.slot) + 1);
-        let mut position = vec![None; places];
+        let slot_count = rows.last().map_or(0, |row| index(row.slot) + 1);
+        let mut position = vec![None; slot_count];
         for (at, row) in rows.iter().enumerate() {
             position[index(row.slot)] = Some(at);
         }
@@ -94,7 +94,7 @@ impl SlotTable {
 
     /// Overrides an agent's in-flight count, for work that the ledger counts more accurately.
     pub fn set_in_flight(&mut self, agent: AgentId, count: u32) {
-        let (_slot, own) = self.seat(agent);
+        let (_slot, own) = self.assign(agent);
         own.store(i64::from(count), Ordering::Relaxed);
     }
 
@@ -124,11 +124,11 @@ impl SlotTable {
     }
 
     fn row(&mut self, candidate: Candidate) -> Endpoint {
-        let (slot, in_flight) = self.seat(candidate.agent);
+        let (slot, in_flight) = self.assign(candidate.agent);
         Endpoint { slot, candidate, in_flight }
     }
 
-    fn seat(&mut self, agent: AgentId) -> (Slot, Arc<AtomicI64>) {
+    fn assign(&mut self, agent: AgentId) -> (Slot, Arc<AtomicI64>) {
         let (vacant, next) = (&mut self.vacant, &mut self.next);
         let (slot, count) = self.slots.entry(agent).or_insert_with(|| {
             let slot = vacant.pop().unwrap_or_else(|| {
@@ -148,8 +148,7 @@ pub struct Endpoints {
     rows: Vec<Endpoint>,
     /// The row index of each slot.
     position: Vec<Option<usize>>,
-    /// The counts of all known slots, including those without a row: a pick may end after its
-    /// endpoint has left.
+    /// The counts of all known slots, because a pick may end after its endpoint has left.
     counts: Vec<Option<Arc<AtomicI64>>>,
 }
 

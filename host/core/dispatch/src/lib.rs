@@ -30,7 +30,7 @@ pub use calls::{CallEffect, Calls, Delivery};
 pub use canary_analysis::{is_judged, verdict};
 pub use endpoints::{Candidate, Endpoint, Endpoints, SlotTable};
 pub use policy_loader::{Guarded, NativeSource, PolicyRef, PolicySource};
-pub use pool::{Choice, Decided, Pool, Said};
+pub use pool::{Choice, Decided, Pool, ShadowPick};
 pub use pools::{POOLS_MAX, PoolId, Pools};
 pub use recorder::Recorder;
 pub use registry::{Entry, Registry};

@@ -25,6 +25,7 @@ impl PolicyRef {
 }
 
 /// A balancer that always answers, using its native fallback when the component cannot.
+// RENAME: GuardedPolicy
 pub trait Guarded: Send {
     /// The balancer to call.
     fn balancer(&mut self) -> &mut dyn Balancer;
@@ -39,37 +40,39 @@ pub trait Guarded: Send {
 
     /// Whether the instance restored the state that it was opened with. Only then does it expect
     /// the outcomes of the open picks in that state.
+    // RENAME: restored_state
     fn goes_on(&self) -> bool;
 }
 
 /// A factory for policy instances.
 pub trait PolicySource: Send {
-    /// Opens `policy` with `seed`, restoring `learnt` if it is compatible. If the component is
+    /// Opens `policy` with `seed`, restoring `saved` if it is compatible. If the component is
     /// absent or unusable, returns the native fallback, for which `fell_back` is true.
-    fn open(&self, policy: &PolicyRef, seed: u64, learnt: Option<&Snapshot>) -> Box<dyn Guarded>;
+    fn open(&self, policy: &PolicyRef, seed: u64, saved: Option<&Snapshot>) -> Box<dyn Guarded>;
 
     /// Whether the component itself is ready to answer.
     fn ready(&self, digest: &Digest) -> bool;
 }
 
 /// The fallback for a policy without a native implementation of the same name.
-const LAST_RESORT: &str = "round-robin";
+const DEFAULT_FALLBACK: &str = "round-robin";
 
-/// Opens the native reference implementations: the simulator's policies and every node's last
-/// resort.
+/// Opens the native policies, which the simulator runs and every node uses as a last resort.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NativeSource;
 
 impl PolicySource for NativeSource {
-    fn open(&self, policy: &PolicyRef, seed: u64, learnt: Option<&Snapshot>) -> Box<dyn Guarded> {
-        let restored = learnt.and_then(|learnt| {
-            quorate_policy::open(&policy.name, &policy.config, seed, Some(learnt))?.ok()
+    fn open(&self, policy: &PolicyRef, seed: u64, saved: Option<&Snapshot>) -> Box<dyn Guarded> {
+        let restored = saved.and_then(|saved| {
+            quorate_policy::open(&policy.name, &policy.config, seed, Some(saved))?.ok()
         });
         let goes_on = restored.is_some();
         let native = restored
             .or_else(|| quorate_policy::by_name(&policy.name, &policy.config, seed))
-            .or_else(|| quorate_policy::by_name(LAST_RESORT, &[], seed));
-        let Some(native) = native else { unreachable!("{LAST_RESORT} takes no configuration") };
+            .or_else(|| quorate_policy::by_name(DEFAULT_FALLBACK, &[], seed));
+        let Some(native) = native else {
+            unreachable!("{DEFAULT_FALLBACK} takes no configuration")
+        };
         Box::new(Native(native, goes_on))
     }
 

@@ -8,15 +8,16 @@ use std::sync::atomic::Ordering;
 
 use quorate_policy::{Outcome, Slot, Snapshot};
 use quorate_types::{AgentId, LoadReading, PolicyEpoch};
+use serde::{Deserialize, Serialize};
 
 use crate::endpoints::{Candidate, Endpoints, SlotTable};
 use crate::policy_loader::{Guarded, PolicyRef};
-use crate::policy_state::Learnt;
 use crate::router::{Pick, Router};
-use crate::versions::{Versions, is_within};
+use crate::versions::{Versions, is_in_share};
 
 /// A token that identifies a choice, for closing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: ChoiceToken
 pub struct Decided {
     slot: Slot,
     by: u32,
@@ -38,7 +39,8 @@ pub struct Choice {
     /// Whether the version failed on this choice. A failed batch counts only for its first choice.
     pub failed: bool,
     /// The answer of the version that did not decide.
-    pub beside: Option<Said>,
+    // RENAME: shadow
+    pub beside: Option<ShadowPick>,
     /// Number of candidates.
     pub candidates: u32,
     /// The agent's load as the policy saw it, with this node's in-flight count.
@@ -47,7 +49,7 @@ pub struct Choice {
 
 /// The answer of a version that was consulted but did not decide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Said {
+pub struct ShadowPick {
     /// The version's epoch.
     pub epoch: PolicyEpoch,
     /// Whether it would have chosen the same agent.
@@ -56,6 +58,16 @@ pub struct Said {
     pub fallback: bool,
     /// Whether it has failed for this choice.
     pub failed: bool,
+}
+
+/// The saved state of one pool.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PoolState {
+    #[serde(rename = "seats")]
+    pub(crate) assignments: Vec<(AgentId, Slot)>,
+    /// Picks that were still open.
+    pub(crate) open: Vec<Slot>,
+    pub(crate) state: Snapshot,
 }
 
 /// Limit of earlier marks per version. Each successor adds one. A choice that stays open across
@@ -85,12 +97,12 @@ impl Version {
 
     /// Saves the state for a successor, and marks later choices with `next`.
     fn save(&mut self, next: u32) -> Option<Snapshot> {
-        let learnt = self.router.save()?;
+        let saved = self.router.save()?;
         self.earlier.insert(std::mem::replace(&mut self.id, next));
         if self.earlier.len() > MARKS_MAX {
             self.earlier.pop_first();
         }
-        Some(learnt)
+        Some(saved)
     }
 }
 
@@ -116,13 +128,12 @@ impl Pool {
         batch: u32,
         open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn Guarded>,
     ) -> Self {
-        let mut pool = Self::bare(batch);
+        let mut pool = Self::empty(batch);
         pool.follow(versions, open);
         pool
     }
 
-    /// Creates a pool without agents or routers.
-    fn bare(batch: u32) -> Self {
+    fn empty(batch: u32) -> Self {
         Self {
             slots: SlotTable::default(),
             table: Arc::default(),
@@ -135,24 +146,24 @@ impl Pool {
     }
 
     /// Restores a pool from the state saved before a restart, with the agents that are present now.
-    pub(crate) fn resumed(
+    pub(crate) fn restore(
         versions: &Versions,
         batch: u32,
         open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn Guarded>,
-        learnt: &Learnt,
+        saved: &PoolState,
         agents: Vec<Candidate>,
     ) -> Self {
-        let mut slots = SlotTable::seated(&learnt.seats);
+        let mut slots = SlotTable::restore(&saved.assignments);
         let table = Arc::new(slots.table(agents.clone()));
         let share = versions.share();
-        let mut pool = Self { slots, table, share, shown: agents, ..Self::bare(batch) };
+        let mut pool = Self { slots, table, share, shown: agents, ..Self::empty(batch) };
         let before = pool.mark();
-        let state = (learnt.state.clone(), BTreeSet::from([before]));
+        let state = (saved.state.clone(), BTreeSet::from([before]));
         for policy in versions.all() {
-            let mut version = pool.begin(policy, Some(&state), &open);
+            let mut version = pool.open_version(policy, Some(&state), &open);
             if version.knows(before) {
                 // These calls ended with the previous process.
-                learnt.open.iter().for_each(|slot| version.router.learn(*slot, 0, Outcome::Unused));
+                saved.open.iter().for_each(|slot| version.router.learn(*slot, 0, Outcome::Unused));
             }
             pool.versions.push(version);
         }
@@ -161,16 +172,18 @@ impl Pool {
 
     /// Saves the active version's state and those `open` choices that it knows. Returns `None`
     /// while the native fallback answers, because its state is not the component's.
-    pub(crate) fn learnt(&mut self, open: impl Iterator<Item = Decided>) -> Option<Learnt> {
-        let active = self.versions.first_mut().filter(|active| !active.router.stands_in())?;
+    pub(crate) fn save_state(&mut self, open: impl Iterator<Item = Decided>) -> Option<PoolState> {
+        let active =
+            self.versions.first_mut().filter(|active| !active.router.is_using_fallback())?;
         let state = active.router.save()?;
         let open =
             open.filter(|choice| active.knows_of(choice)).map(|choice| choice.slot).collect();
-        Some(Learnt { seats: self.slots.seats().collect(), open, state })
+        Some(PoolState { assignments: self.slots.assignments().collect(), open, state })
     }
 
     /// Switches to `versions`. A version that is already open keeps its instance; a new one starts
     /// from the active version's state.
+    // RENAME: set_versions
     pub fn follow(
         &mut self,
         versions: &Versions,
@@ -178,17 +191,17 @@ impl Pool {
     ) {
         let mut here = std::mem::take(&mut self.versions);
         let is_here = |policy: &PolicyRef| here.iter().any(|one| one.policy.is_same_as(policy));
-        let learnt = if versions.all().all(is_here) {
+        let saved = if versions.all().all(is_here) {
             None
         } else {
             let mark = self.mark();
             here.first_mut().and_then(|active| Some((active.save(mark)?, active.earlier.clone())))
         };
         for policy in versions.all() {
-            let place = here.iter().position(|one| one.policy.is_same_as(policy));
-            let version = match place {
-                Some(place) => Version { policy: policy.clone(), ..here.remove(place) },
-                None => self.begin(policy, learnt.as_ref(), &open),
+            let index = here.iter().position(|one| one.policy.is_same_as(policy));
+            let version = match index {
+                Some(index) => Version { policy: policy.clone(), ..here.remove(index) },
+                None => self.open_version(policy, saved.as_ref(), &open),
             };
             self.versions.push(version);
         }
@@ -197,14 +210,14 @@ impl Pool {
 
     /// Opens a new version. If it restores a predecessor's state, it also inherits the open choices
     /// in that state and will observe their outcomes.
-    fn begin(
+    fn open_version(
         &mut self,
         policy: &PolicyRef,
-        learnt: Option<&(Snapshot, BTreeSet<u32>)>,
+        saved: Option<&(Snapshot, BTreeSet<u32>)>,
         open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn Guarded>,
     ) -> Version {
-        let instance = open(policy, learnt.map(|(state, _marks)| state));
-        let inherited = learnt.filter(|_learnt| instance.goes_on());
+        let instance = open(policy, saved.map(|(state, _marks)| state));
+        let inherited = saved.filter(|_saved| instance.goes_on());
         let earlier = inherited.map(|(_state, marks)| marks.clone()).unwrap_or_default();
         let mut router = Router::new(instance, self.batch);
         router.refresh(&self.table);
@@ -247,6 +260,7 @@ impl Pool {
     }
 
     /// Forgets the agents for which `known`, given the number of open choices, returns false.
+    // RENAME: retain_agents
     pub fn forget_but(&mut self, known: impl Fn(AgentId, i64) -> bool) {
         let is_gone = |agent: &AgentId| !known(*agent, self.slots.in_flight(*agent));
         let gone: Vec<AgentId> = self.slots.agents().filter(is_gone).collect();
@@ -270,28 +284,27 @@ impl Pool {
     /// share of keys, and never without a key. `passed` counts the choices already skipped and
     /// offsets the key, so that a policy with key affinity picks another agent.
     pub fn choose(&mut self, key: Option<u64>, passed: u64) -> Option<Choice> {
-        let apart = key.is_some_and(|key| is_within(key, &self.share));
+        let is_secondary = key.is_some_and(|key| is_in_share(key, &self.share));
         let (by, other) = match self.versions.as_mut_slice() {
-            [active, beside] if apart => (beside, Some(active)),
-            [active, beside, ..] => (active, Some(beside)),
+            [active, secondary] if is_secondary => (secondary, Some(active)),
+            [active, secondary, ..] => (active, Some(secondary)),
             [active] => (active, None),
             [] => unreachable!("a pool always has an active version"),
         };
         let key = key.map(|key| key.wrapping_add(passed));
-        // Ask before the pick counts as in flight, or policies that use the count would always
-        // differ.
-        let said = other.and_then(|other| Some((other.router.suggest(key)?, other)));
+        // Ask before the pick counts as in flight, or count-based policies would always differ.
+        let shadow = other.and_then(|other| Some((other.router.suggest(key)?, other)));
         let picked = by.router.pick(key);
-        let beside = said.map(|(said, other)| {
-            let same = picked.is_some_and(|pick| pick.slot == said.slot);
+        let secondary = shadow.map(|(shadow, other)| {
+            let same = picked.is_some_and(|pick| pick.slot == shadow.slot);
             if !same {
-                other.router.learn(said.slot, 0, Outcome::Unused);
+                other.router.learn(shadow.slot, 0, Outcome::Unused);
             }
-            let Pick { fallback, failed, .. } = said;
-            (other.id, Said { epoch: other.policy.epoch, same, fallback, failed })
+            let Pick { fallback, failed, .. } = shadow;
+            (other.id, ShadowPick { epoch: other.policy.epoch, same, fallback, failed })
         });
         let pick = picked?;
-        let also = beside.filter(|(_id, said)| said.same).map(|(id, _said)| id);
+        let also = secondary.filter(|(_id, shadow)| shadow.same).map(|(id, _said)| id);
         let row = self.table.at(pick.slot)?;
         let own = row.in_flight.load(Ordering::Relaxed);
         let mut reading = row.candidate.reading;
@@ -302,7 +315,7 @@ impl Pool {
             epoch: by.policy.epoch,
             fallback: pick.fallback,
             failed: pick.failed,
-            beside: beside.map(|(_id, said)| said),
+            beside: secondary.map(|(_id, shadow)| shadow),
             candidates: u32::try_from(self.table.rows().len()).unwrap_or(u32::MAX),
             reading,
         })

@@ -22,31 +22,31 @@ use crate::versions::Versions;
 pub const POOLS_MAX: usize = 24;
 
 /// Interval between the switches of idle pools, which lets the thread do other work.
-const FOLLOW_EVERY: Duration = Duration::from_millis(5);
+const SWITCH_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Identifies the pool that made a pick. A reopened pool has a new ID and knows no earlier picks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolId(u64);
 
 #[derive(Debug)]
-struct Opened {
+struct OpenPool {
     pool: Pool,
     id: PoolId,
     used: u64,
     seen: u64,
     /// The revision of the versions that the pool uses.
-    turn: u64,
+    versions_revision: u64,
 }
 
 /// Open pools, keyed by their requirements.
 #[derive(Debug, Default)]
 pub struct Pools {
-    pools: BTreeMap<Arc<Wanted>, Opened>,
+    pools: BTreeMap<Arc<Wanted>, OpenPool>,
     /// A logical clock that increases with each use.
     uses: u64,
     versions: Versions,
     /// Increases with each change of the versions.
-    turn: u64,
+    versions_revision: u64,
     /// The time at which the next outdated pool switches, or `None` if none is outdated.
     next: Option<Time>,
 }
@@ -80,18 +80,23 @@ impl Pools {
 
     /// Iterates over the pools that use the current versions.
     pub fn each_mut(&mut self) -> impl Iterator<Item = (&Arc<Wanted>, PoolId, &mut Pool)> {
-        let following = self.pools.iter_mut().filter(|(_wanted, opened)| opened.turn == self.turn);
+        let following = self
+            .pools
+            .iter_mut()
+            .filter(|(_wanted, opened)| opened.versions_revision == self.versions_revision);
         following.map(|(wanted, opened)| (wanted, opened.id, &mut opened.pool))
     }
 
     /// Sets the versions for all future choices, and schedules the pools to switch.
+    // RENAME: set_versions
     pub fn follow(&mut self, now: Time, versions: &Versions) {
         self.versions.clone_from(versions);
-        self.turn += 1;
+        self.versions_revision += 1;
         self.next = Some(now);
     }
 
     /// Switches the pool for `wanted` to the current versions. Call before using it.
+    // RENAME: switch_if_outdated
     pub fn take_up(
         &mut self,
         wanted: &Wanted,
@@ -99,10 +104,10 @@ impl Pools {
     ) {
         if self.next.is_some()
             && let Some(opened) = self.pools.get_mut(wanted)
-            && opened.turn != self.turn
+            && opened.versions_revision != self.versions_revision
         {
             opened.pool.follow(&self.versions, open);
-            opened.turn = self.turn;
+            opened.versions_revision = self.versions_revision;
         }
     }
 
@@ -112,6 +117,7 @@ impl Pools {
     }
 
     /// Switches the most recently used outdated pool, if one is due. Returns whether it did.
+    // RENAME: tick
     pub fn settle(
         &mut self,
         now: Time,
@@ -120,13 +126,16 @@ impl Pools {
         if self.next.is_none_or(|next| next > now) {
             return false;
         }
-        let behind = self.pools.iter().filter(|(_wanted, opened)| opened.turn != self.turn);
+        let behind = self
+            .pools
+            .iter()
+            .filter(|(_wanted, opened)| opened.versions_revision != self.versions_revision);
         let Some((wanted, _opened)) = behind.max_by_key(|(_wanted, opened)| opened.used) else {
             self.next = None;
             return false;
         };
         self.take_up(&Arc::clone(wanted), open);
-        self.next = Some(now + FOLLOW_EVERY);
+        self.next = Some(now + SWITCH_INTERVAL);
         true
     }
 
@@ -146,17 +155,18 @@ impl Pools {
         open: impl FnOnce(&Versions) -> Pool,
     ) -> (PoolId, &mut Pool) {
         if !self.pools.contains_key(wanted) {
-            self.make_room();
+            self.evict();
         }
         self.uses += 1;
-        let (used, id, turn) = (self.uses, PoolId(self.uses), self.turn);
-        let fresh = || Opened { pool: open(&self.versions), id, used, seen: revision, turn };
+        let (used, id, versions_revision) = (self.uses, PoolId(self.uses), self.versions_revision);
+        let fresh =
+            || OpenPool { pool: open(&self.versions), id, used, seen: revision, versions_revision };
         let opened = self.pools.entry(Arc::clone(wanted)).or_insert_with(fresh);
         (opened.used, opened.seen) = (used, revision);
         (opened.id, &mut opened.pool)
     }
 
-    fn make_room(&mut self) {
+    fn evict(&mut self) {
         while self.pools.len() >= POOLS_MAX {
             let idle = self.pools.iter().min_by_key(|(_wanted, opened)| opened.used);
             let Some(wanted) = idle.map(|(wanted, _opened)| Arc::clone(wanted)) else { return };
@@ -183,9 +193,9 @@ mod tests {
     #[test]
     fn pools_switch_version_on_use_or_one_at_a_time() {
         let opened = Cell::new(0);
-        let open = |policy: &PolicyRef, learnt: Option<&Snapshot>| {
+        let open = |policy: &PolicyRef, saved: Option<&Snapshot>| {
             opened.set(opened.get() + 1);
-            NativeSource.open(policy, 7, learnt)
+            NativeSource.open(policy, 7, saved)
         };
         let wanted = ["a", "b", "c"].map(|name| {
             let capabilities = CapabilitySet::from(vec![name.to_owned()]);
@@ -207,12 +217,12 @@ mod tests {
         pools.take_up(&wanted[0], open);
         pools.take_up(&wanted[0], open);
         assert_eq!((opened.get(), pools.each_mut().count()), (1, 1));
-        for (at, followed) in [(now, 2), (now, 2), (now + FOLLOW_EVERY, 3)] {
+        for (at, followed) in [(now, 2), (now, 2), (now + SWITCH_INTERVAL, 3)] {
             let before = opened.get();
             assert_eq!(pools.settle(at, open), opened.get() > before);
             assert_eq!((opened.get(), pools.each_mut().count()), (followed, followed));
         }
-        pools.settle(now + 2 * FOLLOW_EVERY, open);
+        pools.settle(now + 2 * SWITCH_INTERVAL, open);
         assert_eq!((opened.get(), pools.poll_timeout()), (3, None));
     }
 }

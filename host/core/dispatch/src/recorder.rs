@@ -16,7 +16,7 @@ use crate::endpoints::Endpoints;
 use crate::pool::{Choice, Pool};
 
 /// The period that the sample covers.
-const SPAN: Duration = Duration::from_secs(600);
+const WINDOW: Duration = Duration::from_secs(600);
 const RECORDS_MAX: usize = 2048;
 /// Limit of table entries across all records: 30 MiB at about 150 bytes each, if none is shared.
 const ROWS_MAX: usize = 200_000;
@@ -54,6 +54,7 @@ impl Recorder {
     }
 
     /// Drops all records and stops recording.
+    // RENAME: disable
     pub fn switch_off(&mut self) {
         *self = Self { off: true, ..Self::of(self.work) };
     }
@@ -68,12 +69,12 @@ impl Recorder {
     ) -> Option<u64> {
         let number = self.decisions;
         self.decisions += 1;
-        if self.age(at) > 3 * SPAN {
+        if self.age(at) > 3 * WINDOW {
             // The call rate has dropped, so sample more densely.
             self.forget_oldest();
             self.thinned = self.thinned.saturating_sub(1);
         }
-        if self.off || !self.keeps(number) {
+        if self.off || !self.is_sampled(number) {
             return None;
         }
         let table = Arc::clone(pool.table());
@@ -88,7 +89,7 @@ impl Recorder {
         let record = Record { at, wanted, table, in_flight, epoch, chosen, ended: None };
         self.records.insert(number, record);
         while self.records.len() > RECORDS_MAX || self.rows > ROWS_MAX {
-            self.make_room(at);
+            self.evict(at);
         }
         Some(number)
     }
@@ -107,11 +108,10 @@ impl Recorder {
         record.ended = Some(Ended { took_us, how });
     }
 
-    fn keeps(&self, number: u64) -> bool {
+    fn is_sampled(&self, number: u64) -> bool {
         number.trailing_zeros() >= self.thinned
     }
 
-    /// The age of the oldest record.
     fn age(&self, now: Time) -> Duration {
         let oldest = self.records.first_key_value();
         oldest.map_or(Duration::ZERO, |(_number, record)| now.since(record.at))
@@ -123,8 +123,8 @@ impl Recorder {
         }
     }
 
-    fn make_room(&mut self, now: Time) {
-        if self.age(now) > SPAN || self.records.len() == 1 {
+    fn evict(&mut self, now: Time) {
+        if self.age(now) > WINDOW || self.records.len() == 1 {
             return self.forget_oldest();
         }
         self.thinned += 1;
@@ -136,12 +136,16 @@ impl Recorder {
     /// Returns up to `most` of the newest decisions, oldest first.
     pub fn newest(&self, now: Time, most: usize) -> Vec<Recorded> {
         let passed = self.records.len().saturating_sub(most);
-        self.records.values().skip(passed).map(|record| record.told(self.work, now)).collect()
+        self.records
+            .values()
+            .skip(passed)
+            .map(|record| record.to_recorded(self.work, now))
+            .collect()
     }
 }
 
 impl Record {
-    fn told(&self, work: Work, now: Time) -> Recorded {
+    fn to_recorded(&self, work: Work, now: Time) -> Recorded {
         let rows = self.table.rows().iter().zip(&self.in_flight);
         let mut endpoints: Vec<Seen> = rows
             .map(|(row, in_flight)| Seen {
@@ -186,15 +190,15 @@ mod tests {
         recorder.ended(number, 70, Outcome::Ok);
         let second = pool.choose(None, 0).expect("non-empty pool");
         recorder.decided(Time(2_000_000), &wanted, &pool, &second);
-        let told = recorder.newest(Time(3_000_000), 9);
-        let in_flight = |at: usize| told[at].endpoints.iter().map(|seen| seen.in_flight);
+        let recorded = recorder.newest(Time(3_000_000), 9);
+        let in_flight = |at: usize| recorded[at].endpoints.iter().map(|seen| seen.in_flight);
         assert_eq!(in_flight(0).collect::<Vec<_>>(), [0, 0, 0]);
         assert_eq!(in_flight(1).collect::<Vec<_>>(), [1, 0, 0]);
         assert_eq!(
-            (told[0].chosen, told[1].chosen, told[1].ago_ms),
+            (recorded[0].chosen, recorded[1].chosen, recorded[1].ago_ms),
             (AgentId(1), AgentId(2), 1000)
         );
-        assert_eq!(told[0].ended, Some(Ended { took_us: 70, how: How::Ok }));
+        assert_eq!(recorded[0].ended, Some(Ended { took_us: 70, how: How::Ok }));
         assert_eq!(recorder.newest(Time(3_000_000), 1)[0].chosen, AgentId(2));
         recorder.switch_off();
         assert_eq!(recorder.decided(Time(4_000_000), &wanted, &pool, &second), None);
@@ -212,7 +216,7 @@ mod tests {
             recorder.decided(at, &wanted, &pool, &choice);
             let reached = recorder.age(at);
             assert!(recorder.records.len() <= RECORDS_MAX);
-            assert!(at <= Time(600_000_000) || reached >= SPAN, "{reached:?} at {at:?}");
+            assert!(at <= Time(600_000_000) || reached >= WINDOW, "{reached:?} at {at:?}");
         }
         assert_eq!(recorder.thinned, 0, "low rates are not sampled");
         assert_eq!(recorder.rows, 3 * recorder.records.len());

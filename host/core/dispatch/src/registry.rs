@@ -23,7 +23,7 @@ pub struct Entry {
 pub struct Registry {
     entries: BTreeMap<AgentId, Entry>,
     revision: u64,
-    makeup: u64,
+    membership_revision: u64,
 }
 
 impl Registry {
@@ -33,8 +33,8 @@ impl Registry {
     }
 
     /// A number that increases when agents join, leave or change, but not with load samples.
-    pub fn makeup(&self) -> u64 {
-        self.makeup
+    pub fn membership_revision(&self) -> u64 {
+        self.membership_revision
     }
 
     /// Replaces all entries.
@@ -42,7 +42,7 @@ impl Registry {
         if self.entries != entries {
             self.entries = entries;
             self.revision += 1;
-            self.makeup += 1;
+            self.membership_revision += 1;
         }
     }
 
@@ -69,6 +69,7 @@ impl Registry {
     }
 
     /// The agents that meet the requirements, sorted by ID.
+    // RENAME: eligible
     pub fn able<'a>(&'a self, wanted: &'a Wanted) -> impl Iterator<Item = &'a Candidate> + 'a {
         let Wanted { namespace, capabilities, elsewhere } = wanted;
         self.entries

@@ -80,7 +80,7 @@ impl Router {
     }
 
     /// Whether the native fallback is answering for the policy.
-    pub fn stands_in(&self) -> bool {
+    pub fn is_using_fallback(&self) -> bool {
         self.policy.fell_back()
     }
 
@@ -111,7 +111,7 @@ impl Router {
         let replaced = self.policy.balancer().replace(revision, &self.slots, &self.columns);
         if let Err(fault) = replaced {
             // The policy has already fallen back, so the fallback makes the next pick.
-            tracing::warn!(policy = self.policy(), %fault, "the policy failed to replace its endpoints");
+            tracing::warn!(policy = self.policy(), %fault, "the policy failed to update endpoints");
         }
     }
 
@@ -126,7 +126,7 @@ impl Router {
     }
 
     /// Picks like [`Router::pick`] without counting the pick as in flight, for a version that does
-    /// not decide. Close the pick with [`Router::observe`].
+    /// not decide. Close the pick with [`Router::learn`].
     #[inline]
     pub fn suggest(&mut self, key: Option<u64>) -> Option<Pick> {
         let mut failed = false;

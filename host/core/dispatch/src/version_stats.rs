@@ -14,16 +14,17 @@ use crate::versions::Versions;
 const CALLS_MAX: u64 = 100_000;
 
 /// Number of versions whose totals are retained: the newest and those in use.
-const TOLLS_MAX: usize = 4;
+const TOTALS_MAX: usize = 4;
 
 /// Errors counted for a key that has never succeeded. A caller that repeats a bad request is always
 /// routed by the same version, which is not to blame.
-const ERRORS_OF_ONE: u8 = 3;
+const ERRORS_PER_KEY_MAX: u8 = 3;
 /// Limit of tracked keys. On overflow, all are forgotten.
 const KEYS_MAX: usize = 4096;
 
 /// Statistics for each policy version, by epoch.
 #[derive(Clone, Debug, Default)]
+// RENAME: StatsByVersion
 pub struct Arms {
     table: BTreeMap<PolicyEpoch, Arm>,
     /// For each key, the number of errors so far, or `None` once a call has succeeded.
@@ -33,6 +34,7 @@ pub struct Arms {
 
 /// A version's totals since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME: VersionTotals
 pub struct Toll {
     /// Decisions for calls and tasks.
     pub decisions: u64,
@@ -47,17 +49,19 @@ impl Arms {
     }
 
     /// The totals of the newest versions since the node started.
+    // RENAME: totals
     pub const fn tolls(&self) -> &BTreeMap<PolicyEpoch, Toll> {
         &self.tolls
     }
 
     /// Records a choice for each version that was consulted.
+    // RENAME: record_choice
     pub fn chose(&mut self, choice: &Choice) {
         self.tolls.entry(choice.epoch).or_default().decisions += 1;
-        let differed = u64::from(choice.beside.is_some_and(|said| !said.same));
-        let beside = choice.beside.map(|said| (said.epoch, said.fallback, said.failed));
+        let differed = u64::from(choice.beside.is_some_and(|shadow| !shadow.same));
+        let secondary = choice.beside.map(|shadow| (shadow.epoch, shadow.fallback, shadow.failed));
         let by = (choice.epoch, choice.fallback, choice.failed);
-        for (epoch, fallback, failed) in std::iter::once(by).chain(beside) {
+        for (epoch, fallback, failed) in std::iter::once(by).chain(secondary) {
             let arm = self.table.entry(epoch).or_default();
             arm.choices += u64::from(!fallback);
             arm.traps += u64::from(failed);
@@ -68,8 +72,8 @@ impl Arms {
     /// Records the end of a call with this key that version `epoch` routed.
     pub(crate) fn ended(&mut self, epoch: PolicyEpoch, key: u64, took_us: u64, outcome: Outcome) {
         let failed = u64::from(outcome != Outcome::Ok);
-        if let Some(toll) = self.tolls.get_mut(&epoch) {
-            toll.errors += failed;
+        if let Some(totals) = self.tolls.get_mut(&epoch) {
+            totals.errors += failed;
         }
         let Some(arm) = self.table.get_mut(&epoch) else { return };
         if self.failed.len() >= KEYS_MAX {
@@ -78,7 +82,7 @@ impl Arms {
         let of_key = self.failed.entry(key).or_insert(Some(0));
         match (failed, &mut *of_key) {
             (0, _before) => *of_key = None,
-            (_failed, Some(ERRORS_OF_ONE..)) => return,
+            (_failed, Some(ERRORS_PER_KEY_MAX..)) => return,
             (_failed, Some(before)) => *before += 1,
             (_failed, None) => {}
         }
@@ -92,9 +96,9 @@ impl Arms {
 
     /// Drops the statistics of unused versions. Resets all of them when a comparison with a new
     /// version starts, because both samples must cover the same period.
-    pub(crate) fn keep(&mut self, versions: &Versions) {
-        let mut spare = self.tolls.len().saturating_sub(TOLLS_MAX);
-        self.tolls.retain(|epoch, _toll| {
+    pub(crate) fn retain(&mut self, versions: &Versions) {
+        let mut spare = self.tolls.len().saturating_sub(TOTALS_MAX);
+        self.tolls.retain(|epoch, _totals| {
             let goes = spare > 0 && versions.all().all(|policy| policy.epoch != *epoch);
             spare -= usize::from(goes);
             !goes

@@ -17,12 +17,13 @@ pub struct Versions {
     /// The active version.
     pub active: PolicyRef,
     /// The canary or the previous version.
+    // RENAME: secondary
     pub beside: Option<Beside>,
 }
 
-/// A secondary version. It is also consulted on calls outside its share, so that it learns and its
-/// choices can be compared.
+/// A secondary version. Also consulted outside its share, so that it learns and can be compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: SecondaryVersion
 pub struct Beside {
     /// The version.
     pub policy: PolicyRef,
@@ -39,18 +40,18 @@ impl From<PolicyRef> for Versions {
 impl Versions {
     /// Iterates over the versions, the active one first.
     pub fn all(&self) -> impl Iterator<Item = &PolicyRef> {
-        std::iter::once(&self.active).chain(self.beside.as_ref().map(|beside| &beside.policy))
+        std::iter::once(&self.active).chain(self.beside.as_ref().map(|secondary| &secondary.policy))
     }
 
     /// The range of keys that the secondary version decides.
     pub fn share(&self) -> Range<u32> {
-        self.beside.as_ref().map_or(0..0, |beside| beside.share.clone())
+        self.beside.as_ref().map_or(0..0, |secondary| secondary.share.clone())
     }
 }
 
 /// Whether `key` hashes into `share`. The result is stable, and a key stays in a share that grows.
 /// The mixer is SplitMix64's (Steele, Lea, Flood 2014).
-pub(crate) fn is_within(key: u64, share: &Range<u32>) -> bool {
+pub(crate) fn is_in_share(key: u64, share: &Range<u32>) -> bool {
     let mixed = (key ^ (key >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     let part = (mixed ^ (mixed >> 31)) % u64::from(WHOLE_PPM);
@@ -63,13 +64,13 @@ mod tests {
 
     #[test]
     fn share_is_proportional_and_stable_as_it_grows() {
-        let within = |share| (0..100_000_u64).filter(move |key| is_within(*key, &(0..share)));
+        let within = |share| (0..100_000_u64).filter(move |key| is_in_share(*key, &(0..share)));
         for share in [0, 50_000, 250_000, WHOLE_PPM] {
             let expected = usize::try_from(share / 10).expect("fits");
             assert!(within(share).count().abs_diff(expected) < 500, "{share}");
         }
-        assert!(within(50_000).all(|key| is_within(key, &(0..250_000))));
+        assert!(within(50_000).all(|key| is_in_share(key, &(0..250_000))));
         let last = WHOLE_PPM - CONTROL_PPM..WHOLE_PPM;
-        assert!(within(last.start).all(|key| !is_within(key, &last)), "shares are disjoint");
+        assert!(within(last.start).all(|key| !is_in_share(key, &last)), "shares are disjoint");
     }
 }

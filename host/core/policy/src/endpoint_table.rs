@@ -21,17 +21,17 @@ impl Row for () {
 
 /// One row per slot, sorted by slot.
 #[derive(Clone, Debug)]
-pub(crate) struct Seats<T> {
+pub(crate) struct EndpointTable<T> {
     rows: Vec<(Slot, T)>,
 }
 
-impl<T> Default for Seats<T> {
+impl<T> Default for EndpointTable<T> {
     fn default() -> Self {
         Self { rows: Vec::new() }
     }
 }
 
-impl<T: Row> Seats<T> {
+impl<T: Row> EndpointTable<T> {
     /// Restores a table from saved rows, whose slots must ascend.
     pub(crate) fn restored(rows: Vec<(Slot, T)>) -> Result<Self, Fault> {
         if rows.is_sorted_by(|(left, _), (right, _)| left < right) {
@@ -41,14 +41,14 @@ impl<T: Row> Seats<T> {
         }
     }
 
-    /// Replaces the slots. `seat` builds each row from the slot's previous row, if any. The row
+    /// Replaces the slots. `make_row` builds each row from the slot's previous row, if any. The row
     /// then receives its feature values in the descriptor's order.
     pub(crate) fn replace(
         &mut self,
         descriptor: &Descriptor,
         slots: &[Slot],
         columns: &[i64],
-        seat: impl Fn(Option<T>) -> T,
+        make_row: impl Fn(Option<T>) -> T,
     ) -> Result<(), Fault> {
         if !slots.is_sorted_by(|left, right| left < right) {
             return Err(invalid("the slots do not ascend"));
@@ -57,11 +57,11 @@ impl<T: Row> Seats<T> {
             return Err(invalid("the columns must have one value per slot"));
         }
         let mut before = std::mem::take(&mut self.rows).into_iter().peekable();
-        for (place, &slot) in slots.iter().enumerate() {
+        for (index, &slot) in slots.iter().enumerate() {
             while before.next_if(|(old, _)| *old < slot).is_some() {}
             let kept = before.next_if(|(old, _)| *old == slot).map(|(_, row)| row);
-            let mut row = seat(kept);
-            let values = columns.iter().skip(place).step_by(slots.len());
+            let mut row = make_row(kept);
+            let values = columns.iter().skip(index).step_by(slots.len());
             for (feature, value) in descriptor.features.iter().zip(values) {
                 row.set(*feature, *value);
             }
@@ -84,7 +84,7 @@ impl<T: Row> Seats<T> {
         if slots.len() != values.len() {
             return Err(invalid("there must be one value per slot"));
         }
-        if slots.iter().any(|slot| self.place(*slot).is_none()) {
+        if slots.iter().any(|slot| self.index_of(*slot).is_none()) {
             return Err(invalid("a slot is not in the pool"));
         }
         for (slot, value) in slots.iter().zip(values) {
@@ -95,10 +95,9 @@ impl<T: Row> Seats<T> {
         Ok(())
     }
 
-    /// The row of a slot, if the pool has it.
     pub(crate) fn get_mut(&mut self, slot: Slot) -> Option<&mut T> {
-        let place = self.place(slot)?;
-        self.rows.get_mut(place).map(|(_, row)| row)
+        let index = self.index_of(slot)?;
+        self.rows.get_mut(index).map(|(_, row)| row)
     }
 
     /// The rows with their slots, ascending.
@@ -111,24 +110,23 @@ impl<T: Row> Seats<T> {
     }
 
     /// The row at an index into `rows`.
-    pub(crate) fn row_mut(&mut self, place: usize) -> Option<&mut (Slot, T)> {
-        self.rows.get_mut(place)
+    pub(crate) fn row_mut(&mut self, index: usize) -> Option<&mut (Slot, T)> {
+        self.rows.get_mut(index)
     }
 
     /// The index of the row with the lowest price. Ties go to the lowest slot.
     pub(crate) fn cheapest<P: Ord>(&self, price: impl Fn(&T) -> P) -> Option<usize> {
-        let places = self.rows.iter().enumerate();
-        places.min_by_key(|(_, (_, row))| price(row)).map(|(place, _)| place)
+        let indices = self.rows.iter().enumerate();
+        indices.min_by_key(|(_, (_, row))| price(row)).map(|(index, _)| index)
     }
 
-    fn place(&self, slot: Slot) -> Option<usize> {
+    fn index_of(&self, slot: Slot) -> Option<usize> {
         self.rows.binary_search_by_key(&slot, |(slot, _)| *slot).ok()
     }
 }
 
-/// Creates an invalid-input error.
-pub(crate) fn invalid(why: &str) -> Fault {
-    Fault::Invalid(why.to_owned())
+pub(crate) fn invalid(reason: &str) -> Fault {
+    Fault::Invalid(reason.to_owned())
 }
 
 /// Creates the descriptor of a policy that restores only its own schema.
@@ -143,7 +141,7 @@ pub(crate) fn descriptor(name: &str, state_schema: u32, features: &[Feature]) ->
 }
 
 /// Adds `more` observations to a snapshot's `applied` count.
-pub(crate) fn counted(applied: u64, more: usize) -> u64 {
+pub(crate) fn add_applied(applied: u64, more: usize) -> u64 {
     applied.saturating_add(u64::try_from(more).unwrap_or(u64::MAX))
 }
 

@@ -8,10 +8,11 @@ pub use adaptive::AdaptiveRetry;
 pub use fixed::FixedRetry;
 
 use crate::balancer::{Fault, Snapshot};
-use crate::native::Config;
+use crate::config::Config;
 
 /// A node's recent heartbeat statistics, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: HeartbeatStats
 pub struct Heard {
     /// Time since the last heartbeat.
     pub silent_ms: u32,
@@ -83,7 +84,7 @@ pub enum Action {
 /// A failure policy.
 pub trait FailurePolicy: Send {
     /// Returns each node's probability of being dead, in parts per million and in input order.
-    fn assess(&mut self, heard: &[Heard]) -> Result<Vec<u32>, Fault>;
+    fn assess(&mut self, heartbeats: &[Heard]) -> Result<Vec<u32>, Fault>;
     /// Returns the actions to take, in order.
     fn plan(&mut self, failure: &Failure) -> Result<Vec<Action>, Fault>;
     /// Reports a success of `endpoint`.
@@ -95,8 +96,7 @@ pub trait FailurePolicy: Send {
 /// The names of the built-in failure policies.
 pub const NAMES: [&str; 2] = ["fixed-retry", "adaptive-retry"];
 
-/// Opens the native failure policy `name`, restoring `prior` if given. Returns `None` for an
-/// unknown name.
+/// Opens the native failure policy `name`, if there is one, restoring `prior` if given.
 pub fn open(
     name: &str,
     config: &[u8],
@@ -113,7 +113,7 @@ pub fn open(
 }
 
 /// Parses the configuration and checks the schema of `prior`. Also returns its event count.
-fn begin(
+fn parse_config(
     config: &[u8],
     keys: &[&str],
     prior: Option<&Snapshot>,
@@ -127,7 +127,7 @@ fn begin(
     }
 }
 
-fn small(config: &Config, key: &str, default: u64, max: u64) -> Result<u32, Fault> {
+fn config_u32(config: &Config, key: &str, default: u64, max: u64) -> Result<u32, Fault> {
     let number = config.number(key, default, max)?;
     Ok(u32::try_from(number).unwrap_or(u32::MAX))
 }

@@ -9,6 +9,7 @@
 
 pub mod balancer;
 pub mod builtin;
+pub mod config;
 mod endpoint_table;
 pub mod failure;
 pub mod native;

@@ -1,7 +1,5 @@
 //! Opens the native balancers by name.
 
-use std::collections::BTreeMap;
-
 use crate::balancer::{Balancer, Fault, Snapshot};
 use crate::builtin::bandit::{self, Bandit};
 use crate::builtin::bounded_hash::{self, BoundedHash};
@@ -14,7 +12,7 @@ use crate::builtin::q_learning::{self, QLearning};
 use crate::builtin::round_robin::{self, RoundRobin};
 use crate::builtin::softmax::{self, Softmax};
 use crate::builtin::weighted::{self, Weighted};
-use crate::endpoint_table::invalid;
+use crate::config::Config;
 
 /// The built-in policies; each is also a component of the same name.
 pub const NAMES: [&str; 11] = [
@@ -118,36 +116,6 @@ fn boxed(policy: impl Balancer + 'static) -> Box<dyn Balancer> {
     Box::new(policy)
 }
 
-/// A policy's configuration: a flat JSON object of unsigned integers, or empty.
-#[derive(Debug, Default)]
-pub struct Config(BTreeMap<String, u64>);
-
-impl Config {
-    /// Parses a configuration, rejecting any key that is not in `keys`.
-    pub fn parse(bytes: &[u8], keys: &[&str]) -> Result<Self, Fault> {
-        if bytes.is_empty() {
-            return Ok(Self::default());
-        }
-        let members: BTreeMap<String, u64> = serde_json::from_slice(bytes).map_err(|error| {
-            Fault::Invalid(format!("the configuration is not an object of whole numbers: {error}"))
-        })?;
-        match members.keys().find(|key| !keys.contains(&key.as_str())) {
-            Some(key) => {
-                Err(Fault::Invalid(format!("the configuration has an unknown key: {key}")))
-            }
-            None => Ok(Self(members)),
-        }
-    }
-
-    /// Returns the value of `key`, or `default` if absent. The value must be in `1..=max`.
-    pub fn number(&self, key: &str, default: u64, max: u64) -> Result<u64, Fault> {
-        match self.0.get(key).copied().unwrap_or(default) {
-            number if (1..=max).contains(&number) => Ok(number),
-            _ => Err(invalid("a number of the configuration is out of range")),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -165,22 +133,22 @@ mod tests {
 
     #[test]
     fn config_is_parsed_strictly() {
-        let refusal = |config: &[u8]| match open("peak-ewma", config, 0, None).unwrap() {
+        let error = |config: &[u8]| match open("peak-ewma", config, 0, None).unwrap() {
             Ok(_) => String::new(),
             Err(fault) => fault.to_string(),
         };
-        assert_eq!(refusal(br#" { "choices" : 2, "half-life": 10 } "#), "");
-        assert!(refusal(br#"{"choice": 2}"#).contains("unknown key: choice"));
-        assert!(refusal(br#"{"choices": 0}"#).contains("out of range"));
-        assert!(refusal(br#"{"choices": 17}"#).contains("out of range"));
-        assert!(refusal(b"[1]").contains("not an object"));
+        assert_eq!(error(br#" { "choices" : 2, "half-life": 10 } "#), "");
+        assert!(error(br#"{"choice": 2}"#).contains("unknown key: choice"));
+        assert!(error(br#"{"choices": 0}"#).contains("out of range"));
+        assert!(error(br#"{"choices": 17}"#).contains("out of range"));
+        assert!(error(b"[1]").contains("not an object"));
         assert!(by_name("round-robin", br#"{"choices": 2}"#, 0).is_none());
     }
 
     #[test]
     fn state_with_other_schema_is_rejected() {
         let saved = by_name("round-robin", b"", 0).unwrap().save().unwrap();
-        let refused = open("load-aware", b"", 0, Some(&saved)).unwrap().err();
-        assert_eq!(refused, Some(Fault::UnsupportedSchema(round_robin::STATE_SCHEMA)));
+        let rejected = open("load-aware", b"", 0, Some(&saved)).unwrap().err();
+        assert_eq!(rejected, Some(Fault::UnsupportedSchema(round_robin::STATE_SCHEMA)));
     }
 }

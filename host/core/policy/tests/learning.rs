@@ -17,21 +17,20 @@ struct Endpoint {
     failing_ppm: u32,
 }
 
-const SOUND: Endpoint = Endpoint { latency_us: 10_000, failing_ppm: 0 };
-const SLOW: Endpoint = Endpoint { latency_us: 50_000, ..SOUND };
-const FAILING: Endpoint = Endpoint { failing_ppm: 300_000, ..SOUND };
-const HEALTHY: [Endpoint; 5] = [SOUND; 5];
-const SICK: [Endpoint; 5] = [SOUND, SLOW, SOUND, FAILING, SOUND];
+const NORMAL: Endpoint = Endpoint { latency_us: 10_000, failing_ppm: 0 };
+const SLOW: Endpoint = Endpoint { latency_us: 50_000, ..NORMAL };
+const FAILING: Endpoint = Endpoint { failing_ppm: 300_000, ..NORMAL };
+const HEALTHY: [Endpoint; 5] = [NORMAL; 5];
+const DEGRADED: [Endpoint; 5] = [NORMAL, SLOW, NORMAL, FAILING, NORMAL];
 
-/// Totals over many picks.
 #[derive(Debug, Default)]
-struct Tally {
+struct Totals {
     picked: [u64; 5],
     failed: u64,
     latency_us: u64,
 }
 
-impl Tally {
+impl Totals {
     /// The share of picks that went to an endpoint, in percent.
     fn share(&self, slot: usize) -> u64 {
         100 * self.picked[slot] / self.picked.iter().sum::<u64>()
@@ -67,15 +66,15 @@ impl Pool {
     }
 
     /// Runs `batches` batches, each of which finishes before the next starts.
-    fn run(&mut self, endpoints: [Endpoint; 5], batches: u32) -> Tally {
-        let mut tally = Tally::default();
+    fn run(&mut self, endpoints: [Endpoint; 5], batches: u32) -> Totals {
+        let mut totals = Totals::default();
         for _ in 0..batches {
             let mut picked = Vec::new();
             self.policy.pick_batch(0, BATCH, &mut picked).unwrap();
             let mut busy = [0; 5];
             let ended: Vec<_> = picked
                 .into_iter()
-                .map(|slot| self.end(slot, endpoints, &mut busy, &mut tally))
+                .map(|slot| self.end(slot, endpoints, &mut busy, &mut totals))
                 .collect();
             self.policy.observe(&ended).unwrap();
             for feature in self.policy.describe().features.clone() {
@@ -83,7 +82,7 @@ impl Pool {
                 self.policy.patch(feature, &[0, 1, 2, 3, 4], &column).unwrap();
             }
         }
-        tally
+        totals
     }
 
     fn end(
@@ -91,18 +90,18 @@ impl Pool {
         slot: Slot,
         endpoints: [Endpoint; 5],
         busy: &mut [u64; 5],
-        tally: &mut Tally,
+        totals: &mut Totals,
     ) -> Observation {
-        let place = usize::try_from(slot).unwrap();
-        let endpoint = endpoints[place];
-        let turns = 1 + busy[place] / CAPACITY;
-        busy[place] += 1;
-        let latency_us = turns * endpoint.latency_us * (900 + self.rng.below(200)) / 1_000;
+        let index = usize::try_from(slot).unwrap();
+        let endpoint = endpoints[index];
+        let rounds = 1 + busy[index] / CAPACITY;
+        busy[index] += 1;
+        let latency_us = rounds * endpoint.latency_us * (900 + self.rng.below(200)) / 1_000;
         let failed = self.rng.chance(endpoint.failing_ppm);
-        tally.picked[place] += 1;
-        tally.failed += u64::from(failed);
-        tally.latency_us += latency_us;
-        let (latency, success) = &mut self.readings[place];
+        totals.picked[index] += 1;
+        totals.failed += u64::from(failed);
+        totals.latency_us += latency_us;
+        let (latency, success) = &mut self.readings[index];
         *latency += (i64::try_from(latency_us).unwrap() - *latency) / 8;
         *success += (if failed { 0 } else { 1_000_000 } - *success) / 8;
         let outcome = if failed { Outcome::Error } else { Outcome::Ok };
@@ -111,19 +110,22 @@ impl Pool {
 }
 
 /// Measures a policy after it has had 800 picks to detect the two degraded endpoints.
-fn among_sick(name: &str) -> (Pool, Tally) {
+fn run_degraded(name: &str) -> (Pool, Totals) {
     let mut pool = Pool::new(name);
     pool.run(HEALTHY, 50);
-    pool.run(SICK, 50);
-    let tally = pool.run(SICK, 300);
-    (pool, tally)
+    pool.run(DEGRADED, 50);
+    let totals = pool.run(DEGRADED, 300);
+    (pool, totals)
 }
 
 #[test]
 fn bandit_avoids_degraded_endpoints_until_they_recover() {
-    let (mut pool, sick) = among_sick("bandit");
-    assert!(sick.share(1) < 4 && sick.share(3) < 4, "{sick:?}");
-    assert!([0, 2, 4].iter().all(|slot| sick.share(*slot) > 28), "the others share: {sick:?}");
+    let (mut pool, degraded) = run_degraded("bandit");
+    assert!(degraded.share(1) < 4 && degraded.share(3) < 4, "{degraded:?}");
+    assert!(
+        [0, 2, 4].iter().all(|slot| degraded.share(*slot) > 28),
+        "the others share: {degraded:?}"
+    );
     pool.run(HEALTHY, 40);
     let recovered = pool.run(HEALTHY, 40);
     assert!((0..5).all(|slot| recovered.share(slot) > 16), "{recovered:?}");
@@ -131,19 +133,19 @@ fn bandit_avoids_degraded_endpoints_until_they_recover() {
 
 #[test]
 fn q_learning_overloads_one_healthy_endpoint() {
-    let (mut pool, sick) = among_sick("q-learning");
-    assert!(sick.share(1) < 4 && sick.share(3) < 4, "{sick:?}");
-    assert!((0..5).any(|slot| sick.share(slot) > 90), "{sick:?}");
+    let (mut pool, degraded) = run_degraded("q-learning");
+    assert!(degraded.share(1) < 4 && degraded.share(3) < 4, "{degraded:?}");
+    assert!((0..5).any(|slot| degraded.share(slot) > 90), "{degraded:?}");
     let recovered = pool.run(HEALTHY, 300);
     assert!(recovered.share(1) < 4 && recovered.share(3) < 4, "{recovered:?}");
 }
 
 #[test]
 fn bandit_beats_round_robin_and_q_learning() {
-    let [turns, table, bandit] =
-        ["round-robin", "q-learning", "bandit"].map(|name| among_sick(name).1);
-    assert_eq!(turns.picked, [960; 5]);
-    assert!(bandit.failed * 5 < turns.failed, "{bandit:?} {turns:?}");
-    assert!(bandit.latency_us * 4 < turns.latency_us * 3, "{bandit:?} {turns:?}");
+    let [round_robin, table, bandit] =
+        ["round-robin", "q-learning", "bandit"].map(|name| run_degraded(name).1);
+    assert_eq!(round_robin.picked, [960; 5]);
+    assert!(bandit.failed * 5 < round_robin.failed, "{bandit:?} {round_robin:?}");
+    assert!(bandit.latency_us * 4 < round_robin.latency_us * 3, "{bandit:?} {round_robin:?}");
     assert!(bandit.latency_us * 4 < table.latency_us * 3, "{bandit:?} {table:?}");
 }

@@ -3,8 +3,8 @@
 use quorate_types::Time;
 use quorate_types::rng::Rng;
 
-use crate::distributions::{exponential, heavy_tailed, within};
-use crate::scenario::{Conditions, Work};
+use crate::distributions::{exponential, heavy_tailed, uniform};
+use crate::scenario::{Conditions, ServiceTime};
 
 /// Number of calling nodes, as in a small cluster. Each runs its own policy instance.
 pub(crate) const CALLERS: usize = 5;
@@ -14,12 +14,11 @@ pub(crate) const WORK_US: u64 = 20_000;
 /// Target number of requests per run, so that the p99 rests on 400 samples.
 const REQUESTS: u64 = 40_000;
 /// Minimum run length, so that a busy run still spans several delayed load updates.
-const LASTS_MIN_US: u64 = 2_000_000;
+const RUN_MIN_US: u64 = 2_000_000;
 /// Maximum run length, for low request rates.
-const LASTS_MAX_US: u64 = 60_000_000;
+const RUN_MAX_US: u64 = 60_000_000;
 
-/// Bursts have twice the mean load and lulls three quarters of it. Bursts take a fifth of the time,
-/// which preserves the mean.
+/// Bursts (twice the mean load) last a quarter as long as lulls (3/4 of it), preserving the mean.
 const BURST_NS: u64 = 50_000_000;
 const LULL_NS: u64 = 4 * BURST_NS;
 
@@ -38,14 +37,14 @@ pub(crate) struct Arrival {
 #[derive(Clone, Debug)]
 pub(crate) struct Arrivals {
     rng: Rng,
-    work: Work,
+    work: ServiceTime,
     /// The mean time from one request to the next.
     gap_ns: u64,
     now_ns: u64,
-    lasts_us: u64,
+    run_us: u64,
     bursting: bool,
     /// The next start or end of a burst, or `u64::MAX` without bursts.
-    turns_ns: u64,
+    phase_end_ns: u64,
 }
 
 impl Arrivals {
@@ -56,34 +55,34 @@ impl Arrivals {
         let capacity = speeds_permille * u64::from(conditions.slots);
         let gap_ns = WORK_US * 1_000 * 1_000 * 1_000_000;
         let gap_ns = (gap_ns / (capacity * u64::from(conditions.load_ppm)).max(1)).max(1);
-        let lasts_us = (REQUESTS * gap_ns / 1_000).clamp(LASTS_MIN_US, LASTS_MAX_US);
-        let turns_ns = if conditions.bursts { LULL_NS } else { u64::MAX };
+        let run_us = (REQUESTS * gap_ns / 1_000).clamp(RUN_MIN_US, RUN_MAX_US);
+        let phase_end_ns = if conditions.bursts { LULL_NS } else { u64::MAX };
         let work = conditions.work;
-        Self { rng, work, gap_ns, now_ns: 0, lasts_us, bursting: false, turns_ns }
+        Self { rng, work, gap_ns, now_ns: 0, run_us, bursting: false, phase_end_ns }
     }
 
     /// The time after which no request arrives.
     pub(crate) fn until(&self) -> Time {
-        Time(self.lasts_us)
+        Time(self.run_us)
     }
 
     /// Advances to the next arrival. Gaps are memoryless, so one that crosses a phase is resampled.
     fn advance(&mut self) {
         loop {
-            let gap_ns = match (self.turns_ns, self.bursting) {
+            let gap_ns = match (self.phase_end_ns, self.bursting) {
                 (u64::MAX, _) => self.gap_ns,
                 (_, true) => self.gap_ns / 2,
                 (_, false) => self.gap_ns * 4 / 3,
             };
             let next_ns = self.now_ns + exponential(&mut self.rng, gap_ns);
-            if next_ns < self.turns_ns {
+            if next_ns < self.phase_end_ns {
                 self.now_ns = next_ns;
                 return;
             }
-            self.now_ns = self.turns_ns;
+            self.now_ns = self.phase_end_ns;
             self.bursting = !self.bursting;
             let mean_ns = if self.bursting { BURST_NS } else { LULL_NS };
-            self.turns_ns += exponential(&mut self.rng, mean_ns);
+            self.phase_end_ns += exponential(&mut self.rng, mean_ns);
         }
     }
 }
@@ -94,10 +93,11 @@ impl Iterator for Arrivals {
     fn next(&mut self) -> Option<Arrival> {
         self.advance();
         let at = Time(self.now_ns / 1_000);
-        let caller = usize::try_from(within(&mut self.rng, &(0..=CALLERS as u64 - 1))).unwrap_or(0);
+        let caller =
+            usize::try_from(uniform(&mut self.rng, &(0..=CALLERS as u64 - 1))).unwrap_or(0);
         let work_us = match self.work {
-            Work::Exponential => exponential(&mut self.rng, WORK_US),
-            Work::HeavyTailed => heavy_tailed(&mut self.rng, WORK_US),
+            ServiceTime::Exponential => exponential(&mut self.rng, WORK_US),
+            ServiceTime::HeavyTailed => heavy_tailed(&mut self.rng, WORK_US),
         };
         (at <= self.until()).then_some(Arrival { at, caller, work_us: work_us.max(1) })
     }

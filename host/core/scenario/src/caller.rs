@@ -26,7 +26,7 @@ pub(crate) struct Caller {
     ended: Vec<Observation>,
     columns: Vec<i64>,
     /// Number of picks requested from the policy.
-    asked: u64,
+    picks: u64,
 }
 
 impl Caller {
@@ -46,12 +46,12 @@ impl Caller {
             leased: Vec::new(),
             ended: Vec::new(),
             columns: Vec::new(),
-            asked: 0,
+            picks: 0,
         }
     }
 
     /// Gives the policy new load samples, which voids the leased picks.
-    pub(crate) fn hear(&mut self, readings: &[LoadReading]) -> Result<(), Fault> {
+    pub(crate) fn update_load(&mut self, readings: &[LoadReading]) -> Result<(), Fault> {
         self.void()?;
         self.revision += 1;
         self.columns.clear();
@@ -63,7 +63,6 @@ impl Caller {
         self.policy.replace(self.revision, &self.slots, &self.columns)
     }
 
-    /// Picks the endpoint for the next request.
     pub(crate) fn pick(&mut self) -> Result<usize, Fault> {
         if self.leased.is_empty() {
             self.lease()?;
@@ -86,12 +85,11 @@ impl Caller {
         }
         self.policy.pick_batch(self.key, self.batch, &mut self.leased)?;
         self.key += u64::from(self.batch);
-        self.asked += u64::from(self.batch);
+        self.picks += u64::from(self.batch);
         self.leased.reverse();
         Ok(())
     }
 
-    /// Reports a finished request.
     pub(crate) fn close(
         &mut self,
         endpoint: usize,
@@ -118,8 +116,8 @@ impl Caller {
         Ok(())
     }
 
-    pub(crate) const fn asked(&self) -> u64 {
-        self.asked
+    pub(crate) const fn picks(&self) -> u64 {
+        self.picks
     }
 }
 

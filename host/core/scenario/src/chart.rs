@@ -69,7 +69,7 @@ impl fmt::Display for Chart<'_> {
              width=\"{WIDTH}\" height=\"{height}\" role=\"img\" aria-labelledby=\"title words\">\n\
              <title id=\"title\">Latency by balancing policy</title>"
         )?;
-        self.words(f)?;
+        self.write_description(f)?;
         writeln!(f, "<style>\n{STYLE}\n</style>")?;
         writeln!(f, "<rect class=\"paper\" width=\"{WIDTH}\" height=\"{height}\" rx=\"8\"/>")?;
         let scale = Scale::of(self.0);
@@ -84,17 +84,17 @@ impl fmt::Display for Chart<'_> {
 
 impl Chart<'_> {
     /// Writes the text alternative for screen readers.
-    fn words(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_description(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("<desc id=\"words\">")?;
         for comparison in self.0 {
             write!(f, "{}, the best first:", comparison.scenario.name())?;
-            for (nth, standing) in comparison.policies.iter().enumerate() {
-                let Figures { p50_us, p99_us, errors_ppm, .. } = &standing.figures;
+            for (nth, result) in comparison.policies.iter().enumerate() {
+                let Figures { p50_us, p99_us, errors_ppm, .. } = &result.figures;
                 write!(
                     f,
                     "{} {}: p50 {}, p99 {}, errors {}",
                     if nth == 0 { "" } else { ";" },
-                    escaped(&standing.policy),
+                    escaped(&result.policy),
                     latency(p50_us.median),
                     latency(p99_us.median),
                     share(errors_ppm.median)
@@ -122,9 +122,9 @@ struct Scale {
 
 impl Scale {
     fn of(comparisons: &[Comparison]) -> Self {
-        let standings = || comparisons.iter().flat_map(|comparison| &comparison.policies);
-        let low_us = standings().map(|standing| standing.figures.p50_us.median).min();
-        let high_us = standings().map(|standing| standing.figures.p99_us.high).max();
+        let results = || comparisons.iter().flat_map(|comparison| &comparison.policies);
+        let low_us = results().map(|result| result.figures.p50_us.median).min();
+        let high_us = results().map(|result| result.figures.p99_us.high).max();
         let low_us = low_us.unwrap_or(0).max(1);
         Self { low_us, high_us: high_us.unwrap_or(0).max(2 * low_us) }
     }
@@ -168,24 +168,23 @@ fn panel(
         )?;
     }
     let mut middle = top + HEAD + ROW / 2;
-    for standing in &comparison.policies {
-        row(f, standing, scale, middle)?;
+    for result in &comparison.policies {
+        row(f, result, scale, middle)?;
         middle += ROW;
     }
     Ok(())
 }
 
-/// Writes the legend above the marks.
 fn legend(f: &mut fmt::Formatter<'_>, base: u32) -> fmt::Result {
     let middle = base - 4;
     let mut x = 226;
-    for (class, radius, word) in
+    for (class, radius, label) in
         [("hollow", "4", "p50"), ("mark", "3.5", "p90"), ("mark", "6", "p99")]
     {
         writeln!(
             f,
             "<circle class=\"{class}\" cx=\"{x}\" cy=\"{middle}\" r=\"{radius}\"/>\
-             <text class=\"quiet\" x=\"{}\" y=\"{base}\">{word}</text>",
+             <text class=\"quiet\" x=\"{}\" y=\"{base}\">{label}</text>",
             x + 10
         )?;
         x += 52;
@@ -196,12 +195,12 @@ fn legend(f: &mut fmt::Formatter<'_>, base: u32) -> fmt::Result {
     )
 }
 
-fn row(f: &mut fmt::Formatter<'_>, standing: &Standing, scale: &Scale, y: u32) -> fmt::Result {
-    let Figures { p50_us, p90_us, p99_us, errors_ppm, .. } = &standing.figures;
+fn row(f: &mut fmt::Formatter<'_>, result: &Standing, scale: &Scale, y: u32) -> fmt::Result {
+    let Figures { p50_us, p90_us, p99_us, errors_ppm, .. } = &result.figures;
     let [low, middle, high] = [p50_us, p90_us, p99_us].map(|figure| scale.x(figure.median));
     let (from, to) = (scale.x(p99_us.low), scale.x(p99_us.high));
     let (base, right) = (y + 4, WIDTH - MARGIN);
-    let class = if standing.candidate { " class=\"candidate\"" } else { "" };
+    let class = if result.candidate { " class=\"candidate\"" } else { "" };
     // Error rates of 1 % or more are shown in bold.
     let errors = if errors_ppm.median < 10_000 { "quiet" } else { "loud" };
     writeln!(
@@ -217,7 +216,7 @@ fn row(f: &mut fmt::Formatter<'_>, standing: &Standing, scale: &Scale, y: u32) -
          <text class=\"value\" x=\"{:.1}\" y=\"{base}\">{}</text>\n\
          <text class=\"{errors}\" x=\"{right}\" y=\"{base}\" text-anchor=\"end\">{}</text>\n\
          </g>",
-        escaped(&shortened(&standing.policy)),
+        escaped(&shortened(&result.policy)),
         low - 9.0,
         latency(p50_us.median),
         to.max(high + 6.0) + 6.0,
@@ -256,11 +255,11 @@ mod tests {
 
     fn comparison(scenario: Scenario) -> Comparison {
         let setup = Setup { scenario, endpoints: 10, load_ppm: 700_000 };
-        let mut standings: Vec<Standing> =
-            Entrant::built_in().map(|entrant| entrant.run(&setup, 1).unwrap()).collect();
-        standings[0].policy = "<mine> & a name that is long.wasm".to_owned();
-        standings[0].candidate = true;
-        Comparison::new(&setup, 1, standings)
+        let mut results: Vec<Standing> =
+            Entrant::built_in().map(|contender| contender.run(&setup, 1).unwrap()).collect();
+        results[0].policy = "<mine> & a name that is long.wasm".to_owned();
+        results[0].candidate = true;
+        Comparison::new(&setup, 1, results)
     }
 
     #[test]
@@ -271,8 +270,8 @@ mod tests {
         assert_eq!(picture.matches("class=\"name\"").count(), rows);
         assert_eq!(picture.matches("class=\"candidate\"").count(), 2);
         assert!(picture.contains(">&lt;mine&gt; &amp; a name that…<"), "{picture}");
-        for place in picture.split(" cx=\"").skip(1) {
-            let x: f64 = place.split('"').next().unwrap().parse().unwrap();
+        for rest in picture.split(" cx=\"").skip(1) {
+            let x: f64 = rest.split('"').next().unwrap().parse().unwrap();
             assert!((SCALE.0..=SCALE.1).contains(&x), "{x}");
         }
     }

@@ -11,6 +11,7 @@ use crate::scenario::{Scenario, Setup};
 type Open = dyn Fn(u64) -> Result<Box<dyn Balancer>, String> + Sync;
 
 /// A policy in a comparison.
+// RENAME: ComparedPolicy
 pub struct Entrant {
     name: String,
     candidate: bool,
@@ -69,6 +70,7 @@ impl Entrant {
 
 /// One policy's result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+// RENAME: PolicyResult
 pub struct Standing {
     /// The policy's name.
     pub policy: String,
@@ -98,12 +100,13 @@ impl Comparison {
     /// Ranks the results by whole percent of errors, then by p99, regardless of input order. Errors
     /// come first so that a policy cannot win by sending requests to a failing endpoint.
     pub fn new(setup: &Setup, seeds: u64, mut policies: Vec<Standing>) -> Self {
-        policies.sort_by(|left, right| place(left).cmp(&place(right)));
+        policies.sort_by(|left, right| rank_key(left).cmp(&rank_key(right)));
         let Setup { scenario, endpoints, load_ppm } = *setup;
         Self { scenario, endpoints, load_ppm, seeds, policies }
     }
 
     /// Describes the parameters for display.
+    // RENAME: describe_setup
     pub fn terms(&self) -> String {
         let load = f64::from(self.load_ppm) / 1e6;
         let runs = match self.seeds {
@@ -114,7 +117,7 @@ impl Comparison {
     }
 }
 
-fn place(standing: &Standing) -> (u64, u64, &str) {
-    let Figures { errors_ppm, p99_us, .. } = &standing.figures;
-    (errors_ppm.median / 10_000, p99_us.median, &standing.policy)
+fn rank_key(result: &Standing) -> (u64, u64, &str) {
+    let Figures { errors_ppm, p99_us, .. } = &result.figures;
+    (errors_ppm.median / 10_000, p99_us.median, &result.policy)
 }

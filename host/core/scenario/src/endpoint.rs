@@ -10,11 +10,10 @@ const QUEUE_MAX: usize = 16;
 
 /// The result of submitting a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Brought {
+pub(crate) enum Admission {
     /// The request can start now.
-    Begins,
-    /// The request was queued.
-    Waits,
+    Started,
+    Queued,
     /// The queue is full.
     Refused,
 }
@@ -45,26 +44,26 @@ impl Endpoint {
         }
     }
 
-    pub(crate) fn bring(&mut self, request: usize) -> Brought {
+    pub(crate) fn submit(&mut self, request: usize) -> Admission {
         if self.serving < self.slots {
-            Brought::Begins
+            Admission::Started
         } else if self.waiting.len() < QUEUE_MAX {
             self.waiting.push_back(request);
-            Brought::Waits
+            Admission::Queued
         } else {
-            Brought::Refused
+            Admission::Refused
         }
     }
 
     /// The service time of `work_us` at this endpoint's normal speed.
-    pub(crate) fn span_us(&self, work_us: u64) -> u64 {
+    pub(crate) fn duration_us(&self, work_us: u64) -> u64 {
         work_us * 1_000 / self.speed_permille
     }
 
-    /// Starts a request that occupies the endpoint for `span_us`.
-    pub(crate) fn begin(&mut self, span_us: u64) {
+    /// Starts a request that occupies the endpoint for `duration_us`.
+    pub(crate) fn start(&mut self, duration_us: u64) {
         self.serving += 1;
-        self.busy_us += span_us;
+        self.busy_us += duration_us;
     }
 
     /// Finishes a request `took_us` after its submission, and returns the next queued one. Updates
@@ -107,15 +106,15 @@ mod tests {
     #[test]
     fn requests_start_queue_or_are_refused() {
         let mut endpoint = Endpoint::new(2, 500);
-        assert_eq!(endpoint.span_us(10), 20, "half the speed, twice the time");
+        assert_eq!(endpoint.duration_us(10), 20, "half the speed, twice the time");
         for request in 0..2 {
-            assert_eq!(endpoint.bring(request), Brought::Begins);
-            endpoint.begin(20);
+            assert_eq!(endpoint.submit(request), Admission::Started);
+            endpoint.start(20);
         }
         for request in 2..2 + QUEUE_MAX {
-            assert_eq!(endpoint.bring(request), Brought::Waits);
+            assert_eq!(endpoint.submit(request), Admission::Queued);
         }
-        assert_eq!(endpoint.bring(99), Brought::Refused);
+        assert_eq!(endpoint.submit(99), Admission::Refused);
         endpoint.give_up(2);
         assert_eq!(endpoint.end(20, true), Some(3), "the second in the queue is now the first");
         assert_eq!((endpoint.reading().in_flight, endpoint.busy_us()), (15, 40));
@@ -126,10 +125,10 @@ mod tests {
         let mut endpoint = Endpoint::new(4, 1_000);
         let idle = LoadReading { success_ppm: 1_000_000, ..LoadReading::default() };
         assert_eq!(endpoint.reading(), idle);
-        endpoint.begin(800);
+        endpoint.start(800);
         assert_eq!(endpoint.reading().load, 2, "a quarter of 10, rounded down");
         endpoint.end(800, true);
-        endpoint.begin(1_600);
+        endpoint.start(1_600);
         endpoint.end(1_600, false);
         let reading = endpoint.reading();
         assert_eq!((reading.latency_us, reading.success_ppm), (900, 875_000));

@@ -10,10 +10,10 @@ use quorate_types::{LoadReading, Time};
 
 use crate::arrivals::{Arrival, Arrivals, CALLERS};
 use crate::caller::Caller;
-use crate::distributions::within;
-use crate::endpoint::{Brought, Endpoint};
+use crate::distributions::uniform;
+use crate::endpoint::{Admission, Endpoint};
 use crate::figures::Record;
-use crate::scenario::{Conditions, Trouble};
+use crate::scenario::{Conditions, FaultKind};
 
 /// The callers' timeout: fifty times the mean service time.
 const TIMEOUT_US: u64 = 1_000_000;
@@ -54,20 +54,20 @@ enum Event {
     Arrives(Arrival),
     Ends { request: usize, ok: bool },
     TimesOut { request: usize },
-    Hears { caller: usize },
+    LoadUpdate { caller: usize },
 }
 
 /// A fault that affects one endpoint for part of the run.
 #[derive(Clone, Copy, Debug)]
-struct Plight {
-    trouble: Trouble,
+struct ActiveFault {
+    fault_kind: FaultKind,
     endpoint: usize,
     slower: u64,
     from: Time,
     until: Time,
 }
 
-impl Plight {
+impl ActiveFault {
     fn is_on(&self, now: Time) -> bool {
         (self.from..self.until).contains(&now)
     }
@@ -77,14 +77,14 @@ struct Engine {
     now: Time,
     /// Ordered by time, then by scheduling order.
     events: BinaryHeap<Reverse<(Time, u64, Event)>>,
-    planned: u64,
+    scheduled: u64,
     arrivals: Arrivals,
     endpoints: Vec<Endpoint>,
     callers: Vec<Caller>,
     requests: Vec<Request>,
-    plight: Option<Plight>,
-    news: Rng,
-    news_every_us: std::ops::RangeInclusive<u64>,
+    fault_window: Option<ActiveFault>,
+    update_rng: Rng,
+    update_interval_us: std::ops::RangeInclusive<u64>,
     record: Record,
 }
 
@@ -108,17 +108,17 @@ impl Engine {
         open: &dyn Fn(u64) -> Result<Box<dyn Balancer>, String>,
     ) -> Result<Self, RunError> {
         let mut rng = Rng::new(seed);
-        let (mut speeds, requests, news) = (rng.fork(), rng.fork(), rng.fork());
-        let (mut fate, mut instances) = (rng.fork(), rng.fork());
+        let (mut speeds, requests, update_rng) = (rng.fork(), rng.fork(), rng.fork());
+        let (mut fault_rng, mut instances) = (rng.fork(), rng.fork());
         let speeds: Vec<u64> = (0..conditions.endpoints)
-            .map(|_| within(&mut speeds, &conditions.speed_permille))
+            .map(|_| uniform(&mut speeds, &conditions.speed_permille))
             .collect();
         let arrivals = Arrivals::new(requests, conditions, speeds.iter().sum());
         let last = arrivals.until();
-        let plight = conditions.trouble.map(|trouble| Plight {
-            trouble,
-            endpoint: usize::try_from(fate.below(speeds.len() as u64)).unwrap_or(0),
-            slower: within(&mut fate, &SLOWER),
+        let fault_window = conditions.fault_kind.map(|fault_kind| ActiveFault {
+            fault_kind,
+            endpoint: usize::try_from(fault_rng.below(speeds.len() as u64)).unwrap_or(0),
+            slower: uniform(&mut fault_rng, &SLOWER),
             from: Time(last.0 / 3),
             until: Time(last.0 / 3 * 2),
         });
@@ -129,13 +129,13 @@ impl Engine {
         Ok(Self {
             now: Time::ZERO,
             events: BinaryHeap::new(),
-            planned: 0,
+            scheduled: 0,
             callers: callers.collect::<Result<_, _>>()?,
             endpoints: speeds.iter().map(|speed| Endpoint::new(conditions.slots, *speed)).collect(),
             requests: Vec::new(),
-            plight,
-            news,
-            news_every_us: conditions.news_every_us.clone(),
+            fault_window,
+            update_rng,
+            update_interval_us: conditions.update_interval_us.clone(),
             record: Record::new(last),
             arrivals,
         })
@@ -143,7 +143,7 @@ impl Engine {
 
     fn run(&mut self) -> Result<(), Fault> {
         for caller in 0..CALLERS {
-            self.hear(caller)?;
+            self.update_load(caller)?;
         }
         self.await_arrival();
         while let Some(Reverse((at, _nth, event))) = self.events.pop() {
@@ -155,64 +155,70 @@ impl Engine {
                 }
                 Event::Ends { request, ok } => self.end(request, ok)?,
                 Event::TimesOut { request } => self.time_out(request)?,
-                Event::Hears { caller } => self.hear(caller)?,
+                Event::LoadUpdate { caller } => self.update_load(caller)?,
             }
         }
         self.callers.iter_mut().try_for_each(Caller::void)
     }
 
     fn finish(mut self) -> Record {
-        self.record.asked = self.callers.iter().map(Caller::asked).sum();
+        self.record.picks = self.callers.iter().map(Caller::picks).sum();
         self.record.busy_us = self.endpoints.iter().map(Endpoint::busy_us).collect();
         self.record
     }
 
-    fn plan(&mut self, after_us: u64, event: Event) {
-        self.planned += 1;
-        self.events.push(Reverse((Time(self.now.0 + after_us), self.planned, event)));
+    fn schedule(&mut self, after_us: u64, event: Event) {
+        self.scheduled += 1;
+        self.events.push(Reverse((Time(self.now.0 + after_us), self.scheduled, event)));
     }
 
     fn await_arrival(&mut self) {
         if let Some(arrival) = self.arrivals.next() {
-            self.plan(arrival.at.0 - self.now.0, Event::Arrives(arrival));
+            self.schedule(arrival.at.0 - self.now.0, Event::Arrives(arrival));
         }
     }
 
     fn arrive(&mut self, arrival: Arrival) -> Result<(), Fault> {
         let endpoint = self.callers[arrival.caller].pick()?;
-        if let Some(plight) = self.plight.filter(|plight| plight.is_on(self.now)) {
-            self.record.in_trouble.0 += u64::from(plight.endpoint == endpoint);
-            self.record.in_trouble.1 += 1;
+        if let Some(fault_window) =
+            self.fault_window.filter(|fault_window| fault_window.is_on(self.now))
+        {
+            self.record.during_fault.0 += u64::from(fault_window.endpoint == endpoint);
+            self.record.during_fault.1 += 1;
         }
         let request = self.requests.len();
         self.requests.push(Request { arrival, endpoint, open: true });
-        match self.endpoints[endpoint].bring(request) {
-            Brought::Begins => self.begin(request),
-            Brought::Waits => {}
-            Brought::Refused => return self.close(request, Outcome::Refused),
+        match self.endpoints[endpoint].submit(request) {
+            Admission::Started => self.start(request),
+            Admission::Queued => {}
+            Admission::Refused => return self.close(request, Outcome::Refused),
         }
-        self.plan(TIMEOUT_US, Event::TimesOut { request });
+        self.schedule(TIMEOUT_US, Event::TimesOut { request });
         Ok(())
     }
 
-    fn begin(&mut self, request: usize) {
+    fn start(&mut self, request: usize) {
         let Request { arrival, endpoint, .. } = self.requests[request];
-        let span_us = self.endpoints[endpoint].span_us(arrival.work_us);
-        let on = |plight: &Plight| plight.endpoint == endpoint && plight.is_on(self.now);
-        let (span_us, ok) = match self.plight.filter(on) {
-            None => (span_us, true),
-            Some(Plight { trouble: Trouble::Slow, slower, .. }) => (span_us * slower, true),
-            Some(Plight { trouble: Trouble::Failing, .. }) => (FAILS_AFTER_US, false),
+        let duration_us = self.endpoints[endpoint].duration_us(arrival.work_us);
+        let on = |fault_window: &ActiveFault| {
+            fault_window.endpoint == endpoint && fault_window.is_on(self.now)
         };
-        self.endpoints[endpoint].begin(span_us);
-        self.plan(span_us, Event::Ends { request, ok });
+        let (duration_us, ok) = match self.fault_window.filter(on) {
+            None => (duration_us, true),
+            Some(ActiveFault { fault_kind: FaultKind::Slow, slower, .. }) => {
+                (duration_us * slower, true)
+            }
+            Some(ActiveFault { fault_kind: FaultKind::Failing, .. }) => (FAILS_AFTER_US, false),
+        };
+        self.endpoints[endpoint].start(duration_us);
+        self.schedule(duration_us, Event::Ends { request, ok });
     }
 
     fn end(&mut self, request: usize, ok: bool) -> Result<(), Fault> {
         let Request { arrival, endpoint, open } = self.requests[request];
         let took_us = self.now.0 - arrival.at.0;
         if let Some(next) = self.endpoints[endpoint].end(took_us, ok) {
-            self.begin(next);
+            self.start(next);
         }
         let outcome = if ok { Outcome::Ok } else { Outcome::Error };
         if open { self.close(request, outcome) } else { Ok(()) }
@@ -238,12 +244,12 @@ impl Engine {
     }
 
     /// Sends a caller the current load samples, and schedules the next update until arrivals end.
-    fn hear(&mut self, caller: usize) -> Result<(), Fault> {
+    fn update_load(&mut self, caller: usize) -> Result<(), Fault> {
         let readings: Vec<LoadReading> = self.endpoints.iter().map(Endpoint::reading).collect();
-        self.callers[caller].hear(&readings)?;
+        self.callers[caller].update_load(&readings)?;
         if self.now < self.arrivals.until() {
-            let after_us = within(&mut self.news, &self.news_every_us);
-            self.plan(after_us, Event::Hears { caller });
+            let after_us = uniform(&mut self.update_rng, &self.update_interval_us);
+            self.schedule(after_us, Event::LoadUpdate { caller });
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 /// One policy's statistics: the values of one run, or the `Spread` of each over several runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+// RENAME: RunStats
 pub struct Figures<T> {
     /// Mean latency in microseconds. All latencies cover successes and timeouts only, so that fast
     /// errors do not improve them.
@@ -33,7 +34,8 @@ pub struct Figures<T> {
     pub fairness_ppm: T,
     /// The share of requests that went to the slow or failing endpoint during its fault, in parts
     /// per million. `None` if there was no fault.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "astray_ppm", skip_serializing_if = "Option::is_none")]
+    // RENAME: to_faulty_ppm
     pub astray_ppm: Option<T>,
 }
 
@@ -53,7 +55,7 @@ impl Spread {
     fn of(values: impl Iterator<Item = u64>) -> Self {
         let mut values: Vec<u64> = values.collect();
         values.sort_unstable();
-        let at = |place: usize| values.get(place).copied().unwrap_or(0);
+        let at = |index: usize| values.get(index).copied().unwrap_or(0);
         let last = values.len().saturating_sub(1);
         Self { median: at(last / 2), low: at(0), high: at(last) }
     }
@@ -63,7 +65,7 @@ impl Figures<Spread> {
     /// Computes the spread of each statistic over `runs`.
     pub(crate) fn over(runs: &[Figures<u64>]) -> Self {
         let spread = |figure: fn(&Figures<u64>) -> u64| Spread::of(runs.iter().map(figure));
-        let astray: Vec<u64> = runs.iter().filter_map(|run| run.astray_ppm).collect();
+        let to_faulty: Vec<u64> = runs.iter().filter_map(|run| run.astray_ppm).collect();
         Self {
             mean_us: spread(|run| run.mean_us),
             p50_us: spread(|run| run.p50_us),
@@ -76,7 +78,7 @@ impl Figures<Spread> {
             answers_per_s: spread(|run| run.answers_per_s),
             picks_per_s: spread(|run| run.picks_per_s),
             fairness_ppm: spread(|run| run.fairness_ppm),
-            astray_ppm: (!astray.is_empty()).then(|| Spread::of(astray.into_iter())),
+            astray_ppm: (!to_faulty.is_empty()).then(|| Spread::of(to_faulty.into_iter())),
         }
     }
 }
@@ -92,9 +94,9 @@ pub(crate) struct Record {
     pub(crate) timeouts: u64,
     pub(crate) refused: u64,
     /// Number of picks requested from the policies.
-    pub(crate) asked: u64,
+    pub(crate) picks: u64,
     /// During the fault: requests sent to the faulty endpoint, and all requests.
-    pub(crate) in_trouble: (u64, u64),
+    pub(crate) during_fault: (u64, u64),
     /// By endpoint.
     pub(crate) busy_us: Vec<u64>,
 }
@@ -109,8 +111,8 @@ impl Record {
             errors: 0,
             timeouts: 0,
             refused: 0,
-            asked: 0,
-            in_trouble: (0, 0),
+            picks: 0,
+            during_fault: (0, 0),
             busy_us: Vec::new(),
         }
     }
@@ -128,7 +130,6 @@ impl Record {
         }
     }
 
-    /// Requests that have ended.
     pub(crate) const fn ended(&self) -> u64 {
         self.answers + self.errors + self.timeouts + self.refused
     }
@@ -143,7 +144,7 @@ impl Record {
         let count = u64::try_from(latencies.len()).unwrap_or(u64::MAX);
         let per_s = |count: u64| count * 1_000_000 / self.last.0.max(1);
         let failed = self.errors + self.timeouts + self.refused;
-        let (astray, meanwhile) = self.in_trouble;
+        let (to_faulty, meanwhile) = self.during_fault;
         Figures {
             mean_us: latencies.iter().sum::<u64>() / count.max(1),
             p50_us: below(50),
@@ -154,9 +155,9 @@ impl Record {
             timeouts_ppm: ppm(self.timeouts, self.ended()),
             refused_ppm: ppm(self.refused, self.ended()),
             answers_per_s: per_s(self.answers),
-            picks_per_s: per_s(self.asked),
+            picks_per_s: per_s(self.picks),
             fairness_ppm: jain_ppm(&self.busy_us),
-            astray_ppm: (meanwhile > 0).then(|| ppm(astray, meanwhile)),
+            astray_ppm: (meanwhile > 0).then(|| ppm(to_faulty, meanwhile)),
         }
     }
 }
@@ -208,7 +209,7 @@ mod tests {
         record.close(1_000_000, Outcome::Timeout);
         record.close(0, Outcome::Refused);
         record.close(500, Outcome::Error);
-        record.in_trouble = (1, 4);
+        record.during_fault = (1, 4);
         let figures = record.figures();
         assert_eq!((figures.p50_us, figures.p90_us), (50_000, 90_000));
         assert_eq!((figures.p99_us, figures.max_us), (1_000_000, 1_000_000));

@@ -61,13 +61,13 @@ fn kind(record: &Recorded) -> Kind<'_> {
 }
 
 /// One instance of the policy, for one kind of work at one node.
-struct Seat {
+struct PolicyInstance {
     policy: Box<dyn Balancer>,
     slots: BTreeMap<AgentId, Slot>,
     revision: u64,
 }
 
-impl Seat {
+impl PolicyInstance {
     fn pick(&mut self, record: &Recorded) -> Result<AgentId, Fault> {
         for seen in &record.endpoints {
             let next = Slot::try_from(self.slots.len()).unwrap_or(Slot::MAX);
@@ -120,22 +120,22 @@ impl Entrant {
     pub fn replay(&self, nodes: &[Vec<Recorded>]) -> Result<Replay, ReplayError> {
         let mut replay = Replay::default();
         let mut took: BTreeMap<Work, [Mean; 2]> = BTreeMap::new();
-        let usual = usual(nodes);
+        let mean_latencies = mean_latencies(nodes);
         for (node, decisions) in nodes.iter().enumerate() {
-            let mut seats: BTreeMap<Kind<'_>, Seat> = BTreeMap::new();
+            let mut instances: BTreeMap<Kind<'_>, PolicyInstance> = BTreeMap::new();
             for record in decisions {
-                let seat = match seats.entry(kind(record)) {
-                    Entry::Occupied(seat) => seat.into_mut(),
-                    Entry::Vacant(place) => {
+                let instance = match instances.entry(kind(record)) {
+                    Entry::Occupied(instance) => instance.into_mut(),
+                    Entry::Vacant(entry) => {
                         let policy = self.open(u64::try_from(node).unwrap_or(0) + 1);
                         let policy = policy.map_err(ReplayError::Open)?;
-                        place.insert(Seat { policy, slots: BTreeMap::new(), revision: 0 })
+                        entry.insert(PolicyInstance { policy, slots: BTreeMap::new(), revision: 0 })
                     }
                 };
                 replay.decisions += 1;
                 let number = replay.decisions;
                 let failed = |fault| ReplayError::Answer { number, fault };
-                let chosen = seat.pick(record).map_err(failed)?;
+                let chosen = instance.pick(record).map_err(failed)?;
                 replay.changed += u64::from(chosen != record.chosen);
                 replay.shares.entry(record.chosen).or_default()[0] += 1;
                 replay.shares.entry(chosen).or_default()[1] += 1;
@@ -144,8 +144,10 @@ impl Entrant {
                 };
                 let [was, expected] = took.entry(record.work).or_default();
                 was.add(answered.took_us);
-                match usual.get(&(kind(record), chosen)) {
-                    Some(usual) if chosen != record.chosen => expected.add(usual.get()),
+                match mean_latencies.get(&(kind(record), chosen)) {
+                    Some(mean_latencies) if chosen != record.chosen => {
+                        expected.add(mean_latencies.get())
+                    }
                     Some(_) | None => expected.add(answered.took_us),
                 }
             }
@@ -175,14 +177,14 @@ impl Mean {
 }
 
 /// Computes each endpoint's mean latency for each kind of work.
-fn usual(nodes: &[Vec<Recorded>]) -> BTreeMap<(Kind<'_>, AgentId), Mean> {
-    let mut usual: BTreeMap<(Kind<'_>, AgentId), Mean> = BTreeMap::new();
+fn mean_latencies(nodes: &[Vec<Recorded>]) -> BTreeMap<(Kind<'_>, AgentId), Mean> {
+    let mut mean_latencies: BTreeMap<(Kind<'_>, AgentId), Mean> = BTreeMap::new();
     for record in nodes.iter().flatten() {
         if let Some(ended) = record.ended.filter(|ended| ended.how == How::Ok) {
-            usual.entry((kind(record), record.chosen)).or_default().add(ended.took_us);
+            mean_latencies.entry((kind(record), record.chosen)).or_default().add(ended.took_us);
         }
     }
-    usual
+    mean_latencies
 }
 
 #[cfg(test)]
@@ -192,8 +194,7 @@ mod tests {
 
     use super::*;
 
-    /// Round-robin decisions over three endpoints. The third is ten times slower and has a full
-    /// queue.
+    /// Round-robin decisions over three endpoints. The third is ten times slower and overloaded.
     fn decisions() -> Vec<Recorded> {
         let seen = |agent: u64| Seen {
             agent: AgentId(agent),
@@ -218,7 +219,7 @@ mod tests {
     }
 
     fn built_in(name: &str) -> Entrant {
-        Entrant::built_in().find(|entrant| entrant.name() == name).expect("built in")
+        Entrant::built_in().find(|contender| contender.name() == name).expect("built in")
     }
 
     #[test]

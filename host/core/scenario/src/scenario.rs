@@ -68,13 +68,13 @@ pub struct Setup {
 
 /// The distribution of service times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
+pub(crate) enum ServiceTime {
     Exponential,
     HeavyTailed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum FaultKind {
     Slow,
     Failing,
 }
@@ -88,20 +88,20 @@ pub(crate) struct Conditions {
     pub(crate) slots: u32,
     /// The range of endpoint speeds, in thousandths.
     pub(crate) speed_permille: RangeInclusive<u64>,
-    pub(crate) work: Work,
+    pub(crate) work: ServiceTime,
     pub(crate) bursts: bool,
     /// The interval between a caller's load updates, in microseconds.
-    pub(crate) news_every_us: RangeInclusive<u64>,
-    pub(crate) trouble: Option<Trouble>,
+    pub(crate) update_interval_us: RangeInclusive<u64>,
+    pub(crate) fault_kind: Option<FaultKind>,
 }
 
 /// Low, so that one request too many has a visible effect.
 const SLOTS: u32 = 2;
-const ALIKE: RangeInclusive<u64> = 1_000..=1_000;
-const UNLIKE: RangeInclusive<u64> = 500..=2_000;
+const EQUAL_SPEEDS: RangeInclusive<u64> = 1_000..=1_000;
+const MIXED_SPEEDS: RangeInclusive<u64> = 500..=2_000;
 /// A node sends its load samples every 10 ms, and applies those of other nodes as often.
-const NEWS_EVERY_US: RangeInclusive<u64> = 10_000..=20_000;
-const NEWS_LATE_US: RangeInclusive<u64> = 100_000..=500_000;
+const UPDATE_INTERVAL_US: RangeInclusive<u64> = 10_000..=20_000;
+const STALE_INTERVAL_US: RangeInclusive<u64> = 100_000..=500_000;
 
 impl Setup {
     pub(crate) fn conditions(&self) -> Conditions {
@@ -109,22 +109,24 @@ impl Setup {
             endpoints: usize::try_from(self.endpoints).unwrap_or(usize::MAX),
             load_ppm: self.load_ppm,
             slots: SLOTS,
-            speed_permille: ALIKE,
-            work: Work::Exponential,
+            speed_permille: EQUAL_SPEEDS,
+            work: ServiceTime::Exponential,
             bursts: false,
-            news_every_us: NEWS_EVERY_US,
-            trouble: None,
+            update_interval_us: UPDATE_INTERVAL_US,
+            fault_kind: None,
         };
         match self.scenario {
             Scenario::Homogeneous => plain,
-            Scenario::Heterogeneous => Conditions { speed_permille: UNLIKE, ..plain },
-            Scenario::SlowNode => Conditions { trouble: Some(Trouble::Slow), ..plain },
-            Scenario::FailingNode => Conditions { trouble: Some(Trouble::Failing), ..plain },
+            Scenario::Heterogeneous => Conditions { speed_permille: MIXED_SPEEDS, ..plain },
+            Scenario::SlowNode => Conditions { fault_kind: Some(FaultKind::Slow), ..plain },
+            Scenario::FailingNode => Conditions { fault_kind: Some(FaultKind::Failing), ..plain },
             Scenario::Bursty => Conditions { bursts: true, ..plain },
-            Scenario::HeavyTail => Conditions { work: Work::HeavyTailed, ..plain },
-            Scenario::StaleReadings => {
-                Conditions { speed_permille: UNLIKE, news_every_us: NEWS_LATE_US, ..plain }
-            }
+            Scenario::HeavyTail => Conditions { work: ServiceTime::HeavyTailed, ..plain },
+            Scenario::StaleReadings => Conditions {
+                speed_permille: MIXED_SPEEDS,
+                update_interval_us: STALE_INTERVAL_US,
+                ..plain
+            },
         }
     }
 }

@@ -14,9 +14,8 @@ use crate::engine::{RunError, run};
 use crate::figures::Record;
 use crate::scenario::{Conditions, Scenario, Setup};
 
-/// Counts of a policy's picks and observations.
 #[derive(Debug, Default)]
-struct Told {
+struct PickCounts {
     picked: AtomicU64,
     observed: AtomicU64,
     unused: AtomicU64,
@@ -25,12 +24,12 @@ struct Told {
 /// A policy that always picks the first slot, and fails after `faulty_after` picks.
 struct First {
     descriptor: Descriptor,
-    told: Arc<Told>,
+    counts: Arc<PickCounts>,
     faulty_after: u64,
 }
 
 impl First {
-    fn open(told: &Arc<Told>, faulty_after: u64) -> Box<dyn Balancer> {
+    fn open(counts: &Arc<PickCounts>, faulty_after: u64) -> Box<dyn Balancer> {
         let descriptor = Descriptor {
             name: "first".to_owned(),
             state_schema: 1,
@@ -38,7 +37,7 @@ impl First {
             features: Feature::ALL.to_vec(),
             batch_max: 3,
         };
-        Box::new(Self { descriptor, told: Arc::clone(told), faulty_after })
+        Box::new(Self { descriptor, counts: Arc::clone(counts), faulty_after })
     }
 }
 
@@ -55,15 +54,15 @@ impl Balancer for First {
         Ok(())
     }
     fn pick(&mut self, _: u64, _: u32) -> Result<Option<Slot>, Fault> {
-        if self.told.picked.fetch_add(1, Ordering::Relaxed) >= self.faulty_after {
+        if self.counts.picked.fetch_add(1, Ordering::Relaxed) >= self.faulty_after {
             return Err(Fault::OverBudget);
         }
         Ok(Some(0))
     }
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.told.observed.fetch_add(ended.len() as u64, Ordering::Relaxed);
+        self.counts.observed.fetch_add(ended.len() as u64, Ordering::Relaxed);
         let unused = ended.iter().filter(|end| end.outcome == Outcome::Unused).count();
-        self.told.unused.fetch_add(unused as u64, Ordering::Relaxed);
+        self.counts.unused.fetch_add(unused as u64, Ordering::Relaxed);
         Ok(())
     }
     fn save(&mut self) -> Result<Snapshot, Fault> {
@@ -93,11 +92,11 @@ fn runs_are_deterministic_per_seed() {
 fn every_request_ends_once_and_every_pick_is_observed_once() {
     for scenario in Scenario::ALL {
         let conditions = setup(scenario).conditions();
-        let told = Arc::new(Told::default());
-        let record = run(&conditions, 2, &|_| Ok(First::open(&told, u64::MAX))).unwrap();
-        let [picked, observed, unused] =
-            [&told.picked, &told.observed, &told.unused].map(|count| count.load(Ordering::Relaxed));
-        assert_eq!((picked, picked), (observed, record.asked), "{scenario:?}");
+        let counts = Arc::new(PickCounts::default());
+        let record = run(&conditions, 2, &|_| Ok(First::open(&counts, u64::MAX))).unwrap();
+        let [picked, observed, unused] = [&counts.picked, &counts.observed, &counts.unused]
+            .map(|count| count.load(Ordering::Relaxed));
+        assert_eq!((picked, picked), (observed, record.picks), "{scenario:?}");
         assert_eq!(record.ended(), picked - unused, "{scenario:?}");
         assert!(record.refused > 0 && unused > 0, "{scenario:?}: {record:?}");
     }
@@ -137,14 +136,14 @@ fn single_endpoint_matches_mm1_queue() {
 fn first_slot_policy_ranks_last() {
     for scenario in Scenario::ALL {
         let setup = setup(scenario);
-        let told = Arc::new(Told::default());
-        let first = move |_| Ok(First::open(&told, u64::MAX));
-        let entrants = Entrant::built_in().chain([Entrant::candidate("first".to_owned(), first)]);
-        let standings = entrants.map(|entrant| entrant.run(&setup, 1).unwrap()).collect();
-        let policies = Comparison::new(&setup, 1, standings).policies;
+        let counts = Arc::new(PickCounts::default());
+        let first = move |_| Ok(First::open(&counts, u64::MAX));
+        let contenders = Entrant::built_in().chain([Entrant::candidate("first".to_owned(), first)]);
+        let results = contenders.map(|contender| contender.run(&setup, 1).unwrap()).collect();
+        let policies = Comparison::new(&setup, 1, results).policies;
         let [.., next, last] = policies.as_slice() else { panic!("too few") };
         assert!(last.candidate, "{scenario:?}: {} is worse", last.policy);
-        let errors = [next, last].map(|standing| standing.figures.errors_ppm.median);
+        let errors = [next, last].map(|result| result.figures.errors_ppm.median);
         assert!(errors[1] > 700_000 && errors[1] > 2 * errors[0], "{scenario:?}: {errors:?}");
         assert!(last.figures.fairness_ppm.median < 110_000, "{scenario:?}");
     }
@@ -152,24 +151,25 @@ fn first_slot_policy_ranks_last() {
 
 #[test]
 fn adaptive_policy_avoids_slow_endpoint() {
-    let astray = |scenario, policy| {
+    let to_faulty = |scenario, policy| {
         let figures = record(&setup(scenario).conditions(), policy, 3).figures();
         figures.astray_ppm.expect("the scenario has a fault")
     };
-    let fair = astray(Scenario::SlowNode, "round-robin");
+    let fair = to_faulty(Scenario::SlowNode, "round-robin");
     assert!((70_000..140_000).contains(&fair), "about a tenth, whatever happens: {fair}");
-    assert!(astray(Scenario::SlowNode, "peak-ewma") < 50_000);
-    assert!(astray(Scenario::FailingNode, "least-used") > 150_000, "seems idle");
+    assert!(to_faulty(Scenario::SlowNode, "peak-ewma") < 50_000);
+    assert!(to_faulty(Scenario::FailingNode, "least-used") > 150_000, "seems idle");
 }
 
 #[test]
 fn adaptive_policies_win_when_endpoints_differ() {
     for scenario in [Scenario::Heterogeneous, Scenario::SlowNode] {
         let setup = Setup { endpoints: 20, ..setup(scenario) };
-        let entrants: Vec<_> = Entrant::built_in().collect();
+        let contenders: Vec<_> = Entrant::built_in().collect();
         let p99_us = |name: &str| {
-            let entrant = entrants.iter().find(|entrant| entrant.name() == name).expect("built in");
-            let figures = entrant.run(&setup, 3).unwrap().figures;
+            let contender =
+                contenders.iter().find(|contender| contender.name() == name).expect("built in");
+            let figures = contender.run(&setup, 3).unwrap().figures;
             assert!(name == "round-robin" || figures.errors_ppm.median < 1_000, "{name}");
             figures.p99_us.median
         };
@@ -184,8 +184,8 @@ fn adaptive_policies_win_when_endpoints_differ() {
 #[test]
 fn policy_error_ends_run() {
     let setup = setup(Scenario::Homogeneous);
-    let told = Arc::new(Told::default());
-    let faulty = Entrant::candidate("faulty".to_owned(), move |_| Ok(First::open(&told, 600)));
+    let counts = Arc::new(PickCounts::default());
+    let faulty = Entrant::candidate("faulty".to_owned(), move |_| Ok(First::open(&counts, 600)));
     let error = faulty.run(&setup, 3).unwrap_err();
     assert!(matches!(error, RunError::Answer { seed: 1, fault: Fault::OverBudget, .. }), "{error}");
     let closed = Entrant::candidate("closed".to_owned(), |_| Err("no".to_owned()));

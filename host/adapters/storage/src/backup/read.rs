@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    BACKUP_FORMAT, BackupError, BackupGroup, BackupHead, BackupTotals, Blob, FRAME_HEAD_BYTES,
-    Kind, MAGIC, PAYLOAD_BYTES_MAX, SUM_BYTES, length, sum_of,
+    BACKUP_FORMAT, BackupError, BackupGroup, BackupHead, BackupTotals, Blob, CHECKSUM_BYTES,
+    FRAME_HEADER_BYTES, FrameType, MAGIC, PAYLOAD_BYTES_MAX, checksum, length,
 };
 
 /// One verified item of a backup.
@@ -32,7 +32,7 @@ pub struct BackupReader<R> {
     from: R,
     at: u64,
     next: u64,
-    whole: Sha256,
+    hasher: Sha256,
     seen: BackupTotals,
     ended: bool,
 }
@@ -40,8 +40,8 @@ pub struct BackupReader<R> {
 impl<R: Read> BackupReader<R> {
     /// Checks the magic and format version, and reads the header.
     pub fn open(from: R) -> Result<(Self, BackupHead), BackupError> {
-        let (whole, seen) = (Sha256::new(), BackupTotals::default());
-        let mut reader = Self { from, at: 0, next: 0, whole, seen, ended: false };
+        let (hasher, seen) = (Sha256::new(), BackupTotals::default());
+        let mut reader = Self { from, at: 0, next: 0, hasher, seen, ended: false };
         let first = match reader.take::<12>() {
             Ok(first) => first,
             Err(BackupError::Cut { .. }) => return Err(BackupError::Strange),
@@ -55,13 +55,13 @@ impl<R: Read> BackupReader<R> {
         if found != BACKUP_FORMAT {
             return Err(BackupError::Format { found, known: BACKUP_FORMAT });
         }
-        reader.whole.update(first);
+        reader.hasher.update(first);
         let (kind, payload) = reader.frame()?;
-        if kind != Kind::Head {
-            return Err(reader.damaged("the first frame is not a header"));
+        if kind != FrameType::Header {
+            return Err(reader.corrupt("the first frame is not a header"));
         }
-        let head = reader.about(&payload)?;
-        Ok((reader, head))
+        let header = reader.decode(&payload)?;
+        Ok((reader, header))
     }
 
     /// Reads the next item. Returns `None` after the end frame.
@@ -69,41 +69,43 @@ impl<R: Read> BackupReader<R> {
         if self.ended {
             return Ok(None);
         }
-        let before = self.whole.clone();
+        let before = self.hasher.clone();
         let (kind, payload) = self.frame()?;
         Ok(Some(match kind {
-            Kind::Group => {
-                let group: BackupGroup = self.about(&payload)?;
+            FrameType::Group => {
+                let group: BackupGroup = self.decode(&payload)?;
                 self.seen.groups += 1;
                 BackupItem::Group(group, self.content(group.bytes)?)
             }
-            Kind::Blob => {
-                let Blob { digest, bytes } = self.about(&payload)?;
+            FrameType::Blob => {
+                let Blob { digest, bytes } = self.decode(&payload)?;
                 if bytes > BLOB_BYTES_MAX {
-                    return Err(self.damaged("a blob exceeds the size limit"));
+                    return Err(self.corrupt("a blob exceeds the size limit"));
                 }
                 let content = self.content(bytes)?;
                 if Digest::of(&content) != digest {
-                    return Err(self.damaged(format!("blob {digest} does not match its digest")));
+                    return Err(self.corrupt(format!("blob {digest} does not match its digest")));
                 }
                 self.seen.blobs += 1;
                 BackupItem::Blob(digest, content)
             }
-            Kind::Absent => {
+            FrameType::Absent => {
                 self.seen.absent += 1;
-                BackupItem::Absent(self.about(&payload)?)
+                BackupItem::Absent(self.decode(&payload)?)
             }
-            Kind::End => {
-                let totals: BackupTotals = self.about(&payload)?;
+            FrameType::End => {
+                let totals: BackupTotals = self.decode(&payload)?;
                 let digest = Digest(before.finalize().into());
                 if totals != (BackupTotals { digest, ..self.seen }) {
-                    return Err(self.damaged("the end frame does not match the content"));
+                    return Err(self.corrupt("the end frame does not match the content"));
                 }
-                self.nothing_follows()?;
+                self.check_eof()?;
                 self.ended = true;
                 BackupItem::End(totals)
             }
-            Kind::Head | Kind::Part => return Err(self.damaged("unexpected frame kind")),
+            FrameType::Header | FrameType::Part => {
+                return Err(self.corrupt("unexpected frame kind"));
+            }
         }))
     }
 
@@ -112,40 +114,40 @@ impl<R: Read> BackupReader<R> {
         let mut content = BytesMut::new();
         while length(content.len()) < bytes {
             let (kind, part) = self.frame()?;
-            if kind != Kind::Part || part.is_empty() {
-                return Err(self.damaged("the content ends too early"));
+            if kind != FrameType::Part || part.is_empty() {
+                return Err(self.corrupt("the content ends too early"));
             }
             content.extend_from_slice(&part);
         }
         if length(content.len()) > bytes {
-            return Err(self.damaged("the content is longer than announced"));
+            return Err(self.corrupt("the content is longer than announced"));
         }
         Ok(content.freeze())
     }
 
-    fn frame(&mut self) -> Result<(Kind, Vec<u8>), BackupError> {
-        let head = self.take::<FRAME_HEAD_BYTES>()?;
-        let [kind, l0, l1, l2, l3] = head;
+    fn frame(&mut self) -> Result<(FrameType, Vec<u8>), BackupError> {
+        let header = self.take::<FRAME_HEADER_BYTES>()?;
+        let [kind, l0, l1, l2, l3] = header;
         let bytes = usize::try_from(u32::from_le_bytes([l0, l1, l2, l3])).unwrap_or(usize::MAX);
         if bytes > PAYLOAD_BYTES_MAX {
-            return Err(self.damaged("a frame exceeds the size limit"));
+            return Err(self.corrupt("a frame exceeds the size limit"));
         }
         let mut payload = vec![0; bytes];
         self.fill(&mut payload)?;
-        let sum = self.take::<SUM_BYTES>()?;
-        if sum != sum_of(self.next, &head, &payload).to_le_bytes() {
-            return Err(self.damaged("frame checksum mismatch"));
+        let sum = self.take::<CHECKSUM_BYTES>()?;
+        if sum != checksum(self.next, &header, &payload).to_le_bytes() {
+            return Err(self.corrupt("frame checksum mismatch"));
         }
-        let kind = Kind::of(kind).ok_or_else(|| self.damaged("unknown frame kind"))?;
+        let kind = FrameType::of(kind).ok_or_else(|| self.corrupt("unknown frame kind"))?;
         self.next += 1;
-        self.whole.update(head);
-        self.whole.update(&payload);
-        self.whole.update(sum);
+        self.hasher.update(header);
+        self.hasher.update(&payload);
+        self.hasher.update(sum);
         Ok((kind, payload))
     }
 
-    fn about<T: DeserializeOwned>(&self, payload: &[u8]) -> Result<T, BackupError> {
-        cbor::decode(payload, PAYLOAD_BYTES_MAX).map_err(|error| self.damaged(error.to_string()))
+    fn decode<T: DeserializeOwned>(&self, payload: &[u8]) -> Result<T, BackupError> {
+        cbor::decode(payload, PAYLOAD_BYTES_MAX).map_err(|error| self.corrupt(error.to_string()))
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
@@ -167,14 +169,14 @@ impl<R: Read> BackupReader<R> {
         }
     }
 
-    fn nothing_follows(&mut self) -> Result<(), BackupError> {
+    fn check_eof(&mut self) -> Result<(), BackupError> {
         match self.from.read(&mut [0])? {
             0 => Ok(()),
-            _more => Err(self.damaged("trailing data after the end frame")),
+            _more => Err(self.corrupt("trailing data after the end frame")),
         }
     }
 
-    fn damaged(&self, reason: impl Into<String>) -> BackupError {
+    fn corrupt(&self, reason: impl Into<String>) -> BackupError {
         BackupError::Damaged { at: self.at, reason: reason.into() }
     }
 }

@@ -6,7 +6,7 @@ use quorate_types::{Digest, Era, GroupId, Index, NodeId, Term, Time};
 
 use super::*;
 
-fn head() -> BackupHead {
+fn header() -> BackupHead {
     BackupHead {
         cluster: "harbour".to_owned(),
         era: Era::FIRST,
@@ -26,7 +26,7 @@ fn group(number: u32, content: &Bytes) -> BackupGroup {
 
 /// Encodes a backup of these groups and blobs, plus one absent blob.
 fn written(groups: &[Bytes], blobs: &[Bytes]) -> Vec<u8> {
-    let (mut writer, first) = BackupWriter::begin(&head());
+    let (mut writer, first) = BackupWriter::begin(&header());
     let mut file = first.to_vec();
     let parts = |writer: &mut BackupWriter, file: &mut Vec<u8>, mut content: Bytes| {
         while !content.is_empty() {
@@ -48,7 +48,7 @@ fn written(groups: &[Bytes], blobs: &[Bytes]) -> Vec<u8> {
 
 fn read(file: &[u8]) -> Result<Vec<BackupItem>, BackupError> {
     let (mut reader, found) = BackupReader::open(file)?;
-    assert_eq!(found, head());
+    assert_eq!(found, header());
     let mut items = Vec::new();
     while let Some(item) = reader.next_item()? {
         items.push(item);
@@ -88,8 +88,8 @@ fn truncation_is_detected_at_every_offset() {
     for at in 0..file.len() {
         let error = read(&file[..at]).expect_err("truncated");
         let cut = matches!(error, BackupError::Cut { .. });
-        let too_short_to_tell = at < 12 && matches!(error, BackupError::Strange);
-        assert!(cut || too_short_to_tell, "truncated at {at}: {error}");
+        let too_short = at < 12 && matches!(error, BackupError::Strange);
+        assert!(cut || too_short, "truncated at {at}: {error}");
     }
     let longer = [file.as_slice(), b"x"].concat();
     assert!(matches!(read(&longer), Err(BackupError::Damaged { .. })));
@@ -118,7 +118,7 @@ fn unsupported_format_is_reported() {
 
 #[test]
 fn reordered_frames_are_rejected() {
-    let (mut writer, first) = BackupWriter::begin(&head());
+    let (mut writer, first) = BackupWriter::begin(&header());
     let absent = [b"one", b"two"].map(|blob| writer.absent(Digest::of(blob)));
     let end = writer.end();
     let in_order = [&first[..], &absent[0], &absent[1], &end].concat();

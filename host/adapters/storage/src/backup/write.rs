@@ -5,85 +5,86 @@ use quorate_types::{Digest, cbor};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    BACKUP_FORMAT, BackupGroup, BackupHead, BackupTotals, Blob, FRAME_HEAD_BYTES, Kind, MAGIC,
-    PAYLOAD_BYTES_MAX, SUM_BYTES, length, sum_of,
+    BACKUP_FORMAT, BackupGroup, BackupHead, BackupTotals, Blob, CHECKSUM_BYTES, FRAME_HEADER_BYTES,
+    FrameType, MAGIC, PAYLOAD_BYTES_MAX, checksum, length,
 };
 
 /// A streaming backup encoder. Call `start` first and `end` last.
 #[derive(Debug)]
 pub struct BackupWriter {
-    /// Sequence number of the next frame.
     next: u64,
-    whole: Sha256,
+    hasher: Sha256,
     totals: BackupTotals,
     /// Bytes of the current group or blob that remain to be written.
-    due: u64,
+    remaining: u64,
 }
 
 impl BackupWriter {
     /// Starts a backup and returns its magic, format version and header frame.
-    pub fn begin(head: &BackupHead) -> (Self, Bytes) {
+    // RENAME: start
+    pub fn begin(header: &BackupHead) -> (Self, Bytes) {
         let mut first = BytesMut::new();
         first.put_slice(MAGIC);
         first.put_u32_le(BACKUP_FORMAT);
-        let mut whole = Sha256::new();
-        whole.update(&first);
-        let mut writer = Self { next: 0, whole, totals: BackupTotals::default(), due: 0 };
-        first.extend_from_slice(&writer.frame(Kind::Head, &cbor::encode(head)));
+        let mut hasher = Sha256::new();
+        hasher.update(&first);
+        let mut writer = Self { next: 0, hasher, totals: BackupTotals::default(), remaining: 0 };
+        first.extend_from_slice(&writer.frame(FrameType::Header, &cbor::encode(header)));
         (writer, first.freeze())
     }
 
     /// Starts a group. Its snapshot must follow as parts.
     pub fn group(&mut self, group: &BackupGroup) -> Bytes {
         self.totals.groups += 1;
-        self.begin_content(Kind::Group, &cbor::encode(group), group.bytes)
+        self.start_content(FrameType::Group, &cbor::encode(group), group.bytes)
     }
 
     /// Starts a blob. Its content must follow as parts.
     pub fn blob(&mut self, digest: Digest, bytes: usize) -> Bytes {
         let bytes = length(bytes);
         self.totals.blobs += 1;
-        self.begin_content(Kind::Blob, &cbor::encode(&Blob { digest, bytes }), bytes)
+        self.start_content(FrameType::Blob, &cbor::encode(&Blob { digest, bytes }), bytes)
     }
 
     /// Records a referenced blob that no node had.
     pub fn absent(&mut self, digest: Digest) -> Bytes {
         self.totals.absent += 1;
-        self.begin_content(Kind::Absent, &cbor::encode(&digest), 0)
+        self.start_content(FrameType::Absent, &cbor::encode(&digest), 0)
     }
 
-    fn begin_content(&mut self, kind: Kind, about: &[u8], bytes: u64) -> Bytes {
-        assert_eq!(self.due, 0, "the previous item is complete");
-        self.due = bytes;
-        self.frame(kind, about)
+    fn start_content(&mut self, kind: FrameType, metadata: &[u8], bytes: u64) -> Bytes {
+        assert_eq!(self.remaining, 0, "the previous item is complete");
+        self.remaining = bytes;
+        self.frame(kind, metadata)
     }
 
     /// Splits the next part off the front of `content` and encodes it.
     pub fn part(&mut self, content: &mut Bytes) -> Bytes {
         let part = content.split_to(content.len().min(PAYLOAD_BYTES_MAX));
-        assert!(length(part.len()) <= self.due, "the content is no longer than announced");
-        self.due -= length(part.len());
-        self.frame(Kind::Part, &part)
+        assert!(length(part.len()) <= self.remaining, "the content is no longer than announced");
+        self.remaining -= length(part.len());
+        self.frame(FrameType::Part, &part)
     }
 
     /// Encodes the end frame.
     pub fn end(mut self) -> Bytes {
-        assert_eq!(self.due, 0, "the last item is complete");
-        let digest = Digest(self.whole.clone().finalize().into());
+        assert_eq!(self.remaining, 0, "the last item is complete");
+        let digest = Digest(self.hasher.clone().finalize().into());
         let totals = BackupTotals { digest, ..self.totals };
-        self.frame(Kind::End, &cbor::encode(&totals))
+        self.frame(FrameType::End, &cbor::encode(&totals))
     }
 
-    fn frame(&mut self, kind: Kind, payload: &[u8]) -> Bytes {
+    fn frame(&mut self, kind: FrameType, payload: &[u8]) -> Bytes {
         let bytes = u32::try_from(payload.len()).unwrap_or(u32::MAX);
-        let mut frame = BytesMut::with_capacity(FRAME_HEAD_BYTES + payload.len() + SUM_BYTES);
+        let mut frame =
+            BytesMut::with_capacity(FRAME_HEADER_BYTES + payload.len() + CHECKSUM_BYTES);
         frame.put_u8(kind.number());
         frame.put_u32_le(bytes);
-        let sum = sum_of(self.next, &frame, payload);
+        let sum = checksum(self.next, &frame, payload);
         self.next += 1;
         frame.put_slice(payload);
         frame.put_u32_le(sum);
-        self.whole.update(&frame);
+        self.hasher.update(&frame);
         frame.freeze()
     }
 }

@@ -16,8 +16,7 @@ pub struct LogCounts {
     pub syncs: u64,
     /// Bytes in those writes.
     pub bytes: u64,
-    /// The end of the durable log, as segment number times 2^32 plus offset. Never decreases, even
-    /// across restarts.
+    /// The durable end: segment number times 2^32 plus offset. Monotonic, even across restarts.
     pub position: u64,
 }
 
@@ -32,12 +31,10 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    /// Records the end of the durable log.
     pub(super) fn durable(&self, segment: u64, end: u32) {
         self.position.store((segment << 32) | u64::from(end), Ordering::Relaxed);
     }
 
-    /// Records one durable batch.
     pub(super) fn batch(&self, operations: usize) {
         let operations = u64::try_from(operations).unwrap_or(u64::MAX);
         self.batches.fetch_add(1, Ordering::Relaxed);

@@ -26,6 +26,7 @@ pub enum OpenError {
         "`{file}` is corrupt at byte {offset}: {reason}. On start, the node fetches its log from \
          the other voters. If that is not possible, {JOIN_ANEW}"
     )]
+    // RENAME: Corrupt
     Damaged {
         /// The file.
         file: String,

@@ -57,11 +57,10 @@ use crate::data_dir::DirectoryId;
 /// The log format version, stored in each segment's first frame.
 pub(super) const FORMAT: u32 = 2;
 /// Bytes of a frame before its body.
-pub(super) const HEAD_BYTES: usize = 40;
+pub(super) const HEADER_BYTES: usize = 40;
 /// Frames start at multiples of this.
 pub(super) const ALIGN: usize = 8;
-/// Size of a segment's first frame.
-pub(super) const SEGMENT_FRAME_BYTES: usize = HEAD_BYTES + SEGMENT_BODY_BYTES;
+pub(super) const SEGMENT_FRAME_BYTES: usize = HEADER_BYTES + SEGMENT_BODY_BYTES;
 
 const SEGMENT_BODY_BYTES: usize = 24;
 const MAGIC: u8 = 0xC7;
@@ -69,7 +68,7 @@ const VERSION: u8 = 1;
 const CHECKED_BYTES: usize = 36;
 
 const _: () =
-    assert!(SEGMENT_FRAME_BYTES.is_multiple_of(ALIGN) && HEAD_BYTES.is_multiple_of(ALIGN));
+    assert!(SEGMENT_FRAME_BYTES.is_multiple_of(ALIGN) && HEADER_BYTES.is_multiple_of(ALIGN));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -80,7 +79,7 @@ pub(super) enum Kind {
     Truncate,
     Purge,
     Released,
-    Seal,
+    CloseMarker,
 }
 
 impl Kind {
@@ -92,7 +91,7 @@ impl Kind {
         Self::Truncate,
         Self::Purge,
         Self::Released,
-        Self::Seal,
+        Self::CloseMarker,
     ];
 
     const fn number(self) -> u8 {
@@ -104,7 +103,7 @@ impl Kind {
             Self::Truncate => 5,
             Self::Purge => 6,
             Self::Released => 7,
-            Self::Seal => 8,
+            Self::CloseMarker => 8,
         }
     }
 
@@ -115,14 +114,14 @@ impl Kind {
 
 /// The header fields that do not depend on the frame's body or offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct FrameHeader {
     pub(super) kind: Kind,
     pub(super) group: GroupId,
     pub(super) index: Index,
     pub(super) term: Term,
 }
 
-impl Head {
+impl FrameHeader {
     /// Creates a group's header without an index or term.
     pub(super) const fn of_group(kind: Kind, group: GroupId) -> Self {
         Self { kind, group, index: Index(0), term: Term(0) }
@@ -134,20 +133,18 @@ impl Head {
     }
 }
 
-/// A decoded frame.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Frame<'a> {
-    pub(super) head: Head,
+    pub(super) header: FrameHeader,
     /// Offset of the write that carried this frame.
-    pub(super) witness: usize,
+    pub(super) write_start: usize,
     pub(super) body: &'a [u8],
-    /// Offset of the next frame.
     pub(super) end: usize,
 }
 
 /// The reason why no frame could be read at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoFrame {
+pub(super) enum FrameError {
     /// No valid header of this segment: the bytes are blank, stale or corrupt.
     Unreadable,
     /// The header is valid but the body is not.
@@ -158,7 +155,7 @@ pub(super) enum NoFrame {
 
 /// The encoded size of a frame with `body` bytes of body.
 pub(super) const fn framed_bytes(body: usize) -> usize {
-    (HEAD_BYTES + body).next_multiple_of(ALIGN)
+    (HEADER_BYTES + body).next_multiple_of(ALIGN)
 }
 
 /// Writes and reads the frames of one segment.
@@ -177,8 +174,8 @@ impl Framing {
 
     /// The segment number in what looks like a first frame, without verifying its checksums.
     pub(super) fn claimed(bytes: &[u8]) -> Option<u64> {
-        let head = bytes.first_chunk::<HEAD_BYTES>()?;
-        (head[0] == MAGIC && head[1] == Kind::Segment.number()).then(|| u64_at(head, 8))
+        let header = bytes.first_chunk::<HEADER_BYTES>()?;
+        (header[0] == MAGIC && header[1] == Kind::Segment.number()).then(|| u64_at(header, 8))
     }
 
     fn sum(&self, bytes: &[u8]) -> u32 {
@@ -188,7 +185,7 @@ impl Framing {
     }
 
     /// Computes the checksum of a header at offset `at`.
-    fn head_sum(&self, at: usize, bytes: &[u8]) -> u32 {
+    fn header_checksum(&self, at: usize, bytes: &[u8]) -> u32 {
         let mut sum = self.start.clone();
         if at > 0 {
             sum.update(&u64::try_from(at).unwrap_or(u64::MAX).to_le_bytes());
@@ -199,47 +196,55 @@ impl Framing {
 
     /// Appends a frame to `out`, the buffer of a write that will start at offset `write_start`.
     /// Bodies, like segments, are smaller than 4 GiB.
-    pub(super) fn put(&self, out: &mut BytesMut, head: Head, witness: u32, body: &[u8]) {
+    pub(super) fn put(
+        &self,
+        out: &mut BytesMut,
+        header: FrameHeader,
+        write_start: u32,
+        body: &[u8],
+    ) {
         let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
         assert!(length < u32::MAX, "a body fits its segment");
-        let begin = out.len();
-        let at = usize::try_from(witness).unwrap_or(usize::MAX) + begin;
+        let start = out.len();
+        let at = usize::try_from(write_start).unwrap_or(usize::MAX) + start;
         out.reserve(framed_bytes(body.len()));
-        out.put_slice(&[MAGIC, head.kind.number(), VERSION, 0]);
-        out.put_u32_le(head.group.0);
-        out.put_u64_le(head.index.0);
-        out.put_u64_le(head.term.0);
+        out.put_slice(&[MAGIC, header.kind.number(), VERSION, 0]);
+        out.put_u32_le(header.group.0);
+        out.put_u64_le(header.index.0);
+        out.put_u64_le(header.term.0);
         out.put_u32_le(length);
-        out.put_u32_le(witness);
+        out.put_u32_le(write_start);
         out.put_u32_le(self.sum(body));
-        let sum = self.head_sum(at, &out[begin..]);
+        let sum = self.header_checksum(at, &out[start..]);
         out.put_u32_le(sum);
         out.put_slice(body);
-        out.put_bytes(0, framed_bytes(body.len()) - HEAD_BYTES - body.len());
+        out.put_bytes(0, framed_bytes(body.len()) - HEADER_BYTES - body.len());
     }
 
     /// Decodes and verifies the frame at offset `at`.
-    pub(super) fn read<'a>(&self, segment: &'a [u8], at: usize) -> Result<Frame<'a>, NoFrame> {
-        let head = segment.get(at..).and_then(<[u8]>::first_chunk::<HEAD_BYTES>);
-        let head = head.ok_or(NoFrame::Unreadable)?;
-        if head[0] != MAGIC || self.head_sum(at, &head[..CHECKED_BYTES]) != u32_at(head, 36) {
-            return Err(NoFrame::Unreadable);
+    pub(super) fn read<'a>(&self, segment: &'a [u8], at: usize) -> Result<Frame<'a>, FrameError> {
+        let header = segment.get(at..).and_then(<[u8]>::first_chunk::<HEADER_BYTES>);
+        let header = header.ok_or(FrameError::Unreadable)?;
+        if header[0] != MAGIC
+            || self.header_checksum(at, &header[..CHECKED_BYTES]) != u32_at(header, 36)
+        {
+            return Err(FrameError::Unreadable);
         }
-        let (kind, version) = (head[1], head[2]);
-        let unknown = NoFrame::Unknown { kind, version };
+        let (kind, version) = (header[1], header[2]);
+        let unknown = FrameError::Unknown { kind, version };
         let kind = Kind::from_number(kind).filter(|_| version == VERSION).ok_or(unknown)?;
-        let body = at + HEAD_BYTES;
-        let length = usize::try_from(u32_at(head, 24)).unwrap_or(usize::MAX);
+        let body = at + HEADER_BYTES;
+        let length = usize::try_from(u32_at(header, 24)).unwrap_or(usize::MAX);
         let body =
-            segment.get(body..).and_then(|rest| rest.get(..length)).ok_or(NoFrame::BadBody)?;
-        if self.sum(body) != u32_at(head, 32) {
-            return Err(NoFrame::BadBody);
+            segment.get(body..).and_then(|rest| rest.get(..length)).ok_or(FrameError::BadBody)?;
+        if self.sum(body) != u32_at(header, 32) {
+            return Err(FrameError::BadBody);
         }
-        let group = GroupId(u32_at(head, 4));
-        let (index, term) = (Index(u64_at(head, 8)), Term(u64_at(head, 16)));
-        let witness = usize::try_from(u32_at(head, 28)).unwrap_or(usize::MAX);
+        let group = GroupId(u32_at(header, 4));
+        let (index, term) = (Index(u64_at(header, 8)), Term(u64_at(header, 16)));
+        let write_start = usize::try_from(u32_at(header, 28)).unwrap_or(usize::MAX);
         let end = at + framed_bytes(length);
-        Ok(Frame { head: Head { kind, group, index, term }, witness, body, end })
+        Ok(Frame { header: FrameHeader { kind, group, index, term }, write_start, body, end })
     }
 }
 
@@ -294,10 +299,10 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const ENTRY: Head =
-        Head { kind: Kind::Entry, group: GroupId(7), index: Index(11), term: Term(3) };
+    const ENTRY: FrameHeader =
+        FrameHeader { kind: Kind::Entry, group: GroupId(7), index: Index(11), term: Term(3) };
 
-    const PLACE: usize = 104;
+    const OFFSET: usize = 104;
 
     fn framing(number: u64) -> Framing {
         Framing::new(DirectoryId([9; 16]), number)
@@ -305,7 +310,7 @@ mod tests {
 
     /// Encodes a frame at offset 104, in a write that started at 96.
     fn framed(body: &[u8]) -> BytesMut {
-        let mut write = BytesMut::zeroed(PLACE - 96);
+        let mut write = BytesMut::zeroed(OFFSET - 96);
         framing(4).put(&mut write, ENTRY, 96, body);
         let mut segment = BytesMut::zeroed(96);
         segment.extend_from_slice(&write);
@@ -317,9 +322,9 @@ mod tests {
         for length in [0, 1, 7, 8, 9, 1000] {
             let body = vec![0x5a; length];
             let bytes = framed(&body);
-            let frame = framing(4).read(&bytes, PLACE).expect("valid");
-            assert_eq!((frame.head, frame.witness, frame.body), (ENTRY, 96, body.as_slice()));
-            let end = PLACE + framed_bytes(length);
+            let frame = framing(4).read(&bytes, OFFSET).expect("valid");
+            assert_eq!((frame.header, frame.write_start, frame.body), (ENTRY, 96, body.as_slice()));
+            let end = OFFSET + framed_bytes(length);
             assert_eq!((frame.end, bytes.len()), (end, end));
         }
     }
@@ -327,35 +332,35 @@ mod tests {
     #[test]
     fn every_bit_flip_in_frame_is_detected() {
         let bytes = framed(b"payload!");
-        for bit in PLACE * 8..bytes.len() * 8 {
-            let mut rotten = bytes.clone();
-            rotten[bit / 8] ^= 1 << (bit % 8);
-            assert!(framing(4).read(&rotten, PLACE).is_err(), "bit {bit}");
+        for bit in OFFSET * 8..bytes.len() * 8 {
+            let mut corrupted = bytes.clone();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert!(framing(4).read(&corrupted, OFFSET).is_err(), "bit {bit}");
         }
     }
 
     #[test]
     fn frame_from_other_segment_offset_or_directory_is_unreadable() {
         let bytes = framed(b"x");
-        assert_eq!(framing(5).read(&bytes, PLACE).err(), Some(NoFrame::Unreadable));
+        assert_eq!(framing(5).read(&bytes, OFFSET).err(), Some(FrameError::Unreadable));
         let foreign = Framing::new(DirectoryId([8; 16]), 4);
-        assert_eq!(foreign.read(&bytes, PLACE).err(), Some(NoFrame::Unreadable));
-        assert!(framing(4).read(&bytes, PLACE).is_ok());
-        for moved in [0, ALIGN, PLACE - ALIGN, PLACE + ALIGN] {
-            let mut elsewhere = BytesMut::zeroed(moved);
-            elsewhere.extend_from_slice(&bytes[PLACE..]);
-            assert_eq!(framing(4).read(&elsewhere, moved).err(), Some(NoFrame::Unreadable));
+        assert_eq!(foreign.read(&bytes, OFFSET).err(), Some(FrameError::Unreadable));
+        assert!(framing(4).read(&bytes, OFFSET).is_ok());
+        for moved in [0, ALIGN, OFFSET - ALIGN, OFFSET + ALIGN] {
+            let mut shifted = BytesMut::zeroed(moved);
+            shifted.extend_from_slice(&bytes[OFFSET..]);
+            assert_eq!(framing(4).read(&shifted, moved).err(), Some(FrameError::Unreadable));
         }
     }
 
     #[test]
     fn newer_frame_kind_is_reported_as_unknown() {
         let mut bytes = framed(b"x");
-        bytes[PLACE + 1] = 99;
-        let sum = framing(4).head_sum(PLACE, &bytes[PLACE..][..CHECKED_BYTES]);
-        bytes[PLACE + 36..][..4].copy_from_slice(&sum.to_le_bytes());
-        let unknown = NoFrame::Unknown { kind: 99, version: 1 };
-        assert_eq!(framing(4).read(&bytes, PLACE).err(), Some(unknown));
+        bytes[OFFSET + 1] = 99;
+        let sum = framing(4).header_checksum(OFFSET, &bytes[OFFSET..][..CHECKED_BYTES]);
+        bytes[OFFSET + 36..][..4].copy_from_slice(&sum.to_le_bytes());
+        let unknown = FrameError::Unknown { kind: 99, version: 1 };
+        assert_eq!(framing(4).read(&bytes, OFFSET).err(), Some(unknown));
     }
 
     #[test]

@@ -11,20 +11,20 @@ use crate::record::Record;
 
 /// A group's live state. `P` is the location of each item.
 #[derive(Clone, Debug)]
-pub(super) struct Tail<P> {
+pub(super) struct GroupState<P> {
     entries: VecDeque<(Record, P)>,
     purged: Option<(Index, Term, P)>,
     vote: Option<(Bytes, P)>,
     committed: Option<(Bytes, P)>,
 }
 
-impl<P> Default for Tail<P> {
+impl<P> Default for GroupState<P> {
     fn default() -> Self {
         Self { entries: VecDeque::new(), purged: None, vote: None, committed: None }
     }
 }
 
-impl<P: Copy> Tail<P> {
+impl<P: Copy> GroupState<P> {
     /// The position of the last entry, or else the last purged position.
     pub(super) fn last(&self) -> Option<(Index, Term)> {
         let last = self.entries.back().map(|(record, _)| (record.index, record.term));
@@ -44,10 +44,9 @@ impl<P: Copy> Tail<P> {
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = (&Record, P)> {
-        self.entries.iter().map(|(record, place)| (record, *place))
+        self.entries.iter().map(|(record, location)| (record, *location))
     }
 
-    /// Number of live entries.
     pub(super) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -61,9 +60,9 @@ impl<P: Copy> Tail<P> {
 
     /// The locations of the purge mark, vote and committed mark.
     pub(super) fn marks(&self) -> (Option<P>, Option<P>, Option<P>) {
-        let purged = self.purged.map(|(_, _, place)| place);
-        let vote = self.vote.as_ref().map(|(_, place)| *place);
-        (purged, vote, self.committed.as_ref().map(|(_, place)| *place))
+        let purged = self.purged.map(|(_, _, location)| location);
+        let vote = self.vote.as_ref().map(|(_, location)| *location);
+        (purged, vote, self.committed.as_ref().map(|(_, location)| *location))
     }
 
     /// Whether an entry at `index` may be appended next.
@@ -75,7 +74,6 @@ impl<P: Copy> Tail<P> {
         }
     }
 
-    /// The entries in `range` that exist.
     pub(super) fn read(&self, range: &Range<Index>) -> Vec<Record> {
         let start = self.rank(range.start);
         let end = self.rank(range.end).max(start);
@@ -90,17 +88,17 @@ impl<P: Copy> Tail<P> {
     }
 
     /// Adds an entry that [`follows`](Self::follows).
-    pub(super) fn append(&mut self, record: Record, place: P) {
+    pub(super) fn append(&mut self, record: Record, location: P) {
         assert!(self.follows(record.index), "entries are contiguous");
-        self.entries.push_back((record, place));
+        self.entries.push_back((record, location));
     }
 
     /// Updates the location of a relocated entry.
-    pub(super) fn place(&mut self, index: Index, place: P) {
+    pub(super) fn set_location(&mut self, index: Index, location: P) {
         let rank = self.rank(index);
         if let Some((record, at)) = self.entries.get_mut(rank) {
             assert!(record.index == index, "only live entries are relocated");
-            *at = place;
+            *at = location;
         }
     }
 
@@ -109,28 +107,27 @@ impl<P: Copy> Tail<P> {
         self.purged.is_none_or(|(purged, ..)| index >= purged)
     }
 
-    /// Removes entries above `index`.
     pub(super) fn truncate_after(&mut self, index: Index) {
         let kept = self.rank(Index(index.0.saturating_add(1)));
         self.entries.truncate(kept);
     }
 
     /// Removes entries up to `index`. A mark below an earlier one changes nothing.
-    pub(super) fn purge_upto(&mut self, index: Index, term: Term, place: P) {
+    pub(super) fn purge_upto(&mut self, index: Index, term: Term, location: P) {
         if self.purged.is_some_and(|(purged, ..)| index < purged) {
             return;
         }
         let gone = self.rank(Index(index.0.saturating_add(1)));
         self.entries.drain(..gone);
-        self.purged = Some((index, term, place));
+        self.purged = Some((index, term, location));
     }
 
-    pub(super) fn set_vote(&mut self, vote: Bytes, place: P) {
-        self.vote = Some((vote, place));
+    pub(super) fn set_vote(&mut self, vote: Bytes, location: P) {
+        self.vote = Some((vote, location));
     }
 
-    pub(super) fn set_committed(&mut self, mark: Bytes, place: P) {
-        self.committed = Some((mark, place));
+    pub(super) fn set_committed(&mut self, mark: Bytes, location: P) {
+        self.committed = Some((mark, location));
     }
 
     /// Drops the last entry, for an injected recovery bug.
@@ -139,8 +136,8 @@ impl<P: Copy> Tail<P> {
     }
 
     /// Copies the state with each location mapped through `to`.
-    pub(super) fn map<Q: Copy>(&self, to: impl Fn(P) -> Q) -> Tail<Q> {
-        Tail {
+    pub(super) fn map<Q: Copy>(&self, to: impl Fn(P) -> Q) -> GroupState<Q> {
+        GroupState {
             entries: self.entries.iter().map(|(record, at)| (record.clone(), to(*at))).collect(),
             purged: self.purged.map(|(index, term, at)| (index, term, to(at))),
             vote: self.vote.as_ref().map(|(vote, at)| (vote.clone(), to(*at))),
@@ -153,50 +150,50 @@ impl<P: Copy> Tail<P> {
 mod tests {
     use super::*;
 
-    fn tail(indices: Range<u64>) -> Tail<u64> {
-        let mut tail = Tail::default();
+    fn state(indices: Range<u64>) -> GroupState<u64> {
+        let mut state = GroupState::default();
         for index in indices {
             let payload = Bytes::from(index.to_string());
-            tail.append(Record { index: Index(index), term: Term(1), payload }, 1);
+            state.append(Record { index: Index(index), term: Term(1), payload }, 1);
         }
-        tail
+        state
     }
 
-    fn indices(tail: &Tail<u64>, range: Range<u64>) -> Vec<u64> {
+    fn indices(state: &GroupState<u64>, range: Range<u64>) -> Vec<u64> {
         let range = Index(range.start)..Index(range.end);
-        tail.read(&range).iter().map(|record| record.index.0).collect()
+        state.read(&range).iter().map(|record| record.index.0).collect()
     }
 
     #[test]
     fn reads_are_clamped_to_existing_entries() {
-        let tail = tail(5..9);
-        assert_eq!(indices(&tail, 0..100), [5, 6, 7, 8]);
-        assert_eq!(indices(&tail, 6..8), [6, 7]);
-        assert!(indices(&tail, 9..12).is_empty() && indices(&tail, 1..5).is_empty());
+        let state = state(5..9);
+        assert_eq!(indices(&state, 0..100), [5, 6, 7, 8]);
+        assert_eq!(indices(&state, 6..8), [6, 7]);
+        assert!(indices(&state, 9..12).is_empty() && indices(&state, 1..5).is_empty());
         #[expect(clippy::reversed_empty_ranges, reason = "callers may pass a reversed range")]
         let reversed = 8..6;
-        assert!(indices(&tail, reversed).is_empty());
+        assert!(indices(&state, reversed).is_empty());
     }
 
     #[test]
     fn truncate_stops_at_purge_mark() {
-        let mut tail = tail(1..10);
-        tail.truncate_after(Index(7));
-        tail.purge_upto(Index(3), Term(1), 2);
-        assert_eq!(indices(&tail, 0..100), [4, 5, 6, 7]);
-        assert!(!tail.can_truncate(Index(2)) && tail.can_truncate(Index(3)));
-        tail.truncate_after(Index(3));
-        assert_eq!(tail.last(), Some((Index(3), Term(1))), "the purge mark is the end");
-        assert!(tail.follows(Index(4)) && !tail.follows(Index(3)));
+        let mut state = state(1..10);
+        state.truncate_after(Index(7));
+        state.purge_upto(Index(3), Term(1), 2);
+        assert_eq!(indices(&state, 0..100), [4, 5, 6, 7]);
+        assert!(!state.can_truncate(Index(2)) && state.can_truncate(Index(3)));
+        state.truncate_after(Index(3));
+        assert_eq!(state.last(), Some((Index(3), Term(1))), "the purge mark is the end");
+        assert!(state.follows(Index(4)) && !state.follows(Index(3)));
     }
 
     #[test]
     fn purge_past_end_empties_log() {
-        let mut tail = tail(1..4);
-        tail.purge_upto(Index(50), Term(6), 2);
-        assert_eq!((tail.last(), tail.len()), (Some((Index(50), Term(6))), 0));
-        tail.purge_upto(Index(20), Term(2), 3);
-        assert_eq!(tail.purged(), Some((Index(50), Term(6))), "an older mark changes nothing");
-        assert!(tail.follows(Index(51)));
+        let mut state = state(1..4);
+        state.purge_upto(Index(50), Term(6), 2);
+        assert_eq!((state.last(), state.len()), (Some((Index(50), Term(6))), 0));
+        state.purge_upto(Index(20), Term(2), 3);
+        assert_eq!(state.purged(), Some((Index(50), Term(6))), "an older mark changes nothing");
+        assert!(state.follows(Index(51)));
     }
 }

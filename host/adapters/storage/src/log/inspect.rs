@@ -6,17 +6,18 @@ use std::collections::BTreeMap;
 use quorate_types::{Disk, DiskFile, Faults, GroupId, Index, Open};
 
 use super::frame::{Framing, Kind, SegmentBody};
-use super::group_state::Tail;
-use super::recover::understand;
-use super::segment_writer::narrow;
+use super::group_state::GroupState;
+use super::recover::scan;
+use super::segment_writer::to_u32;
 use super::segments::{DIR, number_of};
-use super::writer::Live;
+use super::writer::LiveGroups;
 use super::{LogOptions, OpenError, Recovered, report};
 use crate::disk_error::{DiskError, failed};
 use crate::record::Record;
 
 /// A report on one segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: SegmentReport
 pub struct SegmentSurvey {
     /// The file's path.
     pub file: String,
@@ -47,31 +48,33 @@ pub enum SegmentState {
 
 /// A report on a whole log.
 #[derive(Debug)]
+// RENAME: LogReport
 pub struct LogSurvey {
     /// The segments, in order.
     pub segments: Vec<SegmentSurvey>,
     /// The result that opening the log would have.
     pub recovered: Result<Recovered, OpenError>,
-    live: Live,
+    live: LiveGroups,
 }
 
 impl LogSurvey {
     /// Inspects the log in `log/` of `disk`.
+    // RENAME: inspect
     pub async fn take<D: Disk>(disk: &D, options: &LogOptions) -> Result<Self, DiskError> {
-        let (first, live, recovered) = match understand(disk, options, &Faults::none()).await {
-            Ok(understood) => {
-                let groups = report(&understood.live);
-                let (torn_bytes, sealed) = (understood.torn_bytes(), understood.sealed);
+        let (first, live, recovered) = match scan(disk, options, &Faults::none()).await {
+            Ok(scanned) => {
+                let groups = report(&scanned.live);
+                let (torn_bytes, sealed) = (scanned.torn_bytes(), scanned.sealed);
                 let recovered = Recovered { groups, torn_bytes, sealed };
-                (understood.first, understood.live, Ok(recovered))
+                (scanned.first, scanned.live, Ok(recovered))
             }
             Err(OpenError::Disk(error)) => return Err(error),
-            Err(error) => (0, Live::new(), Err(error)),
+            Err(error) => (0, LiveGroups::new(), Err(error)),
         };
         let mut segments = Vec::new();
         for name in disk.list(DIR).await.map_err(failed("list", DIR))? {
             if let Some(number) = number_of(&name) {
-                segments.push(look(disk, options, number, first).await?);
+                segments.push(inspect_segment(disk, options, number, first).await?);
             }
         }
         Ok(Self { segments, recovered, live })
@@ -80,11 +83,14 @@ impl LogSurvey {
     /// A group's live entries, in order.
     pub fn records(&self, group: GroupId) -> Vec<Record> {
         let everything = Index(0)..Index(u64::MAX);
-        self.live.get(&group).map(|tail: &Tail<u64>| tail.read(&everything)).unwrap_or_default()
+        self.live
+            .get(&group)
+            .map(|state: &GroupState<u64>| state.read(&everything))
+            .unwrap_or_default()
     }
 }
 
-async fn look<D: Disk>(
+async fn inspect_segment<D: Disk>(
     disk: &D,
     options: &LogOptions,
     number: u64,
@@ -96,7 +102,7 @@ async fn look<D: Disk>(
     let length = usize::try_from(bytes).unwrap_or(usize::MAX);
     let content = handle.read_at(0, length).await.map_err(failed("read", &file))?;
     let framing = Framing::new(options.directory, number);
-    let mut survey = SegmentSurvey {
+    let mut summary = SegmentSurvey {
         file,
         number,
         bytes,
@@ -108,16 +114,16 @@ async fn look<D: Disk>(
     let mut end = 0;
     while let Ok(frame) = framing.read(&content, end) {
         if end == 0 && SegmentBody::decode(frame.body).is_some() {
-            survey.state = if number < first { SegmentState::Free } else { SegmentState::Live };
+            summary.state = if number < first { SegmentState::Free } else { SegmentState::Live };
         }
-        if frame.head.kind == Kind::Entry {
-            let index = frame.head.index;
-            let entries = survey.entries.entry(frame.head.group).or_insert((0, index, index));
+        if frame.header.kind == Kind::Entry {
+            let index = frame.header.index;
+            let entries = summary.entries.entry(frame.header.group).or_insert((0, index, index));
             *entries = (entries.0 + 1, entries.1.min(index), entries.2.max(index));
         }
-        survey.frames += 1;
+        summary.frames += 1;
         end = frame.end;
     }
-    survey.used = u64::from(narrow(end));
-    Ok(survey)
+    summary.used = u64::from(to_u32(end));
+    Ok(summary)
 }

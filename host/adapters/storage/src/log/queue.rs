@@ -10,7 +10,7 @@ use quorate_types::{GroupId, Index, Term};
 
 use super::counters::Counters;
 use super::frame::framed_bytes;
-use super::group_state::Tail;
+use super::group_state::GroupState;
 use super::space::Space;
 use super::{LogError, SubmitError};
 use crate::record::Record;
@@ -30,14 +30,14 @@ const QUEUE_OPERATIONS_MAX: usize = 2 * QUEUE_APPENDS_MAX;
 /// A callback that runs once, when the operation is durable or the log has failed.
 pub(super) type Done = Box<dyn FnOnce(Result<(), Arc<LogError>>) + Send>;
 
-pub(super) enum Act {
+pub(super) enum Operation {
     Append(Vec<Record>),
     Vote(Bytes),
     Truncate(Index),
     Purge(Index, Term),
 }
 
-impl Act {
+impl Operation {
     fn bytes(&self) -> usize {
         match self {
             Self::Append(records) => bytes_of(records),
@@ -51,19 +51,17 @@ fn bytes_of(records: &[Record]) -> usize {
     records.iter().map(|record| framed_bytes(record.payload.len())).sum()
 }
 
-/// An operation that is queued for the writer.
-pub(super) struct Waiting {
+pub(super) struct Pending {
     pub(super) group: GroupId,
-    pub(super) act: Act,
+    pub(super) operation: Operation,
     /// `None` if an injected bug has already called it.
     pub(super) done: Option<Done>,
     bytes: usize,
 }
 
-/// The writer's next step.
-pub(super) enum Next {
+pub(super) enum NextStep {
     /// Write these, then each group's newest committed mark.
-    Batch(Vec<Waiting>, BTreeMap<GroupId, Bytes>),
+    Batch(Vec<Pending>, BTreeMap<GroupId, Bytes>),
     /// Sleep until woken.
     Nothing,
     /// Write these marks and the close marker, then exit.
@@ -71,8 +69,8 @@ pub(super) enum Next {
 }
 
 pub(super) struct Queue {
-    pub(super) view: BTreeMap<GroupId, Tail<()>>,
-    waiting: VecDeque<Waiting>,
+    pub(super) view: BTreeMap<GroupId, GroupState<()>>,
+    pending: VecDeque<Pending>,
     bytes: usize,
     /// Bytes that the writer has dequeued but not yet written.
     writing: usize,
@@ -87,11 +85,11 @@ pub(super) struct Queue {
 impl Queue {
     /// Whether appending `records` would be rejected temporarily.
     pub(super) fn busy(&self, records: &[Record]) -> bool {
-        self.crowded() || self.check_space(bytes_of(records)).is_err()
+        self.is_backlogged() || self.check_space(bytes_of(records)).is_err()
     }
 
-    fn crowded(&self) -> bool {
-        self.bytes >= QUEUE_BYTES_MAX || self.waiting.len() >= QUEUE_APPENDS_MAX
+    fn is_backlogged(&self) -> bool {
+        self.bytes >= QUEUE_BYTES_MAX || self.pending.len() >= QUEUE_APPENDS_MAX
     }
 
     fn check_space(&self, bytes: usize) -> Result<(), SubmitError> {
@@ -113,27 +111,27 @@ impl Queue {
     pub(super) fn submit(
         &mut self,
         group: GroupId,
-        act: Act,
+        operation: Operation,
         done: Done,
     ) -> Result<(), SubmitError> {
         self.open()?;
-        let busy = match &act {
-            Act::Append(_) => self.crowded(),
-            Act::Vote(_) | Act::Truncate(_) | Act::Purge(..) => {
-                self.waiting.len() >= QUEUE_OPERATIONS_MAX
+        let busy = match &operation {
+            Operation::Append(_) => self.is_backlogged(),
+            Operation::Vote(_) | Operation::Truncate(_) | Operation::Purge(..) => {
+                self.pending.len() >= QUEUE_OPERATIONS_MAX
             }
         };
         if busy {
-            let (queued, queued_bytes) = (self.waiting.len(), self.bytes);
+            let (queued, queued_bytes) = (self.pending.len(), self.bytes);
             return Err(SubmitError::Busy { queued, queued_bytes });
         }
-        let bytes = act.bytes();
-        if matches!(act, Act::Append(_)) {
+        let bytes = operation.bytes();
+        if matches!(operation, Operation::Append(_)) {
             self.check_space(bytes)?;
         }
-        show(self.view.entry(group).or_default(), group, &act)?;
+        apply_to_view(self.view.entry(group).or_default(), group, &operation)?;
         self.bytes += bytes;
-        self.waiting.push_back(Waiting { group, act, done: Some(done), bytes });
+        self.pending.push_back(Pending { group, operation, done: Some(done), bytes });
         Ok(())
     }
 
@@ -145,62 +143,64 @@ impl Queue {
         Ok(())
     }
 
-    /// Dequeues the writer's next step.
-    pub(super) fn next(&mut self) -> Next {
+    pub(super) fn next(&mut self) -> NextStep {
         self.writing = 0;
-        if self.waiting.is_empty() {
+        if self.pending.is_empty() {
             if !self.closing {
-                return Next::Nothing;
+                return NextStep::Nothing;
             }
-            return Next::Close(std::mem::take(&mut self.marks));
+            return NextStep::Close(std::mem::take(&mut self.marks));
         }
         let mut batch = Vec::new();
         let mut bytes = 0;
         while bytes < BATCH_BYTES_MAX
-            && let Some(waiting) = self.waiting.pop_front()
+            && let Some(pending) = self.pending.pop_front()
         {
-            bytes += waiting.bytes;
-            batch.push(waiting);
+            bytes += pending.bytes;
+            batch.push(pending);
         }
         self.bytes -= bytes;
         self.writing = bytes;
         // A mark must not overtake the entries that were submitted before it.
         let marks =
-            if self.waiting.is_empty() { std::mem::take(&mut self.marks) } else { BTreeMap::new() };
-        Next::Batch(batch, marks)
+            if self.pending.is_empty() { std::mem::take(&mut self.marks) } else { BTreeMap::new() };
+        NextStep::Batch(batch, marks)
     }
 }
 
 /// Applies an operation to the view, or rejects it as out of order.
-fn show(tail: &mut Tail<()>, group: GroupId, act: &Act) -> Result<(), SubmitError> {
-    let last = tail.last().map_or(Index(0), |(index, _)| index);
-    let refuse = |what: String| Err(SubmitError::OutOfOrder { group, what, last });
-    match act {
-        Act::Append(records) => {
+fn apply_to_view(
+    state: &mut GroupState<()>,
+    group: GroupId,
+    operation: &Operation,
+) -> Result<(), SubmitError> {
+    let last = state.last().map_or(Index(0), |(index, _)| index);
+    let reject = |what: String| Err(SubmitError::OutOfOrder { group, what, last });
+    match operation {
+        Operation::Append(records) => {
             let gap = records.windows(2).find(|pair| pair[1].index.0 != pair[0].index.0 + 1);
             if let Some(pair) = gap {
-                return refuse(format!("entry {} after {}", pair[1].index, pair[0].index));
+                return reject(format!("entry {} after {}", pair[1].index, pair[0].index));
             }
-            if let Some(first) = records.first().filter(|first| !tail.follows(first.index)) {
-                return refuse(format!("entry {}", first.index));
+            if let Some(first) = records.first().filter(|first| !state.follows(first.index)) {
+                return reject(format!("entry {}", first.index));
             }
             for record in records {
-                tail.append(record.clone(), ());
+                state.append(record.clone(), ());
             }
         }
-        Act::Vote(vote) => tail.set_vote(vote.clone(), ()),
-        Act::Truncate(index) => {
-            if !tail.can_truncate(*index) {
-                return refuse(format!("truncation after {index}, which was purged,"));
+        Operation::Vote(vote) => state.set_vote(vote.clone(), ()),
+        Operation::Truncate(index) => {
+            if !state.can_truncate(*index) {
+                return reject(format!("truncation after {index}, which was purged,"));
             }
-            tail.truncate_after(*index);
+            state.truncate_after(*index);
         }
-        Act::Purge(index, term) => tail.purge_upto(*index, *term, ()),
+        Operation::Purge(index, term) => state.purge_upto(*index, *term, ()),
     }
     Ok(())
 }
 
-/// The queue, shared by handles and writer.
 pub(super) struct Shared {
     queue: Mutex<Queue>,
     pub(super) counters: Counters,
@@ -208,10 +208,10 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(view: BTreeMap<GroupId, Tail<()>>, space: Arc<Space>) -> Self {
+    pub(super) fn new(view: BTreeMap<GroupId, GroupState<()>>, space: Arc<Space>) -> Self {
         let queue = Queue {
             view,
-            waiting: VecDeque::new(),
+            pending: VecDeque::new(),
             bytes: 0,
             writing: 0,
             space: Arc::clone(&space),
@@ -229,13 +229,13 @@ impl Shared {
     }
 
     /// Marks the writer as stopped, which rejects new operations. Returns the pending ones.
-    pub(super) fn end(&self, error: Option<&Arc<LogError>>) -> Vec<Waiting> {
+    pub(super) fn end(&self, error: Option<&Arc<LogError>>) -> Vec<Pending> {
         let mut queue = self.lock();
         queue.ended = true;
         if let Some(error) = error {
             queue.failed = Some(Arc::clone(error));
         }
         queue.bytes = 0;
-        queue.waiting.drain(..).collect()
+        queue.pending.drain(..).collect()
     }
 }

@@ -11,47 +11,45 @@ use bytes::Bytes;
 use quorate_types::{GroupId, Index, Term};
 
 use super::frame::{Frame, Framing, Kind};
-use super::group_state::Tail;
-use super::writer::Live;
+use super::group_state::GroupState;
+use super::writer::LiveGroups;
 use super::{LogOptions, OpenError};
 use crate::record::Record;
 
 #[derive(Default)]
-struct Pieces {
+struct PartialGroup {
     entries: BTreeMap<Index, (Record, u64)>,
     purged: Option<(Index, Term, u64)>,
     vote: Option<(Bytes, u64)>,
     committed: Option<(Bytes, u64)>,
 }
 
-/// The state accumulated from the frames so far.
 #[derive(Default)]
 pub(super) struct Replay {
-    groups: BTreeMap<GroupId, Pieces>,
+    groups: BTreeMap<GroupId, PartialGroup>,
     released: u64,
     sealed: bool,
     /// Injected bug: also replay stale frames in recycled files.
-    takes_stale: bool,
+    accept_stale: bool,
 }
 
 impl Replay {
-    pub(super) fn new(takes_stale: bool) -> Self {
-        Self { takes_stale, ..Self::default() }
+    pub(super) fn new(accept_stale: bool) -> Self {
+        Self { accept_stale, ..Self::default() }
     }
 
     /// With the injected bug, reads a stale frame from the file's use as an earlier segment.
-    pub(super) fn earlier_use<'a>(
+    pub(super) fn read_stale<'a>(
         &self,
         options: &LogOptions,
         number: u64,
         bytes: &'a [u8],
         at: usize,
     ) -> Option<Frame<'a>> {
-        let mut before = (1..number).rev().filter(|_| self.takes_stale);
+        let mut before = (1..number).rev().filter(|_| self.accept_stale);
         before.find_map(|number| Framing::new(options.directory, number).read(bytes, at).ok())
     }
 
-    /// The highest released segment number.
     pub(super) fn released(&self) -> u64 {
         self.released
     }
@@ -63,61 +61,61 @@ impl Replay {
 
     /// Applies the next frame, which comes from segment `number`.
     pub(super) fn apply(&mut self, frame: &Frame<'_>, number: u64) {
-        let (index, term) = (frame.head.index, frame.head.term);
-        let group = frame.head.group;
+        let (index, term) = (frame.header.index, frame.header.term);
+        let group = frame.header.group;
         // Copy the body, because a slice would keep the whole segment in memory.
         let body = || Bytes::copy_from_slice(frame.body);
-        self.sealed = frame.head.kind == Kind::Seal;
-        match frame.head.kind {
+        self.sealed = frame.header.kind == Kind::CloseMarker;
+        match frame.header.kind {
             // The segment header was read earlier, and a close marker carries no data.
-            Kind::Segment | Kind::Seal => {}
+            Kind::Segment | Kind::CloseMarker => {}
             Kind::Released => self.released = self.released.max(index.0),
             Kind::Entry => {
                 let record = Record { index, term, payload: body() };
-                self.pieces(group).entries.insert(index, (record, number));
+                self.partial(group).entries.insert(index, (record, number));
             }
-            Kind::Vote => self.pieces(group).vote = Some((body(), number)),
-            Kind::Committed => self.pieces(group).committed = Some((body(), number)),
+            Kind::Vote => self.partial(group).vote = Some((body(), number)),
+            Kind::Committed => self.partial(group).committed = Some((body(), number)),
             Kind::Truncate => {
-                self.pieces(group).entries.split_off(&next(index));
+                self.partial(group).entries.split_off(&next(index));
             }
             Kind::Purge => {
-                let pieces = self.pieces(group);
-                if pieces.purged.is_none_or(|(purged, ..)| index >= purged) {
-                    pieces.entries = pieces.entries.split_off(&next(index));
-                    pieces.purged = Some((index, term, number));
+                let partial = self.partial(group);
+                if partial.purged.is_none_or(|(purged, ..)| index >= purged) {
+                    partial.entries = partial.entries.split_off(&next(index));
+                    partial.purged = Some((index, term, number));
                 }
             }
         }
     }
 
-    fn pieces(&mut self, group: GroupId) -> &mut Pieces {
+    fn partial(&mut self, group: GroupId) -> &mut PartialGroup {
         self.groups.entry(group).or_default()
     }
 
     /// Returns the live state, or an error if a group's entries have a gap.
-    pub(super) fn finish(self) -> Result<Live, OpenError> {
-        let mut live = Live::new();
-        let counts = |place: u64| place > self.released;
-        for (group, pieces) in self.groups {
-            let mut tail = Tail::default();
-            if let Some((index, term, place)) = pieces.purged.filter(|(.., at)| counts(*at)) {
-                tail.purge_upto(index, term, place);
+    pub(super) fn finish(self) -> Result<LiveGroups, OpenError> {
+        let mut live = LiveGroups::new();
+        let is_live = |location: u64| location > self.released;
+        for (group, partial) in self.groups {
+            let mut state = GroupState::default();
+            if let Some((index, term, location)) = partial.purged.filter(|(.., at)| is_live(*at)) {
+                state.purge_upto(index, term, location);
             }
-            for (record, place) in pieces.entries.into_values().filter(|(_, at)| counts(*at)) {
-                if !tail.follows(record.index) {
-                    let after = tail.last().map_or(Index(0), |(index, _)| index);
+            for (record, location) in partial.entries.into_values().filter(|(_, at)| is_live(*at)) {
+                if !state.follows(record.index) {
+                    let after = state.last().map_or(Index(0), |(index, _)| index);
                     return Err(OpenError::Hole { group, after, before: record.index });
                 }
-                tail.append(record, place);
+                state.append(record, location);
             }
-            if let Some((vote, place)) = pieces.vote.filter(|(_, at)| counts(*at)) {
-                tail.set_vote(vote, place);
+            if let Some((vote, location)) = partial.vote.filter(|(_, at)| is_live(*at)) {
+                state.set_vote(vote, location);
             }
-            if let Some((mark, place)) = pieces.committed.filter(|(_, at)| counts(*at)) {
-                tail.set_committed(mark, place);
+            if let Some((mark, location)) = partial.committed.filter(|(_, at)| is_live(*at)) {
+                state.set_committed(mark, location);
             }
-            live.insert(group, tail);
+            live.insert(group, state);
         }
         Ok(live)
     }

@@ -37,14 +37,14 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use quorate_types::{Disk, GroupId, Index, Open, Term};
 
-use super::frame::{Framing, Head, Kind};
-use super::segment_writer::{Pen, body_bytes_max};
+use super::frame::{FrameHeader, Framing, Kind};
+use super::segment_writer::{SegmentWriter, body_bytes_max};
 use super::segments::{DIR, Segments, number_of, path_of};
 use super::space::Space;
 use super::{LogOptions, OpenError, SubmitError};
 use crate::disk_error::{DiskError, failed};
 use crate::record::Record;
-use crate::subdir::Beneath;
+use crate::subdir::Subdir;
 
 /// The scratch directory for the new log.
 const REPAIR: &str = "repair";
@@ -53,6 +53,7 @@ const REPAIR: &str = "repair";
 #[derive(Debug)]
 pub struct Salvage {
     /// The error that prevents the log from opening.
+    // RENAME: error
     pub damage: OpenError,
     /// Groups with at least one readable frame.
     pub groups: BTreeMap<GroupId, Remains>,
@@ -61,6 +62,7 @@ pub struct Salvage {
 
 /// A summary of one group's readable frames. The corrupt regions may have held more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME: ReadableGroup
 pub struct Remains {
     /// Every vote that is readable, oldest first. Older ones may have been superseded.
     pub votes: Vec<Bytes>,
@@ -72,6 +74,7 @@ pub struct Remains {
 
 /// The state to write for one group in the new log.
 #[derive(Clone, Debug, Default)]
+// RENAME: GroupContents
 pub struct Anew {
     /// The vote.
     pub vote: Option<Bytes>,
@@ -102,6 +105,7 @@ pub enum RewriteError {
 impl Salvage {
     /// Scans a log that failed to open with `error`. Returns `error` if it is not corruption that
     /// peers can repair: another format, a newer release or swapped files.
+    // RENAME: scan
     pub async fn of<D: Disk>(
         disk: &D,
         options: &LogOptions,
@@ -144,9 +148,9 @@ impl Salvage {
                 continue;
             };
             at = frame.end;
-            let Head { kind, group, index, term } = frame.head;
+            let FrameHeader { kind, group, index, term } = frame.header;
             match kind {
-                Kind::Segment | Kind::Released | Kind::Seal => {}
+                Kind::Segment | Kind::Released | Kind::CloseMarker => {}
                 Kind::Committed | Kind::Truncate => {
                     self.groups.entry(group).or_default();
                 }
@@ -176,7 +180,7 @@ impl Salvage {
         groups: BTreeMap<GroupId, Anew>,
     ) -> Result<(), RewriteError> {
         check(&groups, options)?;
-        let scratch = Beneath::new(disk.clone(), REPAIR);
+        let scratch = Subdir::new(disk.clone(), REPAIR);
         scratch.create_dir(DIR).await.map_err(failed("create", REPAIR))?;
         disk.sync_dir("").await.map_err(failed("sync", "the data directory"))?;
         disk.sync_dir(REPAIR).await.map_err(failed("sync", REPAIR))?;
@@ -187,42 +191,42 @@ impl Salvage {
         let first = self.newest + 1;
         let space = Arc::new(Space::new(options.segment_bytes));
         // Fail instead of waiting on a full disk: the next start retries the repair.
-        space.desert();
+        space.abandon();
         let segments =
-            Segments::<RT, _>::begin(scratch.clone(), options.segment_bytes, first, space).await?;
-        let mut pen = Pen::new(segments, options.directory, 0);
-        for (group, anew) in groups {
-            put(&mut pen, group, anew).await?;
+            Segments::<RT, _>::create(scratch.clone(), options.segment_bytes, first, space).await?;
+        let mut output = SegmentWriter::new(segments, options.directory, 0);
+        for (group, contents) in groups {
+            put(&mut output, group, contents).await?;
         }
-        pen.put(Head::of_group(Kind::Seal, GroupId(0)), &[]).await?;
-        pen.finish().await?;
-        put_in_place(disk, &scratch).await?;
+        output.put(FrameHeader::of_group(Kind::CloseMarker, GroupId(0)), &[]).await?;
+        output.finish().await?;
+        install(disk, &scratch).await?;
         tracing::warn!(first, "rebuilt the log from the other voters");
         Ok(())
     }
 }
 
 async fn put<RT: AsyncRuntime, D: Disk>(
-    pen: &mut Pen<RT, D>,
+    output: &mut SegmentWriter<RT, D>,
     group: GroupId,
-    anew: Anew,
+    contents: Anew,
 ) -> Result<(), DiskError> {
-    if let Some((index, term)) = anew.purged {
-        pen.put(Head { kind: Kind::Purge, group, index, term }, &[]).await?;
+    if let Some((index, term)) = contents.purged {
+        output.put(FrameHeader { kind: Kind::Purge, group, index, term }, &[]).await?;
     }
-    for Record { index, term, payload } in anew.records {
-        pen.put(Head { kind: Kind::Entry, group, index, term }, &payload).await?;
+    for Record { index, term, payload } in contents.records {
+        output.put(FrameHeader { kind: Kind::Entry, group, index, term }, &payload).await?;
     }
-    for (kind, body) in [(Kind::Committed, anew.committed), (Kind::Vote, anew.vote)] {
+    for (kind, body) in [(Kind::Committed, contents.committed), (Kind::Vote, contents.vote)] {
         if let Some(body) = body {
-            pen.put(Head::of_group(kind, group), &body).await?;
+            output.put(FrameHeader::of_group(kind, group), &body).await?;
         }
     }
     Ok(())
 }
 
 /// Moves the new segments into `log/`, the lowest one last.
-async fn put_in_place<D: Disk>(disk: &D, scratch: &Beneath<D>) -> Result<(), DiskError> {
+async fn install<D: Disk>(disk: &D, scratch: &Subdir<D>) -> Result<(), DiskError> {
     let names = scratch.list(DIR).await.map_err(failed("list", REPAIR))?;
     for name in names.iter().rev().filter(|name| number_of(name).is_some()) {
         let (from, to) = (format!("{REPAIR}/{DIR}/{name}"), format!("{DIR}/{name}"));
@@ -237,22 +241,22 @@ async fn put_in_place<D: Disk>(disk: &D, scratch: &Beneath<D>) -> Result<(), Dis
 /// Checks that entries are contiguous and that every body fits a segment.
 fn check(groups: &BTreeMap<GroupId, Anew>, options: &LogOptions) -> Result<(), RewriteError> {
     let limit = body_bytes_max(options.segment_bytes);
-    for (&group, anew) in groups {
-        let refuse = |source| Err(RewriteError::Refused { group, source });
-        let mut last = anew.purged.map_or(Index(0), |(index, _)| index);
-        for (at, record) in anew.records.iter().enumerate() {
+    for (&group, contents) in groups {
+        let reject = |source| Err(RewriteError::Refused { group, source });
+        let mut last = contents.purged.map_or(Index(0), |(index, _)| index);
+        for (at, record) in contents.records.iter().enumerate() {
             let follows = record.index.0 == last.0 + 1;
-            let begins = at == 0 && anew.purged.is_none() && record.index > last;
+            let begins = at == 0 && contents.purged.is_none() && record.index > last;
             if !follows && !begins {
                 let what = format!("entry {}", record.index);
-                return refuse(SubmitError::OutOfOrder { group, what, last });
+                return reject(SubmitError::OutOfOrder { group, what, last });
             }
             last = record.index;
         }
-        let bodies = anew.records.iter().map(|record| record.payload.len());
-        let marks = [&anew.vote, &anew.committed].into_iter().flatten().map(Bytes::len);
+        let bodies = contents.records.iter().map(|record| record.payload.len());
+        let marks = [&contents.vote, &contents.committed].into_iter().flatten().map(Bytes::len);
         if let Some(got) = bodies.chain(marks).find(|got| *got > limit) {
-            return refuse(SubmitError::TooLarge { got, limit });
+            return reject(SubmitError::TooLarge { got, limit });
         }
     }
     Ok(())

@@ -6,7 +6,8 @@ use openraft_rt::AsyncRuntime;
 use quorate_types::{Disk, DiskFile};
 
 use super::frame::{
-    ALIGN, FORMAT, Framing, HEAD_BYTES, Head, Kind, SEGMENT_FRAME_BYTES, SegmentBody, framed_bytes,
+    ALIGN, FORMAT, FrameHeader, Framing, HEADER_BYTES, Kind, SEGMENT_FRAME_BYTES, SegmentBody,
+    framed_bytes,
 };
 use super::segments::{Segments, path_of};
 use super::space::RETRY_AFTER;
@@ -15,21 +16,21 @@ use crate::disk_error::{DiskError, failed, is_full};
 
 /// The longest body that a segment of this size holds.
 pub(super) fn body_bytes_max(segment_bytes: u32) -> usize {
-    let room = wide(segment_bytes).saturating_sub(SEGMENT_FRAME_BYTES);
-    (room / ALIGN * ALIGN).saturating_sub(HEAD_BYTES)
+    let capacity = to_usize(segment_bytes).saturating_sub(SEGMENT_FRAME_BYTES);
+    (capacity / ALIGN * ALIGN).saturating_sub(HEADER_BYTES)
 }
 
-pub(super) fn wide(bytes: u32) -> usize {
+pub(super) fn to_usize(bytes: u32) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
 /// Converts a length that is known to fit within a segment.
-pub(super) fn narrow(bytes: usize) -> u32 {
+pub(super) fn to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
 /// Writes frames in order.
-pub(super) struct Pen<RT: AsyncRuntime, D: Disk> {
+pub(super) struct SegmentWriter<RT: AsyncRuntime, D: Disk> {
     segments: Segments<RT, D>,
     directory: DirectoryId,
     framing: Framing,
@@ -42,12 +43,12 @@ pub(super) struct Pen<RT: AsyncRuntime, D: Disk> {
     pub(super) bytes: u64,
 }
 
-impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
+impl<RT: AsyncRuntime, D: Disk> SegmentWriter<RT, D> {
     /// Resumes at offset `end` of the active segment. Offset 0 starts a new segment.
     pub(super) fn new(segments: Segments<RT, D>, directory: DirectoryId, end: u32) -> Self {
         let framing = Framing::new(directory, segments.active().number);
         let buffer = BytesMut::new();
-        let mut pen = Self {
+        let mut output = Self {
             segments,
             directory,
             framing,
@@ -58,9 +59,9 @@ impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
             bytes: 0,
         };
         if end == 0 {
-            pen.begin_segment(0);
+            output.start_segment(0);
         }
-        pen
+        output
     }
 
     pub(super) fn segments(&self) -> &Segments<RT, D> {
@@ -78,36 +79,35 @@ impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
     }
 
     /// Buffers a frame and returns its segment number. The next `flush` makes it durable.
-    pub(super) async fn put(&mut self, head: Head, body: &[u8]) -> Result<u64, DiskError> {
-        let end = wide(self.start) + self.buffer.len() + framed_bytes(body.len());
-        if end > wide(self.segments.active().size) {
+    pub(super) async fn put(&mut self, header: FrameHeader, body: &[u8]) -> Result<u64, DiskError> {
+        let end = to_usize(self.start) + self.buffer.len() + framed_bytes(body.len());
+        if end > to_usize(self.segments.active().size) {
             self.flush().await?;
             let previous_end = self.start;
             self.segments.advance().await?;
             self.framing = Framing::new(self.directory, self.segments.active().number);
             self.start = 0;
-            self.begin_segment(previous_end);
+            self.start_segment(previous_end);
             self.rolled = true;
         }
-        self.framing.put(&mut self.buffer, head, self.start, body);
+        self.framing.put(&mut self.buffer, header, self.start, body);
         Ok(self.segments.active().number)
     }
 
-    fn begin_segment(&mut self, previous_end: u32) {
+    fn start_segment(&mut self, previous_end: u32) {
         let active = self.segments.active();
-        let head = Head::of_segment(Kind::Segment, active.number);
+        let header = FrameHeader::of_segment(Kind::Segment, active.number);
         let first = self.segments.first();
         let body = SegmentBody { format: FORMAT, size: active.size, first, previous_end };
-        self.framing.put(&mut self.buffer, head, 0, &body.encode());
+        self.framing.put(&mut self.buffer, header, 0, &body.encode());
     }
 
-    /// Makes all frames durable.
     pub(super) async fn flush(&mut self) -> Result<(), DiskError> {
         if self.buffer.is_empty() {
             return Ok(());
         }
         let data = self.buffer.split().freeze();
-        let end = self.start + narrow(data.len());
+        let end = self.start + to_u32(data.len());
         self.syncs += 1;
         self.bytes += u64::from(end - self.start);
         let active = self.segments.active();
@@ -116,18 +116,18 @@ impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
         // lack of space was never synced, so retrying it is safe.
         while let Err(error) = active.file.write_and_sync(u64::from(self.start), data.clone()).await
         {
-            if !is_full(&error) || self.segments.space().is_deserted() {
+            if !is_full(&error) || self.segments.space().is_abandoned() {
                 return Err(failed("write and sync", &path_of(active.number))(error));
             }
             self.segments.space().set_full(true);
             RT::sleep(RETRY_AFTER).await;
         }
         self.start = end;
-        self.look_ahead()
+        self.prepare_spare()
     }
 
     /// Prepares a spare segment ahead of time and publishes the remaining space.
-    pub(super) fn look_ahead(&mut self) -> Result<(), DiskError> {
+    pub(super) fn prepare_spare(&mut self) -> Result<(), DiskError> {
         if self.start > self.segments.active().size / 2 || self.segments.space().is_full() {
             self.segments.prepare()?;
         }
@@ -138,7 +138,7 @@ impl<RT: AsyncRuntime, D: Disk> Pen<RT, D> {
     /// Makes all frames durable and waits for background allocation to finish.
     pub(super) async fn finish(&mut self) -> Result<(), DiskError> {
         let flushed = self.flush().await;
-        self.segments.settle().await;
+        self.segments.wait_idle().await;
         flushed
     }
 

@@ -20,15 +20,13 @@ pub(super) const DIR: &str = "log";
 pub(super) const NEW: &str = "log/new.tmp";
 /// A zero-filled file that is ready for use.
 pub(super) const SPARE: &str = "log/spare";
-/// Further free files are deleted. One serves the next roll, and one absorbs a purge that frees
-/// two.
+/// Further free files are deleted. One serves the next roll; one absorbs a purge that frees two.
 const FREE_MAX: usize = 2;
 
 pub(super) fn path_of(number: u64) -> String {
     format!("{DIR}/{number:020}.wal")
 }
 
-/// Parses a segment number from a file name.
 pub(super) fn number_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     (digits.len() == 20).then(|| digits.parse().ok()).flatten()
@@ -62,34 +60,33 @@ pub(super) struct Active<F> {
     pub(super) size: u32,
 }
 
-/// A background allocation of the spare.
-struct Filling<RT: AsyncRuntime> {
+struct Allocation<RT: AsyncRuntime> {
     result: Arc<Mutex<Option<Result<(), DiskError>>>>,
     done: <RT::Oneshot as Oneshot>::Receiver<()>,
 }
 
-impl<RT: AsyncRuntime> Filling<RT> {
-    fn begin<D: Disk>(disk: D, size: u32) -> Self {
-        let (tell, done) = RT::Oneshot::channel();
+impl<RT: AsyncRuntime> Allocation<RT> {
+    fn spawn<D: Disk>(disk: D, size: u32) -> Self {
+        let (sender, done) = RT::Oneshot::channel();
         let result = Arc::new(Mutex::new(None));
         let slot = Arc::clone(&result);
         let _detached = RT::spawn(async move {
             let filled = fill_spare(disk, size).await;
             *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(filled);
             // If the receiver is gone, the log has stopped and needs no spare.
-            tell.send(()).ok();
+            sender.send(()).ok();
         });
         Self { result, done }
     }
 
-    async fn result_of_end(self) -> Option<Result<(), DiskError>> {
+    async fn join(self) -> Option<Result<(), DiskError>> {
         let Self { result, done } = self;
         drop(done.await);
         let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
         result.take()
     }
 
-    fn look(&self) -> Option<Result<(), DiskError>> {
+    fn try_result(&self) -> Option<Result<(), DiskError>> {
         self.result.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
@@ -101,7 +98,7 @@ pub(super) struct Segments<RT: AsyncRuntime, D: Disk> {
     first: u64,
     active: Active<D::File>,
     free: Vec<String>,
-    filling: Option<Filling<RT>>,
+    allocation: Option<Allocation<RT>>,
     space: Arc<Space>,
     /// The time of the next allocation attempt on a full disk.
     retry_at: Option<RT::Instant>,
@@ -109,14 +106,14 @@ pub(super) struct Segments<RT: AsyncRuntime, D: Disk> {
 
 impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
     /// Allocates the first segment of a new log.
-    pub(super) async fn begin(
+    pub(super) async fn create(
         disk: D,
         size: u32,
         first: u64,
         space: Arc<Space>,
     ) -> Result<Self, DiskError> {
         fill(&disk, size).await?;
-        let active = take_up(&disk, size, NEW, first).await?;
+        let active = activate(&disk, size, NEW, first).await?;
         Ok(Self::resume(disk, size, (first, active), Vec::new(), space))
     }
 
@@ -128,7 +125,7 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         free: Vec<String>,
         space: Arc<Space>,
     ) -> Self {
-        Self { disk, size, first, active, free, filling: None, space, retry_at: None }
+        Self { disk, size, first, active, free, allocation: None, space, retry_at: None }
     }
 
     pub(super) fn active(&self) -> &Active<D::File> {
@@ -159,14 +156,14 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
     /// is full, unless the log has been abandoned.
     pub(super) async fn advance(&mut self) -> Result<(), DiskError> {
         while self.free.is_empty() {
-            let filling = match self.filling.take() {
-                Some(filling) => filling,
-                None => Filling::begin(self.disk.clone(), self.size),
+            let allocation = match self.allocation.take() {
+                Some(allocation) => allocation,
+                None => Allocation::spawn(self.disk.clone(), self.size),
             };
             // The result is missing only if the runtime dropped the task during shutdown.
-            filling.result_of_end().await.map_or(Ok(()), |result| self.take_spare(result))?;
+            allocation.join().await.map_or(Ok(()), |result| self.take_spare(result))?;
             if self.free.is_empty() {
-                if self.space.is_deserted() {
+                if self.space.is_abandoned() {
                     return Err(failed("allocate", NEW)(io::ErrorKind::StorageFull.into()));
                 }
                 RT::sleep(RETRY_AFTER).await;
@@ -174,31 +171,30 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         }
         let next = self.active.number + 1;
         let from = self.free.pop().unwrap_or_else(|| SPARE.to_owned());
-        self.active = take_up(&self.disk, self.size, &from, next).await?;
+        self.active = activate(&self.disk, self.size, &from, next).await?;
         Ok(())
     }
 
-    /// Waits for any background allocation to finish.
-    pub(super) async fn settle(&mut self) {
-        if let Some(filling) = self.filling.take() {
+    pub(super) async fn wait_idle(&mut self) {
+        if let Some(allocation) = self.allocation.take() {
             // The spare is no longer needed, so its result does not matter.
-            drop(filling.result_of_end().await);
+            drop(allocation.join().await);
         }
     }
 
     /// Collects a finished spare, and starts an allocation if no file is free. A full disk is
     /// recorded and retried later; any other error is fatal.
     pub(super) fn prepare(&mut self) -> Result<(), DiskError> {
-        if let Some(result) = self.filling.as_ref().and_then(Filling::look) {
-            self.filling = None;
+        if let Some(result) = self.allocation.as_ref().and_then(Allocation::try_result) {
+            self.allocation = None;
             self.take_spare(result)?;
         }
         if !self.free.is_empty() {
             self.space.set_full(false);
-        } else if self.filling.is_none()
+        } else if self.allocation.is_none()
             && self.retry_at.as_ref().is_none_or(|at| *at <= RT::Instant::now())
         {
-            self.filling = Some(Filling::begin(self.disk.clone(), self.size));
+            self.allocation = Some(Allocation::spawn(self.disk.clone(), self.size));
         }
         Ok(())
     }
@@ -244,7 +240,7 @@ pub(super) async fn is_usable<D: Disk>(disk: &D, path: &str, size: u32) -> Resul
 }
 
 /// Renames a free file to segment `number` and opens it.
-async fn take_up<D: Disk>(
+async fn activate<D: Disk>(
     disk: &D,
     size: u32,
     from: &str,

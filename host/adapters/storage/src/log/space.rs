@@ -9,13 +9,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::segment_writer::wide;
+use super::segment_writer::to_usize;
 
 /// Interval between attempts to allocate the spare.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Bytes reserved for votes and marks on a full disk: tens of thousands of them at 16 MiB.
-const fn kept_back(segment_bytes: u32) -> u32 {
+const fn reserved_bytes(segment_bytes: u32) -> u32 {
     segment_bytes / 4
 }
 
@@ -25,13 +25,18 @@ pub(super) struct Space {
     segment_bytes: u32,
     full: AtomicBool,
     left: AtomicU64,
-    deserted: AtomicBool,
+    abandoned: AtomicBool,
 }
 
 impl Space {
     pub(super) fn new(segment_bytes: u32) -> Self {
         let left = AtomicU64::new(u64::from(segment_bytes));
-        Self { segment_bytes, full: AtomicBool::new(false), left, deserted: AtomicBool::new(false) }
+        Self {
+            segment_bytes,
+            full: AtomicBool::new(false),
+            left,
+            abandoned: AtomicBool::new(false),
+        }
     }
 
     /// Whether allocating the spare has failed for lack of space.
@@ -57,22 +62,22 @@ impl Space {
     /// Bytes left for appends after `taken` queued bytes, or `None` if the disk is not full.
     pub(super) fn for_appends(&self, taken: usize) -> Option<usize> {
         let left = usize::try_from(self.left.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
-        let kept = wide(kept_back(self.segment_bytes));
-        self.is_full().then(|| left.saturating_sub(taken).saturating_sub(kept))
+        let reserved = to_usize(reserved_bytes(self.segment_bytes));
+        self.is_full().then(|| left.saturating_sub(taken).saturating_sub(reserved))
     }
 
     /// Whether `bytes` fit without allocating and without using the reserve.
     pub(super) fn holds(&self, bytes: u64) -> bool {
-        let kept = u64::from(kept_back(self.segment_bytes));
-        bytes.saturating_add(kept) <= self.left.load(Ordering::Relaxed)
+        let reserved = u64::from(reserved_bytes(self.segment_bytes));
+        bytes.saturating_add(reserved) <= self.left.load(Ordering::Relaxed)
     }
 
     /// Makes writes fail on a full disk instead of waiting, because no caller is left.
-    pub(super) fn desert(&self) {
-        self.deserted.store(true, Ordering::Relaxed);
+    pub(super) fn abandon(&self) {
+        self.abandoned.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_deserted(&self) -> bool {
-        self.deserted.load(Ordering::Relaxed)
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.abandoned.load(Ordering::Relaxed)
     }
 }

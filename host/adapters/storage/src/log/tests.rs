@@ -44,7 +44,7 @@ async fn open(disk: &MemoryDisk) -> SimLog {
     open_with(disk, 4096, &Faults::none()).await.expect("opens").0
 }
 
-async fn refusal(disk: &MemoryDisk) -> OpenError {
+async fn open_error(disk: &MemoryDisk) -> OpenError {
     open_with::<SimRuntime>(disk, 4096, &Faults::none()).await.expect_err("rejected")
 }
 
@@ -54,23 +54,23 @@ fn record(index: u64, term: u64, text: &str) -> Record {
 }
 
 /// Submits an operation and waits for its completion.
-async fn told<RT: AsyncRuntime>(
+async fn complete<RT: AsyncRuntime>(
     submit: impl FnOnce(Done) -> Result<(), SubmitError>,
 ) -> Result<(), Arc<LogError>> {
-    let (tell, waits) = <RT::Oneshot as Oneshot>::channel();
-    let done = move |result| drop(openraft_rt::OneshotSender::send(tell, result));
+    let (sender, receiver) = <RT::Oneshot as Oneshot>::channel();
+    let done = move |result| drop(openraft_rt::OneshotSender::send(sender, result));
     submit(Box::new(done)).expect("accepted");
-    waits.await.expect("completed")
+    receiver.await.expect("completed")
 }
 
 /// Appends one record and waits until it is durable.
 async fn append(log: &SimLog, group: GroupId, record: Record) {
-    told::<SimRuntime>(|done| log.append(group, vec![record], done)).await.expect("durable");
+    complete::<SimRuntime>(|done| log.append(group, vec![record], done)).await.expect("durable");
 }
 
 async fn vote(log: &SimLog, group: GroupId, text: &'static str) {
     let vote = Bytes::from_static(text.as_bytes());
-    told::<SimRuntime>(|done| log.save_vote(group, vote, done)).await.expect("durable");
+    complete::<SimRuntime>(|done| log.save_vote(group, vote, done)).await.expect("durable");
 }
 
 /// A group's state as readers see it.
@@ -89,7 +89,6 @@ fn indices(log: &SimLog, group: GroupId) -> Vec<u64> {
     log.read(group, EVERYTHING).iter().map(|record| record.index.0).collect()
 }
 
-/// Every file with its content.
 fn dump(disk: &MemoryDisk) -> Vec<(String, Vec<u8>)> {
     let content = |path: String| (path.clone(), disk.bytes(&path).unwrap_or_default());
     disk.paths().into_iter().map(content).collect()

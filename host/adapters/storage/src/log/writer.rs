@@ -24,10 +24,10 @@ use openraft_rt::{AsyncRuntime, Select2, Watch, WatchReceiver, WatchSender};
 use quorate_types::{Disk, Faults, GroupId, Index};
 
 use super::LogError;
-use super::frame::{HEAD_BYTES, Head, Kind, SEGMENT_FRAME_BYTES, framed_bytes};
-use super::group_state::Tail;
-use super::queue::{Act, BATCH_BYTES_MAX, Next, Shared, Waiting};
-use super::segment_writer::{Pen, wide};
+use super::frame::{FrameHeader, HEADER_BYTES, Kind, SEGMENT_FRAME_BYTES, framed_bytes};
+use super::group_state::GroupState;
+use super::queue::{BATCH_BYTES_MAX, NextStep, Operation, Pending, Shared};
+use super::segment_writer::{SegmentWriter, to_usize};
 use super::space::{RETRY_AFTER, Space};
 use crate::disk_error::DiskError;
 
@@ -38,12 +38,12 @@ const SLACK: u64 = 3;
 const CLEAN_BYTES_MIN: usize = 256 << 10;
 
 /// The live state of every group, with each item's segment number.
-pub(super) type Live = BTreeMap<GroupId, Tail<u64>>;
+pub(super) type LiveGroups = BTreeMap<GroupId, GroupState<u64>>;
 
 /// Stops the log however the writer exits, including by a panic.
-struct Ending(Arc<Shared>);
+struct StopGuard(Arc<Shared>);
 
-impl Drop for Ending {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         drop(self.0.end(None));
     }
@@ -51,8 +51,8 @@ impl Drop for Ending {
 
 pub(super) struct Writer<RT: AsyncRuntime, D: Disk> {
     shared: Arc<Shared>,
-    pen: Pen<RT, D>,
-    live: Live,
+    output: SegmentWriter<RT, D>,
+    live: LiveGroups,
     /// Whether the oldest segments may be worth freeing.
     cleaning: bool,
     faults: Faults,
@@ -62,30 +62,35 @@ type Sender<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Sender<u64>;
 type Receiver<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Receiver<u64>;
 
 impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
-    pub(super) fn new(shared: Arc<Shared>, pen: Pen<RT, D>, live: Live, faults: Faults) -> Self {
-        Self { shared, pen, live, cleaning: true, faults }
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        output: SegmentWriter<RT, D>,
+        live: LiveGroups,
+        faults: Faults,
+    ) -> Self {
+        Self { shared, output, live, cleaning: true, faults }
     }
 
     /// Writes until all handles are dropped, the log is closed or a write fails. `progress` is
     /// notified after each batch and dropped on exit.
     pub(super) async fn run(mut self, mut wake: Receiver<RT>, progress: Sender<RT>) {
-        let _ending = Ending(Arc::clone(&self.shared));
+        let _guard = StopGuard(Arc::clone(&self.shared));
         let space = Arc::clone(&self.shared.space);
-        if let Err(error) = self.pen.look_ahead() {
+        if let Err(error) = self.output.prepare_spare() {
             return self.fail(&Arc::new(LogError::from(error)));
         }
         loop {
             let next = self.shared.lock().next();
             match next {
-                Next::Batch(mut batch, marks) => {
+                NextStep::Batch(mut batch, marks) => {
                     let written = self.write(&mut batch, marks).await;
                     let written = written.map_err(|error| Arc::new(LogError::from(error)));
                     let failed = written.as_ref().err().map(Arc::clone);
                     let counters = &self.shared.counters;
-                    counters.written(self.pen.syncs, self.pen.bytes);
+                    counters.written(self.output.syncs, self.output.bytes);
                     // After a failure the durable position is unknown, and peers would rely on it.
                     if failed.is_none() {
-                        let (segment, end) = self.pen.durable();
+                        let (segment, end) = self.output.durable();
                         counters.durable(segment, end);
                         counters.batch(batch.len());
                     }
@@ -93,7 +98,7 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
                         tracing::error!(error = %error, "the log has failed");
                         batch.extend(self.shared.end(Some(error)));
                     }
-                    for done in batch.into_iter().filter_map(|waiting| waiting.done) {
+                    for done in batch.into_iter().filter_map(|pending| pending.done) {
                         done(written.clone());
                     }
                     if failed.is_some() {
@@ -101,22 +106,23 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
                     }
                     progress.send_if_modified(|_unchanged| true);
                 }
-                Next::Nothing => {
-                    let woken = match RT::select2(wake.changed(), look_again::<RT>(&space)).await {
-                        Select2::First(woken) => woken.is_ok(),
-                        Select2::Second(()) => true,
-                    };
+                NextStep::Nothing => {
+                    let woken =
+                        match RT::select2(wake.changed(), wait_for_retry::<RT>(&space)).await {
+                            Select2::First(woken) => woken.is_ok(),
+                            Select2::Second(()) => true,
+                        };
                     if !woken {
                         return;
                     }
-                    if let Err(error) = self.pen.look_ahead() {
+                    if let Err(error) = self.output.prepare_spare() {
                         self.fail(&Arc::new(LogError::from(error)));
                         return;
                     }
                     progress.send_if_modified(|_batches| true);
                 }
-                Next::Close(marks) => {
-                    if let Err(error) = self.seal(marks).await {
+                NextStep::Close(marks) => {
+                    if let Err(error) = self.write_close_marker(marks).await {
                         drop(self.shared.end(Some(&Arc::new(LogError::from(error)))));
                     }
                     return;
@@ -128,165 +134,170 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
     /// Fails the log between two batches and completes all pending operations with `error`.
     fn fail(&self, error: &Arc<LogError>) {
         tracing::error!(%error, "the log has failed");
-        let waiting = self.shared.end(Some(error));
-        for done in waiting.into_iter().filter_map(|waiting| waiting.done) {
+        let pending = self.shared.end(Some(error));
+        for done in pending.into_iter().filter_map(|pending| pending.done) {
             done(Err(Arc::clone(error)));
         }
     }
 
-    /// Makes a batch durable.
     async fn write(
         &mut self,
-        batch: &mut [Waiting],
+        batch: &mut [Pending],
         marks: BTreeMap<GroupId, Bytes>,
     ) -> Result<(), DiskError> {
         let mut bytes = 0;
         // `iter_mut` is needed because a `Done` is `Send` but not `Sync`.
-        for waiting in batch.iter_mut() {
-            bytes += self.put(waiting.group, &waiting.act).await?;
+        for pending in batch.iter_mut() {
+            bytes += self.put(pending.group, &pending.operation).await?;
         }
         self.put_marks(marks).await?;
         let released = self.clean(bytes).await?;
         if self.faults.append_acked_early {
             acknowledge_appends(batch);
         }
-        self.pen.flush().await?;
+        self.output.flush().await?;
         match released {
-            Some(number) => self.pen.release(number).await,
+            Some(number) => self.output.release(number).await,
             None => Ok(()),
         }
     }
 
-    async fn put(&mut self, group: GroupId, act: &Act) -> Result<usize, DiskError> {
-        let of_group = |kind| Head::of_group(kind, group);
+    async fn put(&mut self, group: GroupId, operation: &Operation) -> Result<usize, DiskError> {
+        let of_group = |kind| FrameHeader::of_group(kind, group);
         let mut bytes = 0;
-        match act {
-            Act::Append(records) => {
+        match operation {
+            Operation::Append(records) => {
                 for record in records {
                     let (index, term) = (record.index, record.term);
-                    let head = Head { kind: Kind::Entry, group, index, term };
-                    let place = self.pen.put(head, &record.payload).await?;
-                    self.tail(group).append(record.clone(), place);
+                    let header = FrameHeader { kind: Kind::Entry, group, index, term };
+                    let location = self.output.put(header, &record.payload).await?;
+                    self.group_mut(group).append(record.clone(), location);
                     bytes += framed_bytes(record.payload.len());
                 }
             }
-            Act::Vote(_) if self.faults.vote_dropped => {}
-            Act::Vote(vote) => {
+            Operation::Vote(_) if self.faults.vote_dropped => {}
+            Operation::Vote(vote) => {
                 let mixed = self.faults.groups_mixed;
-                let head = if mixed {
-                    Head::of_group(Kind::Vote, GroupId::SYSTEM)
+                let header = if mixed {
+                    FrameHeader::of_group(Kind::Vote, GroupId::SYSTEM)
                 } else {
                     of_group(Kind::Vote)
                 };
-                let place = self.pen.put(head, vote).await?;
-                self.tail(group).set_vote(vote.clone(), place);
+                let location = self.output.put(header, vote).await?;
+                self.group_mut(group).set_vote(vote.clone(), location);
             }
-            Act::Truncate(index) => {
+            Operation::Truncate(index) => {
                 let beyond = u64::from(self.faults.truncated_too_far);
                 let kept = Index(index.0.saturating_sub(beyond));
-                let head = Head { index: kept, ..of_group(Kind::Truncate) };
+                let header = FrameHeader { index: kept, ..of_group(Kind::Truncate) };
                 if !self.faults.truncated_too_little {
-                    self.pen.put(head, &[]).await?;
+                    self.output.put(header, &[]).await?;
                 }
-                self.tail(group).truncate_after(*index);
+                self.group_mut(group).truncate_after(*index);
             }
-            Act::Purge(index, term) => {
-                let head = Head { index: *index, term: *term, ..of_group(Kind::Purge) };
-                let place = self.pen.put(head, &[]).await?;
-                self.tail(group).purge_upto(*index, *term, place);
+            Operation::Purge(index, term) => {
+                let header = FrameHeader { index: *index, term: *term, ..of_group(Kind::Purge) };
+                let location = self.output.put(header, &[]).await?;
+                self.group_mut(group).purge_upto(*index, *term, location);
             }
         }
         Ok(bytes)
     }
 
-    fn tail(&mut self, group: GroupId) -> &mut Tail<u64> {
+    fn group_mut(&mut self, group: GroupId) -> &mut GroupState<u64> {
         self.live.entry(group).or_default()
     }
 
     async fn put_marks(&mut self, marks: BTreeMap<GroupId, Bytes>) -> Result<(), DiskError> {
         for (group, mark) in marks {
-            let place = self.pen.put(Head::of_group(Kind::Committed, group), &mark).await?;
-            self.tail(group).set_committed(mark, place);
+            let location =
+                self.output.put(FrameHeader::of_group(Kind::Committed, group), &mark).await?;
+            self.group_mut(group).set_committed(mark, location);
         }
         Ok(())
     }
 
-    async fn seal(&mut self, marks: BTreeMap<GroupId, Bytes>) -> Result<(), DiskError> {
+    async fn write_close_marker(
+        &mut self,
+        marks: BTreeMap<GroupId, Bytes>,
+    ) -> Result<(), DiskError> {
         self.put_marks(marks).await?;
-        self.pen.put(Head::of_group(Kind::Seal, GroupId(0)), &[]).await?;
-        self.pen.finish().await
+        self.output.put(FrameHeader::of_group(Kind::CloseMarker, GroupId(0)), &[]).await?;
+        self.output.finish().await
     }
 
     /// Relocates live data from the oldest segments. Returns the highest segment that can be freed
     /// after the next flush. `carried` is the batch's own size in bytes.
     async fn clean(&mut self, carried: usize) -> Result<Option<u64>, DiskError> {
         let is_full = self.shared.space.is_full();
-        self.cleaning |= self.pen.take_rolled() || is_full;
+        self.cleaning |= self.output.take_rolled() || is_full;
         // On a full disk no other batch may follow, and `fits` below checks the space.
         let carried = if is_full { BATCH_BYTES_MAX } else { carried };
         let mut left = carried.clamp(CLEAN_BYTES_MIN, BATCH_BYTES_MAX);
-        let mut oldest = self.pen.segments().first();
+        let mut oldest = self.output.segments().first();
         while self.cleaning {
-            let weights = self.weigh();
-            let active = self.pen.segments().active().number;
-            while oldest < active && !weights.contains_key(&oldest) {
+            let live_bytes = self.live_bytes_by_segment();
+            let active = self.output.segments().active().number;
+            while oldest < active && !live_bytes.contains_key(&oldest) {
                 oldest += 1;
             }
-            let weight = weights.get(&oldest).copied().unwrap_or(0);
-            let fits = !is_full || self.shared.space.holds(weight);
-            if oldest < active && fits && self.crowded(active - oldest + 1, &weights) {
+            let oldest_bytes = live_bytes.get(&oldest).copied().unwrap_or(0);
+            let fits = !is_full || self.shared.space.holds(oldest_bytes);
+            if oldest < active && fits && self.has_excess_segments(active - oldest + 1, &live_bytes)
+            {
                 if left == 0 {
                     break;
                 }
-                left = self.write_again(oldest, left).await?;
+                left = self.relocate(oldest, left).await?;
             } else {
                 self.cleaning = false;
             }
         }
-        if oldest == self.pen.segments().first() {
+        if oldest == self.output.segments().first() {
             return Ok(None);
         }
         let released = oldest - 1;
-        self.pen.put(Head::of_segment(Kind::Released, released), &[]).await?;
+        self.output.put(FrameHeader::of_segment(Kind::Released, released), &[]).await?;
         Ok(Some(released))
     }
 
-    /// Live bytes by segment.
-    fn weigh(&self) -> BTreeMap<u64, u64> {
-        let mut weights = BTreeMap::new();
-        let mut add = |place: u64, body: usize| {
+    fn live_bytes_by_segment(&self) -> BTreeMap<u64, u64> {
+        let mut live_bytes = BTreeMap::new();
+        let mut add = |location: u64, body: usize| {
             let bytes = u64::try_from(framed_bytes(body)).unwrap_or(u64::MAX);
-            *weights.entry(place).or_insert(0) += bytes;
+            *live_bytes.entry(location).or_insert(0) += bytes;
         };
-        for tail in self.live.values() {
-            let (purged, vote, committed) = tail.marks();
-            purged.into_iter().for_each(|place| add(place, 0));
+        for state in self.live.values() {
+            let (purged, vote, committed) = state.marks();
+            purged.into_iter().for_each(|location| add(location, 0));
             if !self.faults.vote_not_carried {
-                vote.into_iter().for_each(|place| add(place, tail.vote().map_or(0, Bytes::len)));
+                vote.into_iter()
+                    .for_each(|location| add(location, state.vote().map_or(0, Bytes::len)));
             }
-            let mark_bytes = tail.committed().map_or(0, Bytes::len);
-            committed.into_iter().for_each(|place| add(place, mark_bytes));
-            tail.entries().for_each(|(record, place)| add(place, record.payload.len()));
+            let mark_bytes = state.committed().map_or(0, Bytes::len);
+            committed.into_iter().for_each(|location| add(location, mark_bytes));
+            state.entries().for_each(|(record, location)| add(location, record.payload.len()));
         }
-        weights
+        live_bytes
     }
 
     /// Whether there are too many segments for the live data. Packed segments other than the last
     /// average over half full (any two neighbours overflow one), so relocating everything always
     /// makes this false.
-    fn crowded(&self, segments: u64, weights: &BTreeMap<u64, u64>) -> bool {
-        let room = wide(self.pen.segments().size()) - SEGMENT_FRAME_BYTES;
-        let live: u64 = weights.values().sum();
-        segments > 2 * live / u64::try_from(room).unwrap_or(u64::MAX) + SLACK
+    fn has_excess_segments(&self, segments: u64, live_bytes: &BTreeMap<u64, u64>) -> bool {
+        let capacity = to_usize(self.output.segments().size()) - SEGMENT_FRAME_BYTES;
+        let live: u64 = live_bytes.values().sum();
+        segments > 2 * live / u64::try_from(capacity).unwrap_or(u64::MAX) + SLACK
     }
 
     /// Relocates up to `left` bytes of live data from segment `oldest`. Returns the unused budget.
-    async fn write_again(&mut self, oldest: u64, mut left: usize) -> Result<usize, DiskError> {
+    async fn relocate(&mut self, oldest: u64, mut left: usize) -> Result<usize, DiskError> {
         let groups: Vec<GroupId> = self.live.keys().copied().collect();
         for group in groups {
-            self.write_marks_again(group, oldest).await?;
+            self.relocate_marks(group, oldest).await?;
             let entries: Vec<_> = {
-                let live = self.tail(group).entries().filter(|(_, place)| *place == oldest);
+                let live =
+                    self.group_mut(group).entries().filter(|(_, location)| *location == oldest);
                 live.map(|(record, _)| record.clone()).collect()
             };
             for record in entries {
@@ -294,42 +305,43 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
                     return Ok(0);
                 }
                 let (index, term) = (record.index, record.term);
-                let head = Head { kind: Kind::Entry, group, index, term };
-                let place = self.pen.put(head, &record.payload).await?;
-                self.tail(group).place(index, place);
+                let header = FrameHeader { kind: Kind::Entry, group, index, term };
+                let location = self.output.put(header, &record.payload).await?;
+                self.group_mut(group).set_location(index, location);
                 left = left.saturating_sub(framed_bytes(record.payload.len()));
             }
         }
-        Ok(left.saturating_sub(HEAD_BYTES))
+        Ok(left.saturating_sub(HEADER_BYTES))
     }
 
-    async fn write_marks_again(&mut self, group: GroupId, oldest: u64) -> Result<(), DiskError> {
+    async fn relocate_marks(&mut self, group: GroupId, oldest: u64) -> Result<(), DiskError> {
         let forgets = self.faults.vote_not_carried;
-        let tail = self.tail(group);
-        let (purged, vote, committed) = tail.marks();
-        let here = |place: Option<u64>| place == Some(oldest);
-        let purge = tail.purged().filter(|_| here(purged));
-        let vote = tail.vote().filter(|_| here(vote) && !forgets).cloned();
-        let mark = tail.committed().filter(|_| here(committed)).cloned();
+        let state = self.group_mut(group);
+        let (purged, vote, committed) = state.marks();
+        let here = |location: Option<u64>| location == Some(oldest);
+        let purge = state.purged().filter(|_| here(purged));
+        let vote = state.vote().filter(|_| here(vote) && !forgets).cloned();
+        let mark = state.committed().filter(|_| here(committed)).cloned();
         if let Some((index, term)) = purge {
-            let head = Head { kind: Kind::Purge, group, index, term };
-            let place = self.pen.put(head, &[]).await?;
-            self.tail(group).purge_upto(index, term, place);
+            let header = FrameHeader { kind: Kind::Purge, group, index, term };
+            let location = self.output.put(header, &[]).await?;
+            self.group_mut(group).purge_upto(index, term, location);
         }
         if let Some(vote) = vote {
-            let place = self.pen.put(Head::of_group(Kind::Vote, group), &vote).await?;
-            self.tail(group).set_vote(vote, place);
+            let location = self.output.put(FrameHeader::of_group(Kind::Vote, group), &vote).await?;
+            self.group_mut(group).set_vote(vote, location);
         }
         if let Some(mark) = mark {
-            let place = self.pen.put(Head::of_group(Kind::Committed, group), &mark).await?;
-            self.tail(group).set_committed(mark, place);
+            let location =
+                self.output.put(FrameHeader::of_group(Kind::Committed, group), &mark).await?;
+            self.group_mut(group).set_committed(mark, location);
         }
         Ok(())
     }
 }
 
 /// Sleeps for the retry interval if the disk is full. Otherwise never returns.
-async fn look_again<RT: AsyncRuntime>(space: &Space) {
+async fn wait_for_retry<RT: AsyncRuntime>(space: &Space) {
     if space.is_full() {
         RT::sleep(RETRY_AFTER).await;
     } else {
@@ -338,10 +350,10 @@ async fn look_again<RT: AsyncRuntime>(space: &Space) {
 }
 
 /// Injected bug: acknowledges appends before they are durable.
-fn acknowledge_appends(batch: &mut [Waiting]) {
-    for waiting in batch {
-        if matches!(waiting.act, Act::Append(_))
-            && let Some(done) = waiting.done.take()
+fn acknowledge_appends(batch: &mut [Pending]) {
+    for pending in batch {
+        if matches!(pending.operation, Operation::Append(_))
+            && let Some(done) = pending.done.take()
         {
             done(Ok(()));
         }

@@ -60,7 +60,7 @@ fn unfinished_write_leaves_no_trace() {
         snapshots.write(GROUP, meta(1), body(10)).await.expect("written");
         disk.fail_syncs_after(0);
         let failed = snapshots.write(GROUP, meta(2), body(300)).await;
-        assert!(matches!(failed, Err(SnapshotError::Disk(DiskError { act: "sync", .. }))));
+        assert!(matches!(failed, Err(SnapshotError::Disk(DiskError { operation: "sync", .. }))));
         let disk = disk.kill();
         assert_eq!(latest(&disk).await, Some((meta(1), body(10))));
         assert_eq!(disk.paths().len(), 1, "{:?}", disk.paths());
@@ -77,8 +77,8 @@ fn bit_flip_is_rejected_without_fallback() {
         let bytes = disk.bytes(&path).expect("exists").len();
         for at in 0..bytes {
             disk.tamper(&path, |bytes| bytes[at] ^= 0x10);
-            let refused = snapshots.latest(GROUP).await;
-            assert!(matches!(refused, Err(SnapshotError::Damaged { .. })), "byte {at}");
+            let rejected = snapshots.latest(GROUP).await;
+            assert!(matches!(rejected, Err(SnapshotError::Damaged { .. })), "byte {at}");
             disk.tamper(&path, |bytes| bytes[at] ^= 0x10);
         }
         disk.tamper(&path, |content| content.truncate(bytes - 1));
@@ -98,18 +98,18 @@ fn block_from_other_snapshot_or_offset_is_rejected() {
         snapshots.write(GROUP, meta(80), text.clone()).await.expect("written");
         let path = disk.paths().pop().expect("non-empty");
         let newer = disk.bytes(&path).expect("exists");
-        let first = HEAD_BYTES + meta(80).membership.len() + SUM_BYTES;
+        let first = HEADER_BYTES + meta(80).membership.len() + CHECKSUM_BYTES;
         let block = |number: usize| {
-            let at = first + number * (BLOCK_BYTES + SUM_BYTES);
-            at..at + BLOCK_BYTES + SUM_BYTES
+            let at = first + number * (BLOCK_BYTES + CHECKSUM_BYTES);
+            at..at + BLOCK_BYTES + CHECKSUM_BYTES
         };
         for (from, source, to) in [(1, &older, 1), (1, &newer, 2), (3, &newer, 0)] {
             let part = source[block(from)].to_vec();
             disk.tamper(&path, |bytes| bytes[block(to)].copy_from_slice(&part));
-            let refused = snapshots.latest(GROUP).await;
+            let rejected = snapshots.latest(GROUP).await;
             assert!(
-                matches!(&refused, Err(SnapshotError::Damaged { offset, .. }) if *offset == block(to).start),
-                "{refused:?}"
+                matches!(&rejected, Err(SnapshotError::Damaged { offset, .. }) if *offset == block(to).start),
+                "{rejected:?}"
             );
             disk.tamper(&path, |bytes| bytes.copy_from_slice(&newer));
         }
@@ -124,8 +124,8 @@ fn full_disk_keeps_previous_snapshot_and_frees_space() {
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
         snapshots.write(GROUP, meta(1), body(10)).await.expect("written");
         disk.fill_after(BLOCK_BYTES + 100);
-        let refused = snapshots.write(GROUP, meta(2), body(3 * BLOCK_BYTES)).await;
-        assert!(refused.is_err_and(|error| error.is_full()));
+        let rejected = snapshots.write(GROUP, meta(2), body(3 * BLOCK_BYTES)).await;
+        assert!(rejected.is_err_and(|error| error.is_full()));
         assert_eq!(disk.paths().len(), 1, "{:?}", disk.paths());
         assert_eq!(latest(&disk.kill()).await, Some((meta(1), body(10))));
         disk.free_up();
@@ -134,7 +134,6 @@ fn full_disk_keeps_previous_snapshot_and_frees_space() {
     });
 }
 
-/// Writes a file durably.
 async fn put(disk: &MemoryDisk, path: &str, content: &[u8]) {
     let file = disk.open(path, quorate_types::Open::Any).await.expect("opens");
     file.write_and_sync(0, Bytes::copy_from_slice(content)).await.expect("durable");
@@ -148,12 +147,14 @@ fn read_only_store_lists_snapshots_without_changes() {
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
         snapshots.write(GROUP, meta(7), body(300)).await.expect("written");
         snapshots.write(GroupId(3), meta(70), body(BLOCK_BYTES)).await.expect("written");
-        for stranger in ["g2-8.snap", "g2-8-x.snap", "g2-8-4-1.snap", "x-8-4.snap", "9.tmp", "g2"] {
-            put(&disk, &format!("{DIR}/{stranger}"), b"").await;
+        for invalid_name in
+            ["g2-8.snap", "g2-8-x.snap", "g2-8-4-1.snap", "x-8-4.snap", "9.tmp", "g2"]
+        {
+            put(&disk, &format!("{DIR}/{invalid_name}"), b"").await;
         }
         let before = disk.paths();
-        let looking = Snapshots::as_they_lie(disk.clone());
-        let files = looking.list().await.expect("listed");
+        let read_only = Snapshots::as_they_lie(disk.clone());
+        let files = read_only.list().await.expect("listed");
         let names: Vec<_> = files.iter().map(|file| (file.group, file.index, file.term)).collect();
         assert_eq!(names, [(GROUP, Index(7), Term(4)), (GroupId(3), Index(70), Term(4))]);
         for (file, (meta, body)) in
@@ -161,12 +162,12 @@ fn read_only_store_lists_snapshots_without_changes() {
         {
             let bytes = disk.bytes(&file.file).expect("exists").len();
             assert_eq!(usize::try_from(file.bytes), Ok(bytes));
-            assert_eq!(looking.read_file(file).await.expect("valid"), Some((meta, body)));
+            assert_eq!(read_only.read_file(file).await.expect("valid"), Some((meta, body)));
         }
         assert_eq!(disk.paths(), before);
         disk.remove(&files[0].file).await.expect("removed");
         assert_eq!(
-            looking.read_file(&files[0]).await.expect("readable"),
+            read_only.read_file(&files[0]).await.expect("readable"),
             None,
             "removed since the listing"
         );
@@ -179,32 +180,32 @@ fn remove_corrupt_keeps_valid_and_newer_formats() {
         let disk = MemoryDisk::new();
         let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
         snapshots.write(GROUP, meta(7), body(300)).await.expect("written");
-        let [sound] = disk.paths().try_into().expect("non-empty");
-        let content = disk.bytes(&sound).expect("exists");
+        let [valid] = disk.paths().try_into().expect("non-empty");
+        let content = disk.bytes(&valid).expect("exists");
         let damaged = format!("{DIR}/{}", name_of(GROUP, Index(8), Term(4)));
         put(&disk, &damaged, &content[1..]).await;
         assert!(snapshots.latest(GROUP).await.is_err());
         snapshots.discard_damaged(GROUP).await.expect("discarded");
         let disk = disk.crash();
-        assert_eq!(disk.paths(), [sound]);
+        assert_eq!(disk.paths(), [valid]);
         assert_eq!(latest(&disk).await, Some((meta(7), body(300))));
 
         // A snapshot from a newer release is not corrupt.
-        let mut newer = head_of(GROUP, &meta(9), &Bytes::new()).to_vec();
+        let mut newer = encode_header(GROUP, &meta(9), &Bytes::new()).to_vec();
         newer[8] = 3;
-        let sum = crc32fast::hash(&newer[..HEAD_BYTES - SUM_BYTES]).to_le_bytes();
-        newer[HEAD_BYTES - SUM_BYTES..].copy_from_slice(&sum);
+        let sum = crc32fast::hash(&newer[..HEADER_BYTES - CHECKSUM_BYTES]).to_le_bytes();
+        newer[HEADER_BYTES - CHECKSUM_BYTES..].copy_from_slice(&sum);
         put(&disk, &format!("{DIR}/{}", name_of(GROUP, Index(9), Term(4))), &newer).await;
         let snapshots = Snapshots::as_they_lie(disk.clone());
-        for refused in [
+        for rejected in [
             snapshots.discard_damaged(GROUP).await.expect_err("rejected"),
             snapshots.latest(GROUP).await.expect_err("rejected"),
         ] {
             assert!(
-                matches!(refused, SnapshotError::Format { found: 3, known: 2, .. }),
-                "{refused}"
+                matches!(rejected, SnapshotError::Format { found: 3, known: 2, .. }),
+                "{rejected}"
             );
-            assert!(!refused.is_full());
+            assert!(!rejected.is_full());
         }
         assert_eq!(disk.paths().len(), 2);
     });

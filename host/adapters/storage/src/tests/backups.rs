@@ -8,13 +8,12 @@ use serde::Serialize;
 
 use crate::{BackupError, BackupGroup, BackupHead, BackupItem, BackupReader, BackupWriter};
 
-/// Frame kinds, as specified by the format.
 const GROUP: u8 = 2;
 const BLOB: u8 = 3;
 const PART: u8 = 5;
 
-fn begun() -> Vec<u8> {
-    let head = BackupHead {
+fn header_only() -> Vec<u8> {
+    let header = BackupHead {
         cluster: "harbour".to_owned(),
         era: Era::FIRST,
         shards: 1,
@@ -23,12 +22,12 @@ fn begun() -> Vec<u8> {
         taken: Time(7),
         blobs: true,
     };
-    BackupWriter::begin(&head).1.to_vec()
+    BackupWriter::begin(&header).1.to_vec()
 }
 
 /// Builds a backup of a header and these frames, each with a valid checksum.
 fn of_frames(frames: &[(u8, Vec<u8>)]) -> Vec<u8> {
-    let mut file = begun();
+    let mut file = header_only();
     for (number, (kind, payload)) in (1_u64..).zip(frames) {
         let bytes = u32::try_from(payload.len()).expect("fits").to_le_bytes();
         let frame = [&[*kind], &bytes[..], payload].concat();
@@ -62,8 +61,8 @@ fn content_length_must_match_announcement() {
         (vec![group(6), part(b"abc"), part(b""), part(b"def")], "too early"),
         (vec![group(6), part(b"abc"), part(b"defg")], "longer than announced"),
     ] {
-        let refused = first_item(&of_frames(&frames)).expect_err("rejected").to_string();
-        assert!(refused.contains(reason), "{refused}");
+        let rejected = first_item(&of_frames(&frames)).expect_err("rejected").to_string();
+        assert!(rejected.contains(reason), "{rejected}");
     }
 }
 
@@ -96,7 +95,7 @@ impl Read for Failing<'_> {
 
 #[test]
 fn io_error_is_not_reported_as_truncation() {
-    let file = begun();
+    let file = header_only();
     let cut = first_item(&file).expect_err("no end frame");
     let length = u64::try_from(file.len()).expect("fits");
     assert!(matches!(cut, BackupError::Cut { at } if at == length), "{cut}");

@@ -28,8 +28,8 @@ fn snapshot_file_matches_specification() {
 
         let renamed = path.replace("07-", "08-");
         disk.rename(&path, &renamed).await.expect("renamed");
-        let refused = snapshots.latest(GroupId(2)).await;
-        assert!(matches!(refused, Err(SnapshotError::Damaged { offset: 0, .. })), "{refused:?}");
+        let rejected = snapshots.latest(GroupId(2)).await;
+        assert!(matches!(rejected, Err(SnapshotError::Damaged { offset: 0, .. })), "{rejected:?}");
     });
 }
 
@@ -43,8 +43,11 @@ fn blob_size_limit_is_exact() {
         let digest = Digest::of(&largest);
         blobs.put(digest, largest.clone()).await.expect("stored");
         assert_eq!(blobs.get(digest).await.expect("valid"), Some(largest));
-        let refused = blobs.put(Digest::of(&larger), larger).await.expect_err("rejected");
-        assert!(matches!(refused, BlobError::TooLarge { .. }) && !refused.is_full(), "{refused}");
+        let rejected = blobs.put(Digest::of(&larger), larger).await.expect_err("rejected");
+        assert!(
+            matches!(rejected, BlobError::TooLarge { .. }) && !rejected.is_full(),
+            "{rejected}"
+        );
     });
 }
 
@@ -92,8 +95,8 @@ fn directory_id_needs_32_hex_digits() {
             file.set_len(0).await.expect("emptied");
             let text = format!("{lines}checksum {sum:08x}\n");
             file.write_at(0, text.into()).await.expect("written");
-            let refused = DataDir::read(&disk).await;
-            assert!(matches!(refused, Err(DataDirError::Damaged { .. })), "{other}: {refused:?}");
+            let rejected = DataDir::read(&disk).await;
+            assert!(matches!(rejected, Err(DataDirError::Damaged { .. })), "{other}: {rejected:?}");
         }
     });
 }
@@ -103,10 +106,10 @@ fn unchanged_claim_needs_no_sync() {
     sim(async {
         let disk = MemoryDisk::new();
         let mut directories = Directories::open(disk.clone()).await.expect("opens");
-        let life = Life { directory: DirectoryId([1; 16]), life: 3, boot: 7, position: 100 };
-        directories.settle(NodeId(2), life).await.expect("written");
+        let claim = Life { directory: DirectoryId([1; 16]), life: 3, boot: 7, position: 100 };
+        directories.settle(NodeId(2), claim).await.expect("written");
         let syncs = disk.syncs();
-        assert_eq!(directories.settle(NodeId(2), life).await.expect("known"), Verdict::Sound);
+        assert_eq!(directories.settle(NodeId(2), claim).await.expect("known"), Verdict::Sound);
         directories.keep().await.expect("no change");
         assert_eq!(disk.syncs(), syncs);
     });

@@ -8,8 +8,8 @@ use quorate_types::{AgentId, CallId, Digest, TraceId};
 
 use super::Call;
 use crate::endpoints::Candidate;
-use crate::policy_state::{Learnt, Memory};
-use crate::pool::{Choice, Pool};
+use crate::policy_state::PolicyStates;
+use crate::pool::{Choice, Pool, PoolState};
 use crate::pools::{PoolId, Pools};
 use crate::registry::Registry;
 use crate::versions::Versions;
@@ -17,12 +17,12 @@ use crate::versions::Versions;
 /// Returns the call's pool, updated to the current registry. A pool is opened only if an agent is
 /// eligible, because callers can request arbitrary capabilities.
 pub(super) fn pool_for<'a>(
-    (pools, memory): (&'a mut Pools, &mut Memory),
+    (pools, states): (&'a mut Pools, &mut PolicyStates),
     call: &mut Call,
     registry: &Registry,
-    open: impl FnOnce(&Versions, &[Candidate], Option<&Learnt>) -> Pool,
+    open: impl FnOnce(&Versions, &[Candidate], Option<&PoolState>) -> Pool,
 ) -> Option<(PoolId, &'a mut Pool)> {
-    if call.barren == Some(registry.makeup()) {
+    if call.no_agents_at == Some(registry.membership_revision()) {
         return None;
     }
     let (wanted, revision) = (&call.wanted, registry.revision());
@@ -30,17 +30,17 @@ pub(super) fn pool_for<'a>(
     if pools.current(wanted, revision).is_some() {
         return pools.current(wanted, revision);
     }
-    let able: Vec<Candidate> = registry.able(wanted).cloned().collect();
-    if able.is_empty() {
-        call.barren = Some(registry.makeup());
+    let eligible: Vec<Candidate> = registry.able(wanted).cloned().collect();
+    if eligible.is_empty() {
+        call.no_agents_at = Some(registry.membership_revision());
         return None;
     }
-    if memory.welcome(wanted, &able) {
+    if states.mark_returned(wanted, &eligible) {
         pools.close(wanted);
     }
     let (id, pool) =
-        pools.open(wanted, revision, |versions| open(versions, &able, memory.of(wanted)));
-    pool.set(able);
+        pools.open(wanted, revision, |versions| open(versions, &eligible, states.get(wanted)));
+    pool.set(eligible);
     // Keep the slot of an agent with open calls, so that its count is right if it returns.
     pool.forget_but(|agent, open| open > 0 || registry.contains(agent));
     Some((id, pool))
@@ -62,7 +62,11 @@ pub(super) fn key_of(id: CallId, spec: &CallSpec) -> u64 {
 }
 
 /// Chooses an agent that is not in `refused`. Skipped choices are closed as unused.
-pub(super) fn choose_but(pool: &mut Pool, key: u64, refused: &BTreeSet<AgentId>) -> Option<Choice> {
+pub(super) fn choose_excluding(
+    pool: &mut Pool,
+    key: u64,
+    refused: &BTreeSet<AgentId>,
+) -> Option<Choice> {
     let mut skipped = Vec::new();
     let mut found = None;
     while let Some(choice) =
@@ -85,7 +89,7 @@ pub(super) fn choose_but(pool: &mut Pool, key: u64, refused: &BTreeSet<AgentId>)
 }
 
 impl Call {
-    pub(super) fn waited_for(&self) -> String {
+    pub(super) fn timeout_reason(&self) -> String {
         let wanted = &self.wanted;
         match self.attempts {
             0 => format!(

@@ -10,7 +10,7 @@ use super::*;
 use crate::policy_loader::{Guarded, NativeSource};
 use crate::pools::POOLS_MAX;
 use crate::registry::Entry;
-use crate::versions::is_within;
+use crate::versions::is_in_share;
 
 const CALL: CallId = CallId(1);
 /// The node that receives the first attempt.
@@ -57,22 +57,22 @@ fn spec(idempotent: bool) -> CallSpec {
 
 /// Drains the effects into the caller's events and the dispatched attempt numbers.
 fn effects(calls: &mut Calls) -> (Vec<Result<CallEvent, Refusal>>, Vec<u32>) {
-    let (mut told, mut sent) = (Vec::new(), Vec::new());
+    let (mut events, mut sent) = (Vec::new(), Vec::new());
     while let Some(effect) = calls.poll_effect() {
         match effect {
-            CallEffect::Tell { event, .. } => told.push(event),
+            CallEffect::Tell { event, .. } => events.push(event),
             CallEffect::Dispatch { attempt, .. } => sent.push(attempt),
             CallEffect::Abandon { .. } => {}
         }
     }
-    (told, sent)
+    (events, sent)
 }
 
-fn after(idempotent: bool, said: Vec<Delivery>) -> (Vec<Result<CallEvent, Refusal>>, Vec<u32>) {
+fn after(idempotent: bool, response: Vec<Delivery>) -> (Vec<Result<CallEvent, Refusal>>, Vec<u32>) {
     let (mut calls, registry) = calls();
     calls.start(NOW, CALL, spec(idempotent), &registry, &NativeSource);
-    for said in said {
-        calls.deliver(NOW, FIRST, (CALL, 1), said, &registry, &NativeSource);
+    for response in response {
+        calls.deliver(NOW, FIRST, (CALL, 1), response, &registry, &NativeSource);
     }
     effects(&mut calls)
 }
@@ -83,27 +83,30 @@ fn chunk() -> Delivery {
 
 #[test]
 fn complete_reply_is_forwarded() {
-    let (told, sent) = after(false, vec![chunk(), chunk(), Delivery::Done(8)]);
-    assert!(matches!(told.as_slice(), [Ok(_), Ok(_), Ok(CallEvent::Done { attempts: 1, .. })]));
+    let (events, sent) = after(false, vec![chunk(), chunk(), Delivery::Done(8)]);
+    assert!(matches!(events.as_slice(), [Ok(_), Ok(_), Ok(CallEvent::Done { attempts: 1, .. })]));
     assert_eq!(sent, [1]);
-    let (told, _sent) = after(false, vec![Delivery::Done(0)]);
-    assert!(matches!(told.as_slice(), [Ok(CallEvent::Done { .. })]), "an empty reply is complete");
+    let (events, _sent) = after(false, vec![Delivery::Done(0)]);
+    assert!(
+        matches!(events.as_slice(), [Ok(CallEvent::Done { .. })]),
+        "an empty reply is complete"
+    );
 }
 
 #[test]
 fn reply_with_gap_is_rejected() {
-    let (told, sent) = after(true, vec![chunk(), Delivery::Done(8)]);
-    assert!(matches!(told.as_slice(), [Ok(CallEvent::Chunk(_)), Err(Refusal::Unavailable(_))]));
+    let (events, sent) = after(true, vec![chunk(), Delivery::Done(8)]);
+    assert!(matches!(events.as_slice(), [Ok(CallEvent::Chunk(_)), Err(Refusal::Unavailable(_))]));
     assert_eq!(sent, [1], "no retry after a partial reply");
-    let (told, sent) = after(false, vec![Delivery::Done(4)]);
-    assert!(matches!(told.as_slice(), [Err(Refusal::Unavailable(_))]));
+    let (events, sent) = after(false, vec![Delivery::Done(4)]);
+    assert!(matches!(events.as_slice(), [Err(Refusal::Unavailable(_))]));
     assert_eq!(sent, [1], "no retry unless idempotent");
 }
 
 #[test]
 fn idempotent_call_is_retried_if_nothing_was_forwarded() {
-    let (told, sent) = after(true, vec![Delivery::Done(4)]);
-    assert!(told.is_empty());
+    let (events, sent) = after(true, vec![Delivery::Done(4)]);
+    assert!(events.is_empty());
     assert_eq!(sent, [1, 2]);
 }
 
@@ -111,16 +114,17 @@ fn idempotent_call_is_retried_if_nothing_was_forwarded() {
 fn responses_from_other_nodes_are_ignored() {
     let (mut calls, registry) = calls();
     calls.start(NOW, CALL, spec(true), &registry, &NativeSource);
-    for said in [chunk(), Delivery::Busy, Delivery::Failed("forged".into()), Delivery::Done(0)] {
-        calls.deliver(NOW, NodeId(2), (CALL, 1), said, &registry, &NativeSource);
+    for response in [chunk(), Delivery::Busy, Delivery::Failed("forged".into()), Delivery::Done(0)]
+    {
+        calls.deliver(NOW, NodeId(2), (CALL, 1), response, &registry, &NativeSource);
     }
-    let (told, sent) = effects(&mut calls);
-    assert_eq!((told.len(), sent), (0, vec![1]), "other nodes are ignored");
-    for said in [chunk(), Delivery::Done(4)] {
-        calls.deliver(NOW, FIRST, (CALL, 1), said, &registry, &NativeSource);
+    let (events, sent) = effects(&mut calls);
+    assert_eq!((events.len(), sent), (0, vec![1]), "other nodes are ignored");
+    for response in [chunk(), Delivery::Done(4)] {
+        calls.deliver(NOW, FIRST, (CALL, 1), response, &registry, &NativeSource);
     }
-    let (told, _sent) = effects(&mut calls);
-    assert!(matches!(told.as_slice(), [Ok(CallEvent::Chunk(_)), Ok(CallEvent::Done { .. })]));
+    let (events, _sent) = effects(&mut calls);
+    assert!(matches!(events.as_slice(), [Ok(CallEvent::Chunk(_)), Ok(CallEvent::Done { .. })]));
 }
 
 #[test]
@@ -132,8 +136,8 @@ fn timeout_on_busy_agents_counts_against_version() {
     }
     let passed = Duration::from_millis(spec(true).deadline_ms);
     calls.tick(NOW + passed, &registry, &NativeSource);
-    let (told, sent) = effects(&mut calls);
-    assert!(matches!(told.as_slice(), [Err(Refusal::Timeout(_))]));
+    let (events, sent) = effects(&mut calls);
+    assert!(matches!(events.as_slice(), [Err(Refusal::Timeout(_))]));
     assert_eq!(sent, [1, 2]);
     let arm = &calls.arms.all()[&PolicyEpoch(0)];
     assert_eq!((arm.calls, arm.errors), (1, 1));
@@ -141,16 +145,15 @@ fn timeout_on_busy_agents_counts_against_version() {
     assert!(arm.latencies.percentile(500_000) >= Some(caller_waited), "{arm:?}");
 }
 
-/// Counts the instances of a policy that are open.
 #[derive(Default)]
 struct Counted(Arc<AtomicUsize>);
 
 struct Instance(Box<dyn Guarded>, Arc<AtomicUsize>);
 
 impl PolicySource for Counted {
-    fn open(&self, policy: &PolicyRef, seed: u64, learnt: Option<&Snapshot>) -> Box<dyn Guarded> {
+    fn open(&self, policy: &PolicyRef, seed: u64, saved: Option<&Snapshot>) -> Box<dyn Guarded> {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Box::new(Instance(NativeSource.open(policy, seed, learnt), Arc::clone(&self.0)))
+        Box::new(Instance(NativeSource.open(policy, seed, saved), Arc::clone(&self.0)))
     }
 
     fn ready(&self, _digest: &Digest) -> bool {
@@ -228,7 +231,7 @@ fn keys_spread_for_counter_in_either_half_of_trace_id() {
         let trace = |count: u128| TraceId(origin.wrapping_add(count << shift));
         let keys = (0..10_000)
             .map(|count| key_of(CallId(1), &CallSpec { trace: trace(count), ..spec(true) }));
-        let within = keys.filter(|key| is_within(*key, &(0..250_000))).count();
+        let within = keys.filter(|key| is_in_share(*key, &(0..250_000))).count();
         assert!((2_300..2_700).contains(&within), "{within} of 10,000");
     }
 }
@@ -304,15 +307,15 @@ fn policy_state_survives_restart_as_agents_return() {
     let later = NOW + Duration::from_secs(10);
     assert_eq!(calls.learnt(later), None, "too few calls for a save");
     next_agents(&mut calls, &registry, later, 2);
-    let learnt = calls.learnt(later).expect("a save is due");
+    let saved = calls.learnt(later).expect("a save is due");
     assert_eq!(calls.learnt(later), None, "no second save is due");
     let expected = next_agents(&mut calls, &registry, later, 6);
 
     let fresh = || self::calls().0;
-    let mut anew = fresh();
-    assert_ne!(next_agents(&mut anew, &registry, NOW, 6), expected, "an empty state must differ");
+    let mut empty = fresh();
+    assert_ne!(next_agents(&mut empty, &registry, NOW, 6), expected, "an empty state must differ");
     let mut next = fresh();
-    next.remember(&learnt).expect("valid state");
+    next.remember(&saved).expect("valid state");
     let mut returning = Registry::default();
     returning.set([entry(2)].into());
     assert_eq!(next_agents(&mut next, &returning, NOW, 1), [2]);

@@ -13,8 +13,8 @@ fn policy(name: &str, epoch: u64) -> PolicyRef {
     PolicyRef { name: name.to_owned(), epoch: PolicyEpoch(epoch), ..PolicyRef::default() }
 }
 
-fn open(policy: &PolicyRef, learnt: Option<&Snapshot>) -> Box<dyn Guarded> {
-    NativeSource.open(policy, 7, learnt)
+fn open(policy: &PolicyRef, saved: Option<&Snapshot>) -> Box<dyn Guarded> {
+    NativeSource.open(policy, 7, saved)
 }
 
 fn pool(versions: &Versions, agents: u64) -> Pool {
@@ -23,11 +23,11 @@ fn pool(versions: &Versions, agents: u64) -> Pool {
     pool
 }
 
-fn with_beside(active: PolicyRef, policy: PolicyRef, share_ppm: u32) -> Versions {
+fn with_secondary(active: PolicyRef, policy: PolicyRef, share_ppm: u32) -> Versions {
     Versions { active, beside: Some(Beside { policy, share: 0..share_ppm }) }
 }
 
-fn turn(pool: &mut Pool, key: Option<u64>) -> (u64, u64) {
+fn route_one(pool: &mut Pool, key: Option<u64>) -> (u64, u64) {
     let choice = pool.choose(key, 0).expect("non-empty pool");
     pool.close(choice.decided, 100, Outcome::Ok);
     (choice.candidate.agent.0, choice.epoch.0)
@@ -36,30 +36,30 @@ fn turn(pool: &mut Pool, key: Option<u64>) -> (u64, u64) {
 #[test]
 fn successor_restores_predecessor_state() {
     let mut pool = pool(&policy("round-robin", 1).into(), 5);
-    assert_eq!([turn(&mut pool, None), turn(&mut pool, None)], [(1, 1), (2, 1)]);
+    assert_eq!([route_one(&mut pool, None), route_one(&mut pool, None)], [(1, 1), (2, 1)]);
     let newer = PolicyRef { config: b"{}".to_vec(), ..policy("round-robin", 2) };
     pool.follow(&newer.clone().into(), open);
-    assert_eq!(turn(&mut pool, None), (3, 2), "the state was restored");
+    assert_eq!(route_one(&mut pool, None), (3, 2), "the state was restored");
     pool.follow(&policy("least-used", 3).into(), open);
-    assert_eq!(turn(&mut pool, None).1, 3, "incompatible state is ignored");
+    assert_eq!(route_one(&mut pool, None).1, 3, "incompatible state is ignored");
 }
 
 #[test]
 fn canary_decides_its_share_and_both_versions_learn() {
     let (old, new) = (policy("round-robin", 1), policy("least-used", 2));
-    let mut pool = pool(&with_beside(old.clone(), new.clone(), 500_000), 4);
-    let epochs: Vec<u64> = (0..1000).map(|key| turn(&mut pool, Some(key)).1).collect();
+    let mut pool = pool(&with_secondary(old.clone(), new.clone(), 500_000), 4);
+    let epochs: Vec<u64> = (0..1000).map(|key| route_one(&mut pool, Some(key)).1).collect();
     let tried = epochs.iter().filter(|epoch| **epoch == 2).count();
     assert!(tried.abs_diff(500) < 60, "{tried}");
-    assert!((0..100).all(|_| turn(&mut pool, None).1 == 1), "the canary needs a key");
+    assert!((0..100).all(|_| route_one(&mut pool, None).1 == 1), "the canary needs a key");
     assert!((1..=4).all(|agent| pool.in_flight(AgentId(agent)) == 0), "each is counted once");
     // Promotion keeps the same instance, and the previous version stays warm.
     let [before, instance] = [pool.versions[0].id, pool.versions[1].id];
-    pool.follow(&with_beside(new.clone(), old.clone(), 0), open);
+    pool.follow(&with_secondary(new.clone(), old.clone(), 0), open);
     assert_eq!((pool.versions[0].id, pool.versions.len()), (instance, 2));
     pool.follow(&PolicyRef { epoch: PolicyEpoch(3), ..old }.into(), open);
     assert_eq!(
-        (pool.versions[0].id, turn(&mut pool, Some(1)).1),
+        (pool.versions[0].id, route_one(&mut pool, Some(1)).1),
         (before, 3),
         "rollback reuses it"
     );
@@ -67,10 +67,10 @@ fn canary_decides_its_share_and_both_versions_learn() {
 
 #[test]
 fn equal_in_flight_policies_agree() {
-    let mut pool = pool(&with_beside(policy("least-used", 1), policy("least-used", 2), 0), 3);
+    let mut pool = pool(&with_secondary(policy("least-used", 1), policy("least-used", 2), 0), 3);
     for _call in 0..9 {
         let choice = pool.choose(Some(1), 0).expect("non-empty pool");
-        assert!(choice.beside.is_some_and(|said| said.same), "{choice:?}");
+        assert!(choice.beside.is_some_and(|shadow| shadow.same), "{choice:?}");
     }
 }
 
@@ -91,13 +91,13 @@ struct Counting {
     open: BTreeMap<Slot, u32>,
     goes_on: bool,
     /// Open picks summed over all instances, for the test to read.
-    told: Arc<AtomicI64>,
+    open_picks: Arc<AtomicI64>,
 }
 
 const COUNTS: u32 = 0x5445_0001;
 
 impl Counting {
-    fn open(told: &Arc<AtomicI64>, policy: &PolicyRef, learnt: Option<&Snapshot>) -> Self {
+    fn open(open_picks: &Arc<AtomicI64>, policy: &PolicyRef, saved: Option<&Snapshot>) -> Self {
         let descriptor = Descriptor {
             name: policy.name.clone(),
             state_schema: COUNTS,
@@ -106,17 +106,17 @@ impl Counting {
             batch_max: 8,
         };
         // The "forgetful" policy ignores saved state.
-        let learnt = learnt.filter(|learnt| learnt.schema == COUNTS && policy.name != "forgetful");
-        let counts = learnt.iter().flat_map(|learnt| learnt.body.chunks_exact(2));
+        let saved = saved.filter(|saved| saved.schema == COUNTS && policy.name != "forgetful");
+        let counts = saved.iter().flat_map(|saved| saved.body.chunks_exact(2));
         let open: BTreeMap<Slot, u32> =
             counts.map(|pair| (Slot::from(pair[0]), u32::from(pair[1]))).collect();
-        told.fetch_add(open.values().copied().map(i64::from).sum(), Ordering::Relaxed);
+        open_picks.fetch_add(open.values().copied().map(i64::from).sum(), Ordering::Relaxed);
         Self {
             descriptor,
             slots: Vec::new(),
             open,
-            goes_on: learnt.is_some(),
-            told: Arc::clone(told),
+            goes_on: saved.is_some(),
+            open_picks: Arc::clone(open_picks),
         }
     }
 }
@@ -124,7 +124,7 @@ impl Counting {
 impl Drop for Counting {
     fn drop(&mut self) {
         let open: i64 = self.open.values().copied().map(i64::from).sum();
-        self.told.fetch_sub(open, Ordering::Relaxed);
+        self.open_picks.fetch_sub(open, Ordering::Relaxed);
     }
 }
 
@@ -146,7 +146,7 @@ impl Balancer for Counting {
         let fewest = |slot: &&Slot| self.open.get(slot).copied().unwrap_or(0);
         let Some(slot) = self.slots.iter().min_by_key(fewest).copied() else { return Ok(None) };
         *self.open.entry(slot).or_default() += 1;
-        self.told.fetch_add(1, Ordering::Relaxed);
+        self.open_picks.fetch_add(1, Ordering::Relaxed);
         Ok(Some(slot))
     }
 
@@ -154,7 +154,7 @@ impl Balancer for Counting {
         for end in ended {
             let open = self.open.get_mut(&end.slot).filter(|open| **open > 0);
             *open.expect("the pick is known and open") -= 1;
-            self.told.fetch_sub(1, Ordering::Relaxed);
+            self.open_picks.fetch_sub(1, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -180,32 +180,32 @@ impl Guarded for Counting {
 
 #[test]
 fn each_version_observes_known_choices_once() {
-    let told = Arc::new(AtomicI64::new(0));
-    let open = |policy: &PolicyRef, learnt: Option<&Snapshot>| -> Box<dyn Guarded> {
-        Box::new(Counting::open(&told, policy, learnt))
+    let open_picks = Arc::new(AtomicI64::new(0));
+    let open = |policy: &PolicyRef, saved: Option<&Snapshot>| -> Box<dyn Guarded> {
+        Box::new(Counting::open(&open_picks, policy, saved))
     };
     let [a, b, c] = ["a", "b", "c"].map(|name| policy(name, 1));
-    let course: [Versions; 11] = [
+    let rollouts: [Versions; 11] = [
         a.clone().into(),
         // A canary, its promotion and its soak.
-        with_beside(a.clone(), b.clone(), 300_000),
-        with_beside(b.clone(), a.clone(), 0),
+        with_secondary(a.clone(), b.clone(), 300_000),
+        with_secondary(b.clone(), a.clone(), 0),
         b.clone().into(),
         // A direct activation that is rolled back.
-        with_beside(c.clone(), b.clone(), 0),
+        with_secondary(c.clone(), b.clone(), 0),
         b.clone().into(),
         // A canary that is rolled back by command, then a policy with incompatible state.
-        with_beside(b.clone(), c, 500_000),
+        with_secondary(b.clone(), c, 500_000),
         b.clone().into(),
         a.clone().into(),
         policy("forgetful", 9).into(),
         a.into(),
     ];
     let mut rng = quorate_types::rng::Rng::new(5);
-    let mut pool = Pool::new(&course[0], 3, open);
+    let mut pool = Pool::new(&rollouts[0], 3, open);
     pool.set((1..=5).map(Candidate::plain).collect());
     let mut running = Vec::new();
-    for versions in course.iter().cycle().take(10 * course.len()) {
+    for versions in rollouts.iter().cycle().take(10 * rollouts.len()) {
         pool.follow(versions, open);
         for key in 0..60 {
             running.push(pool.choose(Some(key), 0).expect("non-empty pool").decided);
@@ -215,17 +215,17 @@ fn each_version_observes_known_choices_once() {
             }
         }
     }
-    assert!(told.load(Ordering::Relaxed) >= 40, "picks stayed in flight");
+    assert!(open_picks.load(Ordering::Relaxed) >= 40, "picks stayed in flight");
     running.into_iter().for_each(|decided| pool.close(decided, 100, Outcome::Ok));
     pool.versions.iter_mut().for_each(|version| _ = version.router.save());
-    assert_eq!(told.load(Ordering::Relaxed), 0, "every pick was observed");
+    assert_eq!(open_picks.load(Ordering::Relaxed), 0, "every pick was observed");
 }
 
 #[test]
 fn restored_pool_closes_open_choices_as_unused() {
-    let told = Arc::new(AtomicI64::new(0));
-    let open = |policy: &PolicyRef, learnt: Option<&Snapshot>| -> Box<dyn Guarded> {
-        Box::new(Counting::open(&told, policy, learnt))
+    let open_picks = Arc::new(AtomicI64::new(0));
+    let open = |policy: &PolicyRef, saved: Option<&Snapshot>| -> Box<dyn Guarded> {
+        Box::new(Counting::open(&open_picks, policy, saved))
     };
     let versions = policy("a", 1).into();
     let mut pool = Pool::new(&versions, 3, open);
@@ -234,13 +234,13 @@ fn restored_pool_closes_open_choices_as_unused() {
         (0..10).map(|_| pool.choose(None, 0).expect("non-empty pool").decided).collect();
     let (ended, open_still) = running.split_at(4);
     ended.iter().for_each(|decided| pool.close(*decided, 100, Outcome::Ok));
-    let learnt = pool.learnt(open_still.iter().copied()).expect("saved");
+    let saved = pool.save_state(open_still.iter().copied()).expect("saved");
     let agents = (3..=7).map(Candidate::plain).collect();
-    let mut next = Pool::resumed(&versions, 3, open, &learnt, agents);
+    let mut next = Pool::restore(&versions, 3, open, &saved, agents);
     drop(pool);
     next.versions.iter_mut().for_each(|version| _ = version.router.save());
-    assert_eq!(told.load(Ordering::Relaxed), 0);
-    let seat = |pool: &Pool, agent| pool.table.of(AgentId(agent)).map(|row| row.slot);
-    let seats = [3, 4, 5, 6].map(|agent| seat(&next, agent));
-    assert_eq!(seats, [2, 3, 4, 5].map(Some), "known agents keep their slots");
+    assert_eq!(open_picks.load(Ordering::Relaxed), 0);
+    let slot_of = |pool: &Pool, agent| pool.table.of(AgentId(agent)).map(|row| row.slot);
+    let assignments = [3, 4, 5, 6].map(|agent| slot_of(&next, agent));
+    assert_eq!(assignments, [2, 3, 4, 5].map(Some), "known agents keep their slots");
 }

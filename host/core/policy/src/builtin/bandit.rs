@@ -5,10 +5,10 @@
 //! again. In-flight picks raise a slot's price and count as observations.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Outcome, Slot, Snapshot};
+use crate::config::Config;
 use crate::endpoint_table::{
-    Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length,
+    EndpointTable, Row, add_applied, descriptor, invalid, snapshot, take, wrong_length,
 };
-use crate::native::Config;
 
 /// The schema of the saved state: "BA", version 1.
 pub const STATE_SCHEMA: u32 = 0x4241_0001;
@@ -21,14 +21,14 @@ const CAPACITY_MAX: u64 = 16;
 const DOUBLING: u64 = 65_536;
 const COST_MAX: u64 = 32 * DOUBLING;
 /// The typical cost before any success: about one second.
-const USUAL_FIRST: u64 = 20 * DOUBLING;
+const TYPICAL_INITIAL: u64 = 20 * DOUBLING;
 /// A failure costs as much as 256 times the typical latency.
 const FAILURE: u64 = 8 * DOUBLING;
 /// One observation in fixed point, because decayed counts are fractional.
 const ONE: u64 = 1_024;
 /// Snapshot sizes in bytes: the header, and each slot.
-const HEAD_LEN: usize = 16;
-const SEAT_LEN: usize = 12;
+const HEADER_LEN: usize = 16;
+const ROW_LEN: usize = 12;
 
 /// The estimate and current load of one slot.
 #[derive(Clone, Copy, Debug)]
@@ -38,28 +38,29 @@ struct Arm {
     /// The discounted mean cost of the slot's picks.
     cost: u64,
     /// The discounted number of observations.
-    seen: u64,
+    observations: u64,
 }
 
 impl Arm {
     /// Creates an unobserved arm with the typical cost.
-    fn unseen(usual: u64) -> Self {
-        Self { in_flight: 0, capacity: 1, cost: usual, seen: 0 }
+    fn unseen(typical: u64) -> Self {
+        Self { in_flight: 0, capacity: 1, cost: typical, observations: 0 }
     }
 
     /// The optimistic cost of one more pick. `spread` is the logarithm of the pool's horizon.
     fn price(&self, spread: u64) -> i64 {
         let crowd = log(self.capacity + self.in_flight) - log(self.capacity);
-        let seen = (self.seen + ONE * self.in_flight).max(1);
-        let doubt = (DOUBLING * ONE * spread / seen).isqrt();
-        signed(self.cost + crowd) - signed(doubt)
+        let observations = (self.observations + ONE * self.in_flight).max(1);
+        let bonus = (DOUBLING * ONE * spread / observations).isqrt();
+        signed(self.cost + crowd) - signed(bonus)
     }
 
     /// Adds a cost sample. The count is capped at `window` observations.
     fn learn(&mut self, cost: u64, window: u64) {
         let step = (signed(cost) - signed(self.cost)) * signed(ONE);
-        self.cost = self.cost.saturating_add_signed(step.div_euclid(signed(self.seen + ONE)));
-        self.seen = (self.seen + ONE).min(ONE * window);
+        self.cost =
+            self.cost.saturating_add_signed(step.div_euclid(signed(self.observations + ONE)));
+        self.observations = (self.observations + ONE).min(ONE * window);
     }
 }
 
@@ -89,12 +90,12 @@ impl Row for Arm {
 #[derive(Debug)]
 pub struct Bandit {
     descriptor: Descriptor,
-    seats: Seats<Arm>,
+    table: EndpointTable<Arm>,
     window: u64,
     /// The moving average cost of a success, over all slots.
-    usual: u64,
+    typical: u64,
     /// Observations since the last decay.
-    fresh: u64,
+    since_decay: u64,
     applied: u64,
 }
 
@@ -104,10 +105,10 @@ impl Bandit {
         let features = [Feature::InFlight, Feature::Capacity];
         let mut policy = Self {
             descriptor: descriptor("bandit", STATE_SCHEMA, &features),
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             window: config.number("window", WINDOW_DEFAULT, WINDOW_MAX)?,
-            usual: USUAL_FIRST,
-            fresh: 0,
+            typical: TYPICAL_INITIAL,
+            since_decay: 0,
             applied: 0,
         };
         if let Some(prior) = prior {
@@ -118,10 +119,10 @@ impl Bandit {
 
     fn restore(&mut self, prior: &Snapshot) -> Result<(), Fault> {
         let mut rest = prior.body.as_slice();
-        self.fresh = u64::from_le_bytes(*take(&mut rest)?);
-        self.usual = u32::from_le_bytes(*take(&mut rest)?).into();
+        self.since_decay = u64::from_le_bytes(*take(&mut rest)?);
+        self.typical = u32::from_le_bytes(*take(&mut rest)?).into();
         let count = u32::from_le_bytes(*take(&mut rest)?);
-        if usize::try_from(count).ok().and_then(|count| count.checked_mul(SEAT_LEN))
+        if usize::try_from(count).ok().and_then(|count| count.checked_mul(ROW_LEN))
             != Some(rest.len())
         {
             return Err(wrong_length());
@@ -130,23 +131,26 @@ impl Bandit {
         while !rest.is_empty() {
             let slot = Slot::from_le_bytes(*take(&mut rest)?);
             let cost = u32::from_le_bytes(*take(&mut rest)?).into();
-            let seen = u64::from(u32::from_le_bytes(*take(&mut rest)?));
+            let observations = u64::from(u32::from_le_bytes(*take(&mut rest)?));
             if cost > COST_MAX {
                 return Err(invalid("a saved cost is out of range"));
             }
-            rows.push((slot, Arm { seen: seen.min(ONE * self.window), ..Arm::unseen(cost) }));
+            rows.push((
+                slot,
+                Arm { observations: observations.min(ONE * self.window), ..Arm::unseen(cost) },
+            ));
         }
-        if self.usual > COST_MAX {
+        if self.typical > COST_MAX {
             return Err(invalid("the saved usual cost is out of range"));
         }
-        self.seats = Seats::restored(rows)?;
+        self.table = EndpointTable::restored(rows)?;
         self.applied = prior.applied;
         Ok(())
     }
 
     /// The pool's total observation count in the steady state.
     fn horizon(&self) -> u64 {
-        self.window * u64::try_from(self.seats.rows().len()).unwrap_or(u64::MAX)
+        self.window * u64::try_from(self.table.rows().len()).unwrap_or(u64::MAX)
     }
 
     /// The cost of a finished pick, or `None` if it was unused.
@@ -154,24 +158,24 @@ impl Bandit {
         let cost = log(latency_us.clamp(1, u32::MAX.into()));
         match outcome {
             Outcome::Ok => {
-                let step = (signed(cost) - signed(self.usual)).div_euclid(8);
-                self.usual = self.usual.saturating_add_signed(step);
+                let step = (signed(cost) - signed(self.typical)).div_euclid(8);
+                self.typical = self.typical.saturating_add_signed(step);
                 Some(cost)
             }
             Outcome::Error | Outcome::Timeout | Outcome::Refused => {
-                Some(cost.max((self.usual + FAILURE).min(COST_MAX)))
+                Some(cost.max((self.typical + FAILURE).min(COST_MAX)))
             }
             Outcome::Unused => None,
         }
     }
 
     /// Decays all counts by an eighth after each eighth of the horizon.
-    fn fade(&mut self) {
-        self.fresh = self.fresh.saturating_add(1);
-        if self.fresh >= self.horizon().div_ceil(8) {
-            self.fresh = 0;
-            for (_, arm) in self.seats.rows_mut() {
-                arm.seen = arm.seen * 7 / 8;
+    fn decay(&mut self) {
+        self.since_decay = self.since_decay.saturating_add(1);
+        if self.since_decay >= self.horizon().div_ceil(8) {
+            self.since_decay = 0;
+            for (_, arm) in self.table.rows_mut() {
+                arm.observations = arm.observations * 7 / 8;
             }
         }
     }
@@ -183,47 +187,47 @@ impl Balancer for Bandit {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        let newcomer = Arm::unseen(self.usual);
-        self.seats.replace(&self.descriptor, slots, columns, |kept| kept.unwrap_or(newcomer))
+        let newcomer = Arm::unseen(self.typical);
+        self.table.replace(&self.descriptor, slots, columns, |kept| kept.unwrap_or(newcomer))
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
         let spread = log(self.horizon() + 1);
-        let Some(place) = self.seats.cheapest(|arm| arm.price(spread)) else { return Ok(None) };
-        let Some((slot, arm)) = self.seats.row_mut(place) else { return Ok(None) };
+        let Some(index) = self.table.cheapest(|arm| arm.price(spread)) else { return Ok(None) };
+        let Some((slot, arm)) = self.table.row_mut(index) else { return Ok(None) };
         arm.in_flight = (arm.in_flight + 1).min(IN_FLIGHT_MAX);
         Ok(Some(*slot))
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
+        self.applied = add_applied(self.applied, ended.len());
         for end in ended {
-            let Some(arm) = self.seats.get_mut(end.slot) else { continue };
+            let Some(arm) = self.table.get_mut(end.slot) else { continue };
             arm.in_flight = arm.in_flight.saturating_sub(1);
             let Some(cost) = self.cost(end.latency_us, end.outcome) else { continue };
-            if let Some(arm) = self.seats.get_mut(end.slot) {
+            if let Some(arm) = self.table.get_mut(end.slot) {
                 arm.learn(cost, self.window);
             }
-            self.fade();
+            self.decay();
         }
         Ok(())
     }
 
     fn save(&mut self) -> Result<Snapshot, Fault> {
-        let rows = self.seats.rows();
-        let word = |number| u32::try_from(number).unwrap_or(u32::MAX).to_le_bytes();
-        let mut body = Vec::with_capacity(HEAD_LEN + SEAT_LEN * rows.len());
-        body.extend(self.fresh.to_le_bytes());
-        body.extend(word(self.usual));
+        let rows = self.table.rows();
+        let encode_u32 = |number| u32::try_from(number).unwrap_or(u32::MAX).to_le_bytes();
+        let mut body = Vec::with_capacity(HEADER_LEN + ROW_LEN * rows.len());
+        body.extend(self.since_decay.to_le_bytes());
+        body.extend(encode_u32(self.typical));
         body.extend(u32::try_from(rows.len()).unwrap_or(u32::MAX).to_le_bytes());
         for (slot, arm) in rows {
             body.extend(slot.to_le_bytes());
-            body.extend(word(arm.cost));
-            body.extend(word(arm.seen));
+            body.extend(encode_u32(arm.cost));
+            body.extend(encode_u32(arm.observations));
         }
         snapshot(STATE_SCHEMA, self.applied, body)
     }
@@ -261,7 +265,7 @@ mod tests {
     fn batch(policy: &mut Bandit, count: u32) -> Vec<usize> {
         let mut picked = Vec::new();
         policy.pick_batch(0, count, &mut picked).unwrap();
-        let slots = policy.seats.rows().iter().map(|(slot, _)| *slot);
+        let slots = policy.table.rows().iter().map(|(slot, _)| *slot);
         slots.map(|slot| picked.iter().filter(|at| **at == slot).count()).collect()
     }
 
@@ -337,11 +341,11 @@ mod tests {
     #[test]
     fn corrupt_state_is_rejected() {
         let saved = pool(2).save().unwrap();
-        for (place, byte) in [(11, 1), (12, 3), (16, 1), (23, 1)] {
+        for (index, byte) in [(11, 1), (12, 3), (16, 1), (23, 1)] {
             let mut broken = saved.clone();
-            broken.body[place] = byte;
-            let refusal = Bandit::open(&Config::default(), Some(&broken)).err();
-            assert!(matches!(refusal, Some(Fault::Invalid(_))), "{place}: {refusal:?}");
+            broken.body[index] = byte;
+            let error = Bandit::open(&Config::default(), Some(&broken)).err();
+            assert!(matches!(error, Some(Fault::Invalid(_))), "{index}: {error:?}");
         }
     }
 }

@@ -5,8 +5,8 @@
 use quorate_types::rng::Rng;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::endpoint_table::{Row, Seats, counted, descriptor, invalid, wrong_length};
-use crate::native::Config;
+use crate::config::Config;
+use crate::endpoint_table::{EndpointTable, Row, add_applied, descriptor, invalid, wrong_length};
 
 /// The schema of the saved state, which is empty: "BH", version 1.
 pub const STATE_SCHEMA: u32 = 0x4248_0001;
@@ -17,7 +17,6 @@ const LOAD_FACTOR_MIN: u64 = 100;
 const LOAD_FACTOR_MAX: u64 = 10_000;
 const IN_FLIGHT_MAX: u64 = 65_535;
 
-/// Picks in flight on one slot.
 #[derive(Clone, Copy, Debug, Default)]
 struct InFlight(u64);
 
@@ -42,20 +41,20 @@ fn hash(number: u64) -> u64 {
 #[derive(Clone, Copy, Debug)]
 struct Position {
     arc: u64,
-    within: u64,
+    offset: u64,
 }
 
 impl Position {
     fn of_key(key: u64) -> Self {
         let hash = hash(key);
-        Self { arc: ((hash >> 32) * ARCS) >> 32, within: hash & 0xffff_ffff }
+        Self { arc: ((hash >> 32) * ARCS) >> 32, offset: hash & 0xffff_ffff }
     }
 
     /// Returns the distance in arcs to the slot's next point, and the point's offset in its arc.
     fn next_point(self, slot: Slot) -> (u64, u64) {
         let point = |arc: u64| hash((arc << 32) + u64::from(slot)) >> 32;
         let here = point(self.arc);
-        if here >= self.within { (0, here) } else { (1, point((self.arc + 1) % ARCS)) }
+        if here >= self.offset { (0, here) } else { (1, point((self.arc + 1) % ARCS)) }
     }
 }
 
@@ -63,7 +62,7 @@ impl Position {
 #[derive(Debug)]
 pub struct BoundedHash {
     descriptor: Descriptor,
-    seats: Seats<InFlight>,
+    table: EndpointTable<InFlight>,
     load_factor: u64,
     applied: u64,
 }
@@ -85,15 +84,15 @@ impl BoundedHash {
         };
         Ok(Self {
             descriptor,
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             load_factor,
             applied: prior.map_or(0, |prior| prior.applied),
         })
     }
 
     /// The in-flight limit per slot, counting the next pick. `slots` must not be zero.
-    fn room(&self, slots: u64) -> u64 {
-        let total: u64 = self.seats.rows().iter().map(|(_, in_flight)| in_flight.0).sum();
+    fn load_bound(&self, slots: u64) -> u64 {
+        let total: u64 = self.table.rows().iter().map(|(_, in_flight)| in_flight.0).sum();
         (self.load_factor * (total + 1)).div_ceil(100 * slots)
     }
 }
@@ -104,33 +103,33 @@ impl Balancer for BoundedHash {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.seats.replace(&self.descriptor, slots, columns, |_| InFlight::default())
+        self.table.replace(&self.descriptor, slots, columns, |_| InFlight::default())
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)
     }
 
     fn pick(&mut self, key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        let rows = self.seats.rows();
+        let rows = self.table.rows();
         if rows.is_empty() {
             return Ok(None);
         }
-        let room = self.room(u64::try_from(rows.len()).unwrap_or(u64::MAX));
+        let load_bound = self.load_bound(u64::try_from(rows.len()).unwrap_or(u64::MAX));
         let position = Position::of_key(key);
-        let with_room = rows.iter().filter(|(_, in_flight)| in_flight.0 < room);
-        let nearest = with_room.min_by_key(|(slot, _)| position.next_point(*slot));
+        let below_bound = rows.iter().filter(|(_, in_flight)| in_flight.0 < load_bound);
+        let nearest = below_bound.min_by_key(|(slot, _)| position.next_point(*slot));
         let Some((slot, _)) = nearest.copied() else { return Ok(None) };
-        if let Some(in_flight) = self.seats.get_mut(slot) {
+        if let Some(in_flight) = self.table.get_mut(slot) {
             in_flight.0 = (in_flight.0 + 1).min(IN_FLIGHT_MAX);
         }
         Ok(Some(slot))
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
+        self.applied = add_applied(self.applied, ended.len());
         for end in ended {
-            if let Some(in_flight) = self.seats.get_mut(end.slot) {
+            if let Some(in_flight) = self.table.get_mut(end.slot) {
                 in_flight.0 = in_flight.0.saturating_sub(1);
             }
         }

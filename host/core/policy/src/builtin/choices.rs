@@ -3,8 +3,8 @@
 use quorate_types::rng::Rng;
 
 use crate::balancer::{Fault, Snapshot};
+use crate::config::Config;
 use crate::endpoint_table::wrong_length;
-use crate::native::Config;
 
 const CHOICES_MAX: u64 = 16;
 
@@ -16,8 +16,7 @@ pub(crate) struct Choices {
 }
 
 impl Choices {
-    /// Reads the sample size from `choices`, else `default`, and restores the generator from
-    /// `prior`.
+    /// Reads the sample size from `choices`, else `default`, and the generator from `prior`.
     pub(crate) fn open(
         config: &Config,
         default: u64,
@@ -36,7 +35,7 @@ impl Choices {
     }
 
     /// Returns distinct indices below `count` in sampling order: all of them for a small pool.
-    pub(crate) fn draw(&mut self, count: usize) -> Vec<usize> {
+    pub(crate) fn sample(&mut self, count: usize) -> Vec<usize> {
         if count == 0 {
             return Vec::new();
         }
@@ -45,8 +44,7 @@ impl Choices {
         steps.into_iter().map(|step| (first + step) % count).collect()
     }
 
-    /// Returns 0 and distinct offsets below `count`, by Floyd's algorithm (Bentley, CACM 30(9),
-    /// 1987).
+    /// Returns 0 and distinct offsets below `count` (Floyd's algorithm; Bentley, CACM 30(9), 1987).
     fn steps(&mut self, count: usize) -> Vec<usize> {
         let mut steps = vec![0];
         for last in count - self.choices + 1..count {
@@ -57,8 +55,8 @@ impl Choices {
     }
 
     fn below(&mut self, bound: usize) -> usize {
-        let drawn = self.rng.below(u64::try_from(bound).unwrap_or(u64::MAX));
-        usize::try_from(drawn).unwrap_or(0)
+        let sampled = self.rng.below(u64::try_from(bound).unwrap_or(u64::MAX));
+        usize::try_from(sampled).unwrap_or(0)
     }
 
     /// The body of the policy's snapshot.

@@ -3,8 +3,8 @@
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::builtin::choices::Choices;
-use crate::endpoint_table::{Seats, counted, descriptor};
-use crate::native::Config;
+use crate::config::Config;
+use crate::endpoint_table::{EndpointTable, add_applied, descriptor};
 
 /// The schema of the saved state: "LC", version 1.
 pub const STATE_SCHEMA: u32 = 0x4c43_0001;
@@ -16,7 +16,7 @@ const CHOICES_DEFAULT: u64 = 2;
 pub struct LeastConnections {
     descriptor: Descriptor,
     /// The in-flight count of each slot.
-    seats: Seats<i64>,
+    table: EndpointTable<i64>,
     choices: Choices,
     applied: u64,
 }
@@ -26,7 +26,7 @@ impl LeastConnections {
     pub fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         Ok(Self {
             descriptor: descriptor("least-connections", STATE_SCHEMA, &[Feature::InFlight]),
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             choices: Choices::open(config, CHOICES_DEFAULT, seed, prior)?,
             applied: prior.map_or(0, |prior| prior.applied),
         })
@@ -39,23 +39,23 @@ impl Balancer for LeastConnections {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.seats.replace(&self.descriptor, slots, columns, |_| 0)
+        self.table.replace(&self.descriptor, slots, columns, |_| 0)
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        let drawn = self.choices.draw(self.seats.rows().len());
-        let in_flight = |place: &usize| self.seats.rows().get(*place).map(|(_, count)| *count);
-        let place = drawn.into_iter().min_by_key(in_flight);
-        Ok(self.seats.begin(place))
+        let sampled = self.choices.sample(self.table.rows().len());
+        let in_flight = |index: &usize| self.table.rows().get(*index).map(|(_, count)| *count);
+        let index = sampled.into_iter().min_by_key(in_flight);
+        Ok(self.table.start_pick(index))
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
-        self.seats.end(ended);
+        self.applied = add_applied(self.applied, ended.len());
+        self.table.finish_picks(ended);
         Ok(())
     }
 
@@ -82,7 +82,7 @@ mod tests {
         let mut picked = Vec::new();
         policy.pick_batch(0, picks, &mut picked).unwrap();
         let times = |slot: &Slot| picked.iter().filter(|one| *one == slot).count();
-        (0..).take(policy.seats.rows().len()).map(|slot| times(&slot)).collect()
+        (0..).take(policy.table.rows().len()).map(|slot| times(&slot)).collect()
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
         }
         assert_eq!(shares(&mut first, 200), shares(&mut second, 200));
         let broken = Snapshot { body: vec![0; 7], ..saved };
-        let refused = LeastConnections::open(&Config::default(), 0, Some(&broken)).err();
-        assert!(matches!(refused, Some(Fault::Invalid(_))), "{refused:?}");
+        let rejected = LeastConnections::open(&Config::default(), 0, Some(&broken)).err();
+        assert!(matches!(rejected, Some(Fault::Invalid(_))), "{rejected:?}");
     }
 }

@@ -2,7 +2,7 @@
 //! flight, counting its own picks immediately.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::endpoint_table::{Row, Seats, counted, descriptor, wrong_length};
+use crate::endpoint_table::{EndpointTable, Row, add_applied, descriptor, wrong_length};
 
 /// The schema of the saved state, which is empty: "LU", version 1.
 pub const STATE_SCHEMA: u32 = 0x4c55_0001;
@@ -21,16 +21,16 @@ impl Row for i64 {
     }
 }
 
-impl Seats<i64> {
-    /// Counts a pick of the row at `place` and returns its slot.
-    pub(crate) fn begin(&mut self, place: Option<usize>) -> Option<Slot> {
-        let (slot, in_flight) = self.row_mut(place?)?;
+impl EndpointTable<i64> {
+    /// Counts a pick of the row at `index` and returns its slot.
+    pub(crate) fn start_pick(&mut self, index: Option<usize>) -> Option<Slot> {
+        let (slot, in_flight) = self.row_mut(index?)?;
         *in_flight = in_flight.saturating_add(1);
         Some(*slot)
     }
 
     /// Decrements the counts of finished picks.
-    pub(crate) fn end(&mut self, ended: &[Observation]) {
+    pub(crate) fn finish_picks(&mut self, ended: &[Observation]) {
         for end in ended {
             if let Some(in_flight) = self.get_mut(end.slot) {
                 *in_flight = (*in_flight - 1).max(0);
@@ -43,7 +43,7 @@ impl Seats<i64> {
 #[derive(Debug)]
 pub struct LeastUsed {
     descriptor: Descriptor,
-    seats: Seats<i64>,
+    table: EndpointTable<i64>,
     applied: u64,
 }
 
@@ -55,7 +55,7 @@ impl LeastUsed {
         }
         Ok(Self {
             descriptor: descriptor("least-used", STATE_SCHEMA, &[Feature::InFlight]),
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             applied: prior.map_or(0, |prior| prior.applied),
         })
     }
@@ -67,20 +67,20 @@ impl Balancer for LeastUsed {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.seats.replace(&self.descriptor, slots, columns, |_| 0)
+        self.table.replace(&self.descriptor, slots, columns, |_| 0)
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        Ok(self.seats.begin(self.seats.cheapest(|in_flight| *in_flight)))
+        Ok(self.table.start_pick(self.table.cheapest(|in_flight| *in_flight)))
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
-        self.seats.end(ended);
+        self.applied = add_applied(self.applied, ended.len());
+        self.table.finish_picks(ended);
         Ok(())
     }
 
@@ -119,14 +119,14 @@ mod tests {
     fn invalid_update_changes_nothing() {
         let mut policy = LeastUsed::open(None).unwrap();
         policy.replace(1, &[0, 1], &[0, 5]).unwrap();
-        for refused in [
+        for rejected in [
             policy.patch(Feature::InFlight, &[0, 2], &[9, 9]),
             policy.patch(Feature::InFlight, &[0, 1], &[9]),
             policy.patch(Feature::Load, &[0], &[9]),
             policy.replace(2, &[1, 0], &[9, 9]),
             policy.replace(2, &[0, 1], &[9]),
         ] {
-            assert!(matches!(refused, Err(Fault::Invalid(_))), "{refused:?}");
+            assert!(matches!(rejected, Err(Fault::Invalid(_))), "{rejected:?}");
         }
         assert_eq!(policy.pick(0, 1), Ok(Some(0)), "nothing had changed");
     }

@@ -3,7 +3,7 @@
 //! Scores are scaled by ten million, which makes them exact integers.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::endpoint_table::{Row, Seats, counted, descriptor, wrong_length};
+use crate::endpoint_table::{EndpointTable, Row, add_applied, descriptor, wrong_length};
 
 /// The schema of the saved state, which is empty: "LA", version 1.
 pub const STATE_SCHEMA: u32 = 0x4c41_0001;
@@ -14,23 +14,22 @@ const LOAD_MAX: i64 = 1_000_000;
 const CAPACITY_MAX: i64 = 1_000_000;
 const ONE_PPM: i64 = 1_000_000;
 
-/// The latest features of one slot.
 #[derive(Clone, Copy, Debug, Default)]
-struct Reading {
+struct LoadRow {
     load: i64,
     latency_us: i64,
     success_ppm: i64,
     capacity: i64,
     /// This policy's open picks since `load` was last set.
-    since: i64,
+    own_picks: i64,
 }
 
-impl Row for Reading {
+impl Row for LoadRow {
     fn set(&mut self, feature: Feature, value: i64) {
         match feature {
             Feature::Load => {
                 self.load = value.clamp(0, LOAD_MAX);
-                self.since = 0;
+                self.own_picks = 0;
             }
             Feature::LatencyUs => self.latency_us = value.clamp(0, LATENCY_US_MAX),
             Feature::SuccessPpm => self.success_ppm = value.clamp(0, ONE_PPM),
@@ -40,10 +39,10 @@ impl Row for Reading {
     }
 }
 
-impl Reading {
+impl LoadRow {
     /// The score times ten million. The load includes this policy's picks since the last sample.
     fn score(&self) -> i64 {
-        let load = self.load + 10 * self.since / self.capacity;
+        let load = self.load + 10 * self.own_picks / self.capacity;
         500_000 * load + 3 * self.latency_us + 20 * (ONE_PPM - self.success_ppm)
     }
 }
@@ -52,7 +51,7 @@ impl Reading {
 #[derive(Debug)]
 pub struct LoadAware {
     descriptor: Descriptor,
-    seats: Seats<Reading>,
+    table: EndpointTable<LoadRow>,
     applied: u64,
 }
 
@@ -65,7 +64,7 @@ impl LoadAware {
         let features = [Feature::Load, Feature::LatencyUs, Feature::SuccessPpm, Feature::Capacity];
         Ok(Self {
             descriptor: descriptor("load-aware", STATE_SCHEMA, &features),
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             applied: prior.map_or(0, |prior| prior.applied),
         })
     }
@@ -77,25 +76,25 @@ impl Balancer for LoadAware {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.seats.replace(&self.descriptor, slots, columns, |_| Reading::default())
+        self.table.replace(&self.descriptor, slots, columns, |_| LoadRow::default())
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        let Some(place) = self.seats.cheapest(Reading::score) else { return Ok(None) };
-        let Some((slot, reading)) = self.seats.row_mut(place) else { return Ok(None) };
-        reading.since = (reading.since + 1).min(LOAD_MAX);
+        let Some(index) = self.table.cheapest(LoadRow::score) else { return Ok(None) };
+        let Some((slot, row)) = self.table.row_mut(index) else { return Ok(None) };
+        row.own_picks = (row.own_picks + 1).min(LOAD_MAX);
         Ok(Some(*slot))
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
+        self.applied = add_applied(self.applied, ended.len());
         for end in ended {
-            if let Some(reading) = self.seats.get_mut(end.slot) {
-                reading.since = (reading.since - 1).max(0);
+            if let Some(row) = self.table.get_mut(end.slot) {
+                row.own_picks = (row.own_picks - 1).max(0);
             }
         }
         Ok(())
@@ -111,7 +110,7 @@ mod tests {
     use super::*;
 
     fn score(load: i64, latency_us: i64, success_ppm: i64) -> i64 {
-        Reading { load, latency_us, success_ppm, capacity: 1, since: 0 }.score()
+        LoadRow { load, latency_us, success_ppm, capacity: 1, own_picks: 0 }.score()
     }
 
     #[test]

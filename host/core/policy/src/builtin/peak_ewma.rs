@@ -8,10 +8,10 @@
 use quorate_types::rng::Rng;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Outcome, Slot, Snapshot};
+use crate::config::Config;
 use crate::endpoint_table::{
-    Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length,
+    EndpointTable, Row, add_applied, descriptor, invalid, snapshot, take, wrong_length,
 };
-use crate::native::Config;
 
 /// The schema of the saved state: "PE", version 1.
 pub const STATE_SCHEMA: u32 = 0x5045_0001;
@@ -28,8 +28,8 @@ const SUCCESS_PPM_MIN: u64 = 62_500;
 /// An estimate is not halved more often than it has bits.
 const HALVINGS_MAX: u64 = 31;
 /// Snapshot sizes in bytes: the header, and each slot.
-const HEAD_LEN: usize = 20;
-const SEAT_LEN: usize = 20;
+const HEADER_LEN: usize = 20;
+const ROW_LEN: usize = 20;
 
 /// The learned state of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,6 @@ impl Estimate {
         (self.in_flight + 1) * latency_us * penalty
     }
 
-    /// Updates the estimate with an outcome.
     fn learn(&mut self, latency_us: u64, outcome: Outcome) {
         let sample = latency_us.clamp(1, LATENCY_US_MAX);
         match outcome {
@@ -96,7 +95,7 @@ impl Estimate {
 #[derive(Debug)]
 pub struct PeakEwma {
     descriptor: Descriptor,
-    seats: Seats<Estimate>,
+    table: EndpointTable<Estimate>,
     choices: u64,
     half_life: u64,
     rng: Rng,
@@ -110,7 +109,7 @@ impl PeakEwma {
     pub fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let mut policy = Self {
             descriptor: descriptor("peak-ewma", STATE_SCHEMA, &[Feature::InFlight]),
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             choices: config.number("choices", CHOICES_DEFAULT, CHOICES_MAX)?,
             half_life: config.number("half-life", HALF_LIFE_DEFAULT, HALF_LIFE_MAX)?,
             rng: Rng::new(seed),
@@ -128,8 +127,8 @@ impl PeakEwma {
         self.rng = Rng::new(u64::from_le_bytes(*take(&mut rest)?));
         self.tick = u64::from_le_bytes(*take(&mut rest)?);
         let count = u32::from_le_bytes(*take(&mut rest)?);
-        let seats = usize::try_from(count).ok();
-        if seats.and_then(|seats| seats.checked_mul(SEAT_LEN)) != Some(rest.len()) {
+        let row_count = usize::try_from(count).ok();
+        if row_count.and_then(|row_count| row_count.checked_mul(ROW_LEN)) != Some(rest.len()) {
             return Err(wrong_length());
         }
         let mut rows = Vec::new();
@@ -151,7 +150,7 @@ impl PeakEwma {
                 },
             ));
         }
-        self.seats = Seats::restored(rows)?;
+        self.table = EndpointTable::restored(rows)?;
         self.applied = prior.applied;
         Ok(())
     }
@@ -159,38 +158,38 @@ impl PeakEwma {
     /// The number of half-lives since tick `at`. A half-life is `half_life` ticks per slot, with
     /// the total rounded up to a power of two.
     fn halvings(&self, at: u64) -> u64 {
-        let slots = u64::try_from(self.seats.rows().len()).unwrap_or(u64::MAX);
+        let slots = u64::try_from(self.table.rows().len()).unwrap_or(u64::MAX);
         let span = self.half_life.saturating_mul(slots).next_power_of_two();
         ((self.tick - at) / span).min(HALVINGS_MAX)
     }
 
     /// Samples row indices: all of a small pool, else `choices` distinct ones by Floyd's algorithm
     /// (Bentley, CACM 30(9), 1987).
-    fn draw(&mut self) -> Vec<usize> {
-        let count = self.seats.rows().len();
+    fn sample(&mut self) -> Vec<usize> {
+        let count = self.table.rows().len();
         let choices = usize::try_from(self.choices).unwrap_or(usize::MAX);
         if count <= choices {
             return (0..count).collect();
         }
-        let mut drawn = Vec::with_capacity(choices);
+        let mut sampled = Vec::with_capacity(choices);
         for last in count - choices..count {
             let below = u64::try_from(last + 1).unwrap_or(u64::MAX);
-            let place = usize::try_from(self.rng.below(below)).unwrap_or(last);
-            drawn.push(if drawn.contains(&place) { last } else { place });
+            let index = usize::try_from(self.rng.below(below)).unwrap_or(last);
+            sampled.push(if sampled.contains(&index) { last } else { index });
         }
-        drawn
+        sampled
     }
 
     /// Returns the sampled index with the lowest price. Ties go to the lowest slot.
-    fn best(&self, drawn: &[usize]) -> Option<usize> {
-        let rows = self.seats.rows();
-        let known = drawn.iter().filter_map(|place| rows.get(*place)?.1.latency_us);
+    fn best(&self, sampled: &[usize]) -> Option<usize> {
+        let rows = self.table.rows();
+        let known = sampled.iter().filter_map(|index| rows.get(*index)?.1.latency_us);
         let best_us = known.min().unwrap_or(1);
-        let priced = drawn.iter().filter_map(|place| {
-            let estimate = rows.get(*place)?.1;
-            Some((estimate.aged(self.halvings(estimate.at)).price(best_us), *place))
+        let priced = sampled.iter().filter_map(|index| {
+            let estimate = rows.get(*index)?.1;
+            Some((estimate.aged(self.halvings(estimate.at)).price(best_us), *index))
         });
-        priced.min().map(|(_, place)| place)
+        priced.min().map(|(_, index)| index)
     }
 }
 
@@ -216,27 +215,27 @@ impl Balancer for PeakEwma {
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
         let tick = self.tick;
-        self.seats.replace(&self.descriptor, slots, columns, |kept| {
+        self.table.replace(&self.descriptor, slots, columns, |kept| {
             kept.unwrap_or(Estimate::unknown(tick))
         })
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        let drawn = self.draw();
-        let Some(place) = self.best(&drawn) else { return Ok(None) };
-        let Some((slot, estimate)) = self.seats.row_mut(place) else { return Ok(None) };
+        let sampled = self.sample();
+        let Some(index) = self.best(&sampled) else { return Ok(None) };
+        let Some((slot, estimate)) = self.table.row_mut(index) else { return Ok(None) };
         estimate.in_flight = (estimate.in_flight + 1).min(IN_FLIGHT_MAX);
         Ok(Some(*slot))
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
+        self.applied = add_applied(self.applied, ended.len());
         for end in ended {
-            let Some(before) = self.seats.get_mut(end.slot).map(|estimate| *estimate) else {
+            let Some(before) = self.table.get_mut(end.slot).map(|estimate| *estimate) else {
                 continue;
             };
             let mut estimate = before;
@@ -247,16 +246,16 @@ impl Balancer for PeakEwma {
                 estimate.at = self.tick;
             }
             estimate.in_flight = before.in_flight.saturating_sub(1);
-            if let Some(place) = self.seats.get_mut(end.slot) {
-                *place = estimate;
+            if let Some(index) = self.table.get_mut(end.slot) {
+                *index = estimate;
             }
         }
         Ok(())
     }
 
     fn save(&mut self) -> Result<Snapshot, Fault> {
-        let rows = self.seats.rows();
-        let mut body = Vec::with_capacity(HEAD_LEN + SEAT_LEN * rows.len());
+        let rows = self.table.rows();
+        let mut body = Vec::with_capacity(HEADER_LEN + ROW_LEN * rows.len());
         body.extend(self.rng.state().to_le_bytes());
         body.extend(self.tick.to_le_bytes());
         body.extend(u32::try_from(rows.len()).unwrap_or(u32::MAX).to_le_bytes());

@@ -3,8 +3,8 @@
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::builtin::choices::Choices;
-use crate::endpoint_table::{Row, Seats, counted, descriptor};
-use crate::native::Config;
+use crate::config::Config;
+use crate::endpoint_table::{EndpointTable, Row, add_applied, descriptor};
 
 /// The schema of the saved state: "PQ", version 1.
 pub const STATE_SCHEMA: u32 = 0x5051_0001;
@@ -15,14 +15,13 @@ const QUANTILE_MAX: u64 = 99;
 const IN_FLIGHT_MAX: u64 = 65_535;
 const LATENCY_US_MAX: u64 = u32::MAX as u64;
 
-/// The latest features of one slot.
 #[derive(Clone, Copy, Debug, Default)]
-struct Reading {
+struct PrequalRow {
     in_flight: u64,
     latency_us: u64,
 }
 
-impl Row for Reading {
+impl Row for PrequalRow {
     fn set(&mut self, feature: Feature, value: i64) {
         let value = u64::try_from(value).unwrap_or(0);
         match feature {
@@ -40,7 +39,7 @@ enum Rank {
     Hot { in_flight: u64, latency_us: u64 },
 }
 
-impl Reading {
+impl PrequalRow {
     fn rank(self, threshold: u64) -> Rank {
         let Self { in_flight, latency_us } = self;
         if in_flight > threshold {
@@ -55,7 +54,7 @@ impl Reading {
 #[derive(Debug)]
 pub struct Prequal {
     descriptor: Descriptor,
-    seats: Seats<Reading>,
+    table: EndpointTable<PrequalRow>,
     choices: Choices,
     quantile: u64,
     /// The cached hot threshold, reset when the host updates a feature.
@@ -69,7 +68,7 @@ impl Prequal {
         let features = [Feature::InFlight, Feature::LatencyUs];
         Ok(Self {
             descriptor: descriptor("prequal", STATE_SCHEMA, &features),
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             choices: Choices::open(config, CHOICES_DEFAULT, seed, prior)?,
             quantile: config.number("quantile", QUANTILE_DEFAULT, QUANTILE_MAX)?,
             threshold: None,
@@ -78,14 +77,14 @@ impl Prequal {
     }
 
     /// Computes the in-flight count above which a slot is hot; 0 for an empty pool.
-    fn measure(&self) -> u64 {
-        let rows = self.seats.rows();
-        let mut counts: Vec<u64> = rows.iter().map(|(_, reading)| reading.in_flight).collect();
+    fn hot_threshold(&self) -> u64 {
+        let rows = self.table.rows();
+        let mut counts: Vec<u64> = rows.iter().map(|(_, row)| row.in_flight).collect();
         counts.sort_unstable();
         let slots = u64::try_from(counts.len()).unwrap_or(u64::MAX);
         let number = (self.quantile * slots / 100).max(1);
-        let place = usize::try_from(number - 1).unwrap_or(usize::MAX);
-        counts.get(place).copied().unwrap_or(0)
+        let index = usize::try_from(number - 1).unwrap_or(usize::MAX);
+        counts.get(index).copied().unwrap_or(0)
     }
 }
 
@@ -95,13 +94,13 @@ impl Balancer for Prequal {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.seats.replace(&self.descriptor, slots, columns, |_| Reading::default())?;
+        self.table.replace(&self.descriptor, slots, columns, |_| PrequalRow::default())?;
         self.threshold = None;
         Ok(())
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)?;
+        self.table.patch(&self.descriptor, feature, slots, values)?;
         if !slots.is_empty() {
             self.threshold = None;
         }
@@ -109,23 +108,22 @@ impl Balancer for Prequal {
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        let threshold = self.threshold.unwrap_or_else(|| self.measure());
+        let threshold = self.threshold.unwrap_or_else(|| self.hot_threshold());
         self.threshold = Some(threshold);
-        let drawn = self.choices.draw(self.seats.rows().len());
-        let rank = |place: &usize| {
-            self.seats.rows().get(*place).map(|(_, reading)| reading.rank(threshold))
-        };
-        let Some(place) = drawn.into_iter().min_by_key(rank) else { return Ok(None) };
-        let Some((slot, reading)) = self.seats.row_mut(place) else { return Ok(None) };
-        reading.in_flight = (reading.in_flight + 1).min(IN_FLIGHT_MAX);
+        let sampled = self.choices.sample(self.table.rows().len());
+        let rank =
+            |index: &usize| self.table.rows().get(*index).map(|(_, row)| row.rank(threshold));
+        let Some(index) = sampled.into_iter().min_by_key(rank) else { return Ok(None) };
+        let Some((slot, row)) = self.table.row_mut(index) else { return Ok(None) };
+        row.in_flight = (row.in_flight + 1).min(IN_FLIGHT_MAX);
         Ok(Some(*slot))
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
+        self.applied = add_applied(self.applied, ended.len());
         for end in ended {
-            if let Some(reading) = self.seats.get_mut(end.slot) {
-                reading.in_flight = reading.in_flight.saturating_sub(1);
+            if let Some(row) = self.table.get_mut(end.slot) {
+                row.in_flight = row.in_flight.saturating_sub(1);
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use quorate_types::rng::Rng;
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::builtin::reward::{approach, reward};
 use crate::endpoint_table::{
-    Row, Seats, counted, descriptor, invalid, snapshot, take, wrong_length,
+    EndpointTable, Row, add_applied, descriptor, invalid, snapshot, take, wrong_length,
 };
 
 /// The schema of the saved state: "QL", version 1.
@@ -18,15 +18,15 @@ const LOAD_MAX: u64 = 10;
 const SUCCESS_PPM_MAX: u64 = 1_000_000;
 const LATENCY_US_MAX: u64 = 1_000_000_000;
 /// The probability of a random pick, in billionths: its initial value and its floor.
-const EXPLORING_FIRST: u64 = 100_000_000;
-const EXPLORING_MIN: u64 = 10_000_000;
-const EXPLORING_ONE: u64 = 1_000_000_000;
+const EPSILON_INITIAL: u64 = 100_000_000;
+const EPSILON_MIN: u64 = 10_000_000;
+const EPSILON_ONE: u64 = 1_000_000_000;
 /// The saved `picked_in` of a slot that has never been picked.
 const NEVER: u8 = u8::MAX;
 
 /// One slot's column of the Q-table, and its latest features.
 #[derive(Clone, Debug)]
-struct Action {
+struct QRow {
     load: u64,
     success_ppm: u64,
     latency_us: u64,
@@ -36,19 +36,19 @@ struct Action {
     values: [i64; STATES],
 }
 
-impl Default for Action {
+impl Default for QRow {
     fn default() -> Self {
         Self { load: 0, success_ppm: 0, latency_us: 0, picked_in: None, values: [0; STATES] }
     }
 }
 
-impl Action {
+impl QRow {
     fn value(&self, state: usize) -> i64 {
         self.values.get(state).copied().unwrap_or(0)
     }
 }
 
-impl Row for Action {
+impl Row for QRow {
     fn set(&mut self, feature: Feature, value: i64) {
         let value = u64::try_from(value).unwrap_or(0);
         match feature {
@@ -64,9 +64,9 @@ impl Row for Action {
 #[derive(Debug)]
 pub struct QLearning {
     descriptor: Descriptor,
-    seats: Seats<Action>,
+    table: EndpointTable<QRow>,
     rng: Rng,
-    exploring: u64,
+    epsilon: u64,
     applied: u64,
 }
 
@@ -76,9 +76,9 @@ impl QLearning {
         let features = [Feature::Load, Feature::SuccessPpm, Feature::LatencyUs];
         let mut policy = Self {
             descriptor: descriptor("q-learning", STATE_SCHEMA, &features),
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             rng: Rng::new(seed),
-            exploring: EXPLORING_FIRST,
+            epsilon: EPSILON_INITIAL,
             applied: 0,
         };
         if let Some(prior) = prior {
@@ -90,8 +90,8 @@ impl QLearning {
     fn restore(&mut self, prior: &Snapshot) -> Result<(), Fault> {
         let mut rest = prior.body.as_slice();
         self.rng = Rng::new(u64::from_le_bytes(*take(&mut rest)?));
-        self.exploring = u32::from_le_bytes(*take(&mut rest)?).into();
-        if !(EXPLORING_MIN..=EXPLORING_FIRST).contains(&self.exploring) {
+        self.epsilon = u32::from_le_bytes(*take(&mut rest)?).into();
+        if !(EPSILON_MIN..=EPSILON_INITIAL).contains(&self.epsilon) {
             return Err(invalid("the saved exploration rate is out of range"));
         }
         let count = u32::from_le_bytes(*take(&mut rest)?);
@@ -99,7 +99,7 @@ impl QLearning {
         for _ in 0..count {
             let slot = Slot::from_le_bytes(*take(&mut rest)?);
             let [picked_in] = *take(&mut rest)?;
-            let mut action = Action::default();
+            let mut action = QRow::default();
             if picked_in != NEVER {
                 action.picked_in = Some(picked_in.into());
             }
@@ -114,16 +114,16 @@ impl QLearning {
         if !rest.is_empty() {
             return Err(wrong_length());
         }
-        self.seats = Seats::restored(rows)?;
+        self.table = EndpointTable::restored(rows)?;
         self.applied = prior.applied;
         Ok(())
     }
 
     /// Computes the pool's state from its mean features.
     fn state(&self) -> usize {
-        let rows = self.seats.rows();
+        let rows = self.table.rows();
         let count = u64::try_from(rows.len()).unwrap_or(u64::MAX).max(1);
-        let mean = |reading: fn(&Action) -> u64| {
+        let mean = |reading: fn(&QRow) -> u64| {
             rows.iter().map(|(_, action)| reading(action)).sum::<u64>() / count
         };
         let load = mean(|action| action.load);
@@ -147,25 +147,25 @@ impl Balancer for QLearning {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.seats.replace(&self.descriptor, slots, columns, Option::unwrap_or_default)
+        self.table.replace(&self.descriptor, slots, columns, Option::unwrap_or_default)
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        let slots = u64::try_from(self.seats.rows().len()).unwrap_or(u64::MAX);
+        let slots = u64::try_from(self.table.rows().len()).unwrap_or(u64::MAX);
         if slots == 0 {
             return Ok(None);
         }
         let state = self.state();
-        let place = if self.rng.below(EXPLORING_ONE) < self.exploring {
+        let index = if self.rng.below(EPSILON_ONE) < self.epsilon {
             usize::try_from(self.rng.below(slots)).ok()
         } else {
-            self.seats.cheapest(|action| -action.value(state))
+            self.table.cheapest(|action| -action.value(state))
         };
-        let Some((slot, action)) = place.and_then(|place| self.seats.row_mut(place)) else {
+        let Some((slot, action)) = index.and_then(|index| self.table.row_mut(index)) else {
             return Ok(None);
         };
         action.picked_in = Some(state);
@@ -173,27 +173,27 @@ impl Balancer for QLearning {
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
+        self.applied = add_applied(self.applied, ended.len());
         // Features do not change during this call, so all outcomes share one next state.
         let next = self.state();
         for end in ended {
             let Some(reward) = reward(end.latency_us, end.outcome) else { continue };
-            let hoped = self.seats.rows().iter().map(|(_, action)| action.value(next)).max();
-            let Some(action) = self.seats.get_mut(end.slot) else { continue };
-            let goal = reward + (9 * hoped.unwrap_or(0)).div_euclid(10);
+            let best_next = self.table.rows().iter().map(|(_, action)| action.value(next)).max();
+            let Some(action) = self.table.get_mut(end.slot) else { continue };
+            let goal = reward + (9 * best_next.unwrap_or(0)).div_euclid(10);
             if let Some(value) = action.values.get_mut(action.picked_in.unwrap_or(next)) {
                 *value = approach(*value, goal);
             }
-            self.exploring = (self.exploring * 999 / 1_000).max(EXPLORING_MIN);
+            self.epsilon = (self.epsilon * 999 / 1_000).max(EPSILON_MIN);
         }
         Ok(())
     }
 
     fn save(&mut self) -> Result<Snapshot, Fault> {
-        let rows = self.seats.rows();
+        let rows = self.table.rows();
         let mut body = Vec::new();
         body.extend(self.rng.state().to_le_bytes());
-        body.extend(u32::try_from(self.exploring).unwrap_or(u32::MAX).to_le_bytes());
+        body.extend(u32::try_from(self.epsilon).unwrap_or(u32::MAX).to_le_bytes());
         body.extend(u32::try_from(rows.len()).unwrap_or(u32::MAX).to_le_bytes());
         for (slot, action) in rows {
             body.extend(slot.to_le_bytes());
@@ -211,11 +211,11 @@ mod tests {
     use super::*;
     use crate::balancer::Outcome;
 
-    const SOUND: i64 = 1_000_000;
+    const ALL_SUCCEED: i64 = 1_000_000;
 
     fn pool(slots: &[Slot], prior: Option<&Snapshot>) -> QLearning {
         let mut policy = QLearning::open(3, prior).unwrap();
-        let columns = [0, SOUND, 1_000].map(|reading| vec![reading; slots.len()]).concat();
+        let columns = [0, ALL_SUCCEED, 1_000].map(|reading| vec![reading; slots.len()]).concat();
         policy.replace(1, slots, &columns).unwrap();
         policy
     }
@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(policy.state(), 7, "a mean of 50 ms");
         policy.patch(Feature::SuccessPpm, &[0], &[899_999]).unwrap();
         assert_eq!(policy.state(), 4, "a mean just below 0.95");
-        policy.patch(Feature::SuccessPpm, &[0, 1], &[0, SOUND]).unwrap();
+        policy.patch(Feature::SuccessPpm, &[0, 1], &[0, ALL_SUCCEED]).unwrap();
         policy.patch(Feature::Load, &[0, 1], &[i64::MAX, 10]).unwrap();
         policy.patch(Feature::LatencyUs, &[0], &[i64::MAX]).unwrap();
         assert_eq!(policy.state(), 92, "load 10, success 0, latency 2");
@@ -255,11 +255,11 @@ mod tests {
         let mut policy = pool(&[0, 1], None);
         end(&mut policy, 0, 10_000, Outcome::Ok);
         // 0.1 · 0.99, since all is zero yet; then 0.1 · (0.99 + 0.9 · 0.099) + 0.9 · 0.099.
-        assert_eq!(policy.seats.rows()[0].1.value(6), 99_000);
+        assert_eq!(policy.table.rows()[0].1.value(6), 99_000);
         end(&mut policy, 0, 10_000, Outcome::Ok);
-        assert_eq!(policy.seats.rows()[0].1.value(6), 197_010);
+        assert_eq!(policy.table.rows()[0].1.value(6), 197_010);
         end(&mut policy, 1, 10_000, Outcome::Error);
-        assert_eq!(policy.seats.rows()[1].1.value(6), -982_270, "0.1 · (0.9 · 0.19701 − 10)");
+        assert_eq!(policy.table.rows()[1].1.value(6), -982_270, "0.1 · (0.9 · 0.19701 − 10)");
     }
 
     #[test]
@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(policy.pick(0, 1), Ok(Some(4)));
         policy.patch(Feature::Load, &[4], &[9]).unwrap();
         end(&mut policy, 4, 0, Outcome::Ok);
-        let action = &policy.seats.rows()[0].1;
+        let action = &policy.table.rows()[0].1;
         assert_eq!((action.value(6), action.value(87)), (100_000, 0));
     }
 
@@ -276,12 +276,12 @@ mod tests {
     fn exploration_decays_to_one_percent() {
         let mut policy = pool(&[0], None);
         for updates in 1..=2_302 {
-            assert!(policy.exploring > EXPLORING_MIN, "after {updates}");
+            assert!(policy.epsilon > EPSILON_MIN, "after {updates}");
             end(&mut policy, 0, 1_000, Outcome::Ok);
         }
-        assert_eq!(policy.exploring, EXPLORING_MIN);
+        assert_eq!(policy.epsilon, EPSILON_MIN);
         end(&mut policy, 0, 1_000, Outcome::Ok);
-        assert_eq!(policy.exploring, EXPLORING_MIN);
+        assert_eq!(policy.epsilon, EPSILON_MIN);
     }
 
     #[test]
@@ -299,11 +299,11 @@ mod tests {
     #[test]
     fn corrupt_state_is_rejected() {
         let saved = pool(&[0, 1], None).save().unwrap();
-        for (place, byte) in [(11, 9), (12, 3), (16, 1), (20, 99)] {
+        for (index, byte) in [(11, 9), (12, 3), (16, 1), (20, 99)] {
             let mut broken = saved.clone();
-            broken.body[place] = byte;
-            let refusal = QLearning::open(0, Some(&broken)).err();
-            assert!(matches!(refusal, Some(Fault::Invalid(_))), "{place}: {refusal:?}");
+            broken.body[index] = byte;
+            let error = QLearning::open(0, Some(&broken)).err();
+            assert!(matches!(error, Some(Fault::Invalid(_))), "{index}: {error:?}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //! previous pick, wrapping around to the lowest.
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::endpoint_table::{Seats, counted, descriptor, wrong_length};
+use crate::endpoint_table::{EndpointTable, add_applied, descriptor, wrong_length};
 
 /// The schema of the saved state: "RR", version 1.
 pub const STATE_SCHEMA: u32 = 0x5252_0001;
@@ -11,7 +11,7 @@ pub const STATE_SCHEMA: u32 = 0x5252_0001;
 #[derive(Debug)]
 pub struct RoundRobin {
     descriptor: Descriptor,
-    seats: Seats<()>,
+    table: EndpointTable<()>,
     last: Option<Slot>,
     applied: u64,
 }
@@ -28,7 +28,7 @@ impl RoundRobin {
         };
         Ok(Self {
             descriptor: descriptor("round-robin", STATE_SCHEMA, &[]),
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             last,
             applied: prior.map_or(0, |prior| prior.applied),
         })
@@ -41,15 +41,15 @@ impl Balancer for RoundRobin {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.seats.replace(&self.descriptor, slots, columns, |_| ())
+        self.table.replace(&self.descriptor, slots, columns, |_| ())
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        let rows = self.seats.rows();
+        let rows = self.table.rows();
         let above = self.last.map_or(0, |last| rows.partition_point(|(slot, ())| *slot <= last));
         let Some((slot, ())) = rows.get(above).or(rows.first()) else { return Ok(None) };
         self.last = Some(*slot);
@@ -57,7 +57,7 @@ impl Balancer for RoundRobin {
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
+        self.applied = add_applied(self.applied, ended.len());
         Ok(())
     }
 

@@ -5,8 +5,10 @@ use quorate_types::rng::Rng;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 use crate::builtin::reward::{approach, reward};
-use crate::endpoint_table::{Row, Seats, counted, descriptor, snapshot, take, wrong_length};
-use crate::native::Config;
+use crate::config::Config;
+use crate::endpoint_table::{
+    EndpointTable, Row, add_applied, descriptor, snapshot, take, wrong_length,
+};
 
 /// The schema of the saved state: "SM", version 1.
 pub const STATE_SCHEMA: u32 = 0x534d_0001;
@@ -31,8 +33,8 @@ const ROOTS: [u64; 8] = [
     4_283_353_945,
 ];
 /// Snapshot sizes in bytes: the header, and each slot.
-const HEAD_LEN: usize = 12;
-const SEAT_LEN: usize = 8;
+const HEADER_LEN: usize = 12;
+const ROW_LEN: usize = 8;
 
 /// A slot's learned value, in millionths.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,7 +48,7 @@ impl Row for Value {
 #[derive(Debug)]
 pub struct Softmax {
     descriptor: Descriptor,
-    seats: Seats<Value>,
+    table: EndpointTable<Value>,
     temperature: u64,
     rng: Rng,
     applied: u64,
@@ -57,7 +59,7 @@ impl Softmax {
     pub fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let mut policy = Self {
             descriptor: descriptor("softmax", STATE_SCHEMA, &[]),
-            seats: Seats::default(),
+            table: EndpointTable::default(),
             temperature: config.number("temperature", TEMPERATURE_DEFAULT, TEMPERATURE_MAX)?,
             rng: Rng::new(seed),
             applied: 0,
@@ -72,22 +74,21 @@ impl Softmax {
         let mut rest = prior.body.as_slice();
         self.rng = Rng::new(u64::from_le_bytes(*take(&mut rest)?));
         let count = u32::from_le_bytes(*take(&mut rest)?);
-        let (seats, []) = rest.as_chunks::<SEAT_LEN>() else { return Err(wrong_length()) };
-        if usize::try_from(count) != Ok(seats.len()) {
+        let (rows, []) = rest.as_chunks::<ROW_LEN>() else { return Err(wrong_length()) };
+        if usize::try_from(count) != Ok(rows.len()) {
             return Err(wrong_length());
         }
-        let row = |seat: &[u8; SEAT_LEN]| {
-            let [a, b, c, d, value @ ..] = *seat;
+        let row = |bytes: &[u8; ROW_LEN]| {
+            let [a, b, c, d, value @ ..] = *bytes;
             (Slot::from_le_bytes([a, b, c, d]), Value(i32::from_le_bytes(value).into()))
         };
-        self.seats = Seats::restored(seats.iter().map(row).collect())?;
+        self.table = EndpointTable::restored(rows.iter().map(row).collect())?;
         self.applied = prior.applied;
         Ok(())
     }
 
-    /// The weight of each slot, in order.
     fn weights(&self) -> Vec<u64> {
-        let values = || self.seats.rows().iter().map(|(_, value)| value.0);
+        let values = || self.table.rows().iter().map(|(_, value)| value.0);
         let best = values().max().unwrap_or(0);
         values().map(|value| weight(best.abs_diff(value), self.temperature)).collect()
     }
@@ -112,11 +113,11 @@ impl Balancer for Softmax {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.seats.replace(&self.descriptor, slots, columns, Option::unwrap_or_default)
+        self.table.replace(&self.descriptor, slots, columns, Option::unwrap_or_default)
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)
+        self.table.patch(&self.descriptor, feature, slots, values)
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
@@ -124,19 +125,19 @@ impl Balancer for Softmax {
         if weights.is_empty() {
             return Ok(None);
         }
-        let drawn = self.rng.below(weights.iter().sum());
+        let sampled = self.rng.below(weights.iter().sum());
         let reached = weights.iter().scan(0, |sum, weight| {
             *sum += weight;
             Some(*sum)
         });
-        let rows = self.seats.rows().iter();
-        Ok(rows.zip(reached).find(|(_, sum)| drawn < *sum).map(|((slot, _), _)| *slot))
+        let rows = self.table.rows().iter();
+        Ok(rows.zip(reached).find(|(_, sum)| sampled < *sum).map(|((slot, _), _)| *slot))
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
+        self.applied = add_applied(self.applied, ended.len());
         for end in ended {
-            if let Some(value) = self.seats.get_mut(end.slot)
+            if let Some(value) = self.table.get_mut(end.slot)
                 && let Some(reward) = reward(end.latency_us, end.outcome)
             {
                 value.0 = approach(value.0, reward);
@@ -146,8 +147,8 @@ impl Balancer for Softmax {
     }
 
     fn save(&mut self) -> Result<Snapshot, Fault> {
-        let rows = self.seats.rows();
-        let mut body = Vec::with_capacity(HEAD_LEN + SEAT_LEN * rows.len());
+        let rows = self.table.rows();
+        let mut body = Vec::with_capacity(HEADER_LEN + ROW_LEN * rows.len());
         body.extend(self.rng.state().to_le_bytes());
         body.extend(u32::try_from(rows.len()).unwrap_or(u32::MAX).to_le_bytes());
         for (slot, value) in rows {

@@ -4,22 +4,22 @@
 use std::cmp::Reverse;
 
 use crate::balancer::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
-use crate::endpoint_table::{Row, Seats, counted, descriptor, snapshot, take};
+use crate::endpoint_table::{EndpointTable, Row, add_applied, descriptor, snapshot, take};
 
 /// The schema of the saved state: "WR", version 1.
 pub const STATE_SCHEMA: u32 = 0x5752_0001;
 
 const WEIGHT_MAX: i64 = 1_000_000;
 /// Bytes in a snapshot for each slot.
-const SEAT_LEN: usize = 12;
+const ROW_LEN: usize = 12;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Turn {
+struct WeightedRow {
     weight: i64,
     credit: i64,
 }
 
-impl Row for Turn {
+impl Row for WeightedRow {
     fn set(&mut self, feature: Feature, value: i64) {
         match feature {
             Feature::Weight => self.weight = value.clamp(0, WEIGHT_MAX),
@@ -36,9 +36,9 @@ impl Row for Turn {
 #[derive(Debug)]
 pub struct Weighted {
     descriptor: Descriptor,
-    seats: Seats<Turn>,
+    table: EndpointTable<WeightedRow>,
     /// Whether the host has set a weight since the last pick.
-    told: bool,
+    weights_changed: bool,
     applied: u64,
 }
 
@@ -50,12 +50,12 @@ impl Weighted {
         while !rest.is_empty() {
             let slot = Slot::from_le_bytes(*take(&mut rest)?);
             let credit = i64::from_le_bytes(*take(&mut rest)?);
-            rows.push((slot, Turn { weight: 0, credit }));
+            rows.push((slot, WeightedRow { weight: 0, credit }));
         }
         Ok(Self {
             descriptor: descriptor("weighted", STATE_SCHEMA, &[Feature::Weight]),
-            seats: Seats::restored(rows)?,
-            told: true,
+            table: EndpointTable::restored(rows)?,
+            weights_changed: true,
             applied: prior.map_or(0, |prior| prior.applied),
         })
     }
@@ -67,47 +67,47 @@ impl Balancer for Weighted {
     }
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.seats.replace(&self.descriptor, slots, columns, Option::unwrap_or_default)?;
-        self.told = true;
+        self.table.replace(&self.descriptor, slots, columns, Option::unwrap_or_default)?;
+        self.weights_changed = true;
         Ok(())
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.seats.patch(&self.descriptor, feature, slots, values)?;
-        self.told |= !slots.is_empty();
+        self.table.patch(&self.descriptor, feature, slots, values)?;
+        self.weights_changed |= !slots.is_empty();
         Ok(())
     }
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
-        let rows = self.seats.rows();
-        let all_out = rows.iter().all(|(_, turn)| turn.weight == 0);
-        let gain = |turn: &Turn| if all_out { 1 } else { turn.weight };
-        let total: i64 = rows.iter().map(|(_, turn)| gain(turn)).sum();
-        for (_, turn) in self.seats.rows_mut() {
-            if self.told {
-                turn.credit = turn.credit.clamp(-total, total);
+        let rows = self.table.rows();
+        let all_out = rows.iter().all(|(_, row)| row.weight == 0);
+        let gain = |row: &WeightedRow| if all_out { 1 } else { row.weight };
+        let total: i64 = rows.iter().map(|(_, row)| gain(row)).sum();
+        for (_, row) in self.table.rows_mut() {
+            if self.weights_changed {
+                row.credit = row.credit.clamp(-total, total);
             }
-            turn.credit += gain(turn);
+            row.credit += gain(row);
         }
-        self.told = false;
-        let richest = self.seats.cheapest(|turn| (gain(turn) == 0, Reverse(turn.credit)));
-        let Some(place) = richest else { return Ok(None) };
-        let Some((slot, turn)) = self.seats.row_mut(place) else { return Ok(None) };
-        turn.credit -= total;
+        self.weights_changed = false;
+        let richest = self.table.cheapest(|row| (gain(row) == 0, Reverse(row.credit)));
+        let Some(index) = richest else { return Ok(None) };
+        let Some((slot, row)) = self.table.row_mut(index) else { return Ok(None) };
+        row.credit -= total;
         Ok(Some(*slot))
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.applied = counted(self.applied, ended.len());
+        self.applied = add_applied(self.applied, ended.len());
         Ok(())
     }
 
     fn save(&mut self) -> Result<Snapshot, Fault> {
-        let rows = self.seats.rows();
-        let mut body = Vec::with_capacity(SEAT_LEN * rows.len());
-        for (slot, turn) in rows {
+        let rows = self.table.rows();
+        let mut body = Vec::with_capacity(ROW_LEN * rows.len());
+        for (slot, row) in rows {
             body.extend(slot.to_le_bytes());
-            body.extend(turn.credit.to_le_bytes());
+            body.extend(row.credit.to_le_bytes());
         }
         snapshot(STATE_SCHEMA, self.applied, body)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::rng::Rng;
 
-use super::{Action, Cause, Failure, FailurePolicy, Heard, begin, small};
+use super::{Action, Cause, Failure, FailurePolicy, Heard, config_u32, parse_config};
 use crate::balancer::{Fault, Snapshot};
 use crate::endpoint_table::wrong_length;
 
@@ -33,25 +33,25 @@ pub struct AdaptiveRetry {
     failures_max: u32,
     eject_ms: u32,
     rng: Rng,
-    in_a_row: BTreeMap<u64, u32>,
+    consecutive_failures: BTreeMap<u64, u32>,
     applied: u64,
 }
 
 impl AdaptiveRetry {
     /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &[u8], seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
-        let (config, applied) = begin(config, &KEYS, prior, SCHEMA)?;
-        let (rng, in_a_row) = match prior {
+        let (config, applied) = parse_config(config, &KEYS, prior, SCHEMA)?;
+        let (rng, consecutive_failures) = match prior {
             None => (Rng::new(seed), BTreeMap::new()),
-            Some(prior) => load(&prior.body)?,
+            Some(prior) => decode_state(&prior.body)?,
         };
         Ok(Self {
-            pause_ms: small(&config, "pause-ms", 50, 60_000)?,
-            pause_max_ms: small(&config, "pause-max-ms", 10_000, LONGEST_MS)?,
-            failures_max: small(&config, "failures-max", 3, 1_000)?,
-            eject_ms: small(&config, "eject-ms", 1_000, LONGEST_MS)?,
+            pause_ms: config_u32(&config, "pause-ms", 50, 60_000)?,
+            pause_max_ms: config_u32(&config, "pause-max-ms", 10_000, LONGEST_MS)?,
+            failures_max: config_u32(&config, "failures-max", 3, 1_000)?,
+            eject_ms: config_u32(&config, "eject-ms", 1_000, LONGEST_MS)?,
             rng,
-            in_a_row,
+            consecutive_failures,
             applied,
         })
     }
@@ -64,7 +64,7 @@ impl AdaptiveRetry {
     }
 }
 
-fn load(body: &[u8]) -> Result<(Rng, BTreeMap<u64, u32>), Fault> {
+fn decode_state(body: &[u8]) -> Result<(Rng, BTreeMap<u64, u32>), Fault> {
     let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte));
     if body.len() < 8 || body.len() % 12 != 8 {
         return Err(wrong_length());
@@ -77,8 +77,8 @@ fn load(body: &[u8]) -> Result<(Rng, BTreeMap<u64, u32>), Fault> {
     Ok((Rng::new(number(state)), endpoints.chunks(12).map(endpoint).collect()))
 }
 
-fn suspicion(heard: &Heard) -> u32 {
-    let Heard { silent_ms, mean_ms, deviation_ms } = *heard;
+fn suspicion(heartbeats: &Heard) -> u32 {
+    let Heard { silent_ms, mean_ms, deviation_ms } = *heartbeats;
     if silent_ms <= mean_ms {
         return 0;
     }
@@ -93,22 +93,23 @@ fn suspicion(heard: &Heard) -> u32 {
 }
 
 impl FailurePolicy for AdaptiveRetry {
-    fn assess(&mut self, heard: &[Heard]) -> Result<Vec<u32>, Fault> {
-        Ok(heard.iter().map(suspicion).collect())
+    fn assess(&mut self, heartbeats: &[Heard]) -> Result<Vec<u32>, Fault> {
+        Ok(heartbeats.iter().map(suspicion).collect())
     }
 
     fn plan(&mut self, failure: &Failure) -> Result<Vec<Action>, Fault> {
         self.applied += 1;
-        let failures = self.in_a_row.get(&failure.endpoint).map_or(1, |before| before + 1);
-        self.in_a_row.insert(failure.endpoint, failures);
-        if self.in_a_row.len() > 1_024 {
-            self.in_a_row.pop_first();
+        let failures =
+            self.consecutive_failures.get(&failure.endpoint).map_or(1, |before| before + 1);
+        self.consecutive_failures.insert(failure.endpoint, failures);
+        if self.consecutive_failures.len() > 1_024 {
+            self.consecutive_failures.pop_first();
         }
         let mut plan = Vec::new();
         if failures >= self.failures_max {
             let times = 1_u64 << (failures - self.failures_max).min(20);
-            let span = (u64::from(self.eject_ms) * times).min(LONGEST_MS);
-            plan.push(Action::Eject(u32::try_from(span).unwrap_or(u32::MAX)));
+            let duration_ms = (u64::from(self.eject_ms) * times).min(LONGEST_MS);
+            plan.push(Action::Eject(u32::try_from(duration_ms).unwrap_or(u32::MAX)));
         }
         plan.push(match failure.cause {
             _any if failure.is_over() => Action::GiveUp,
@@ -120,13 +121,13 @@ impl FailurePolicy for AdaptiveRetry {
 
     fn succeeded(&mut self, endpoint: u64) -> Result<(), Fault> {
         self.applied += 1;
-        self.in_a_row.remove(&endpoint);
+        self.consecutive_failures.remove(&endpoint);
         Ok(())
     }
 
     fn save(&mut self) -> Result<Snapshot, Fault> {
         let mut body = self.rng.state().to_le_bytes().to_vec();
-        for (endpoint, failures) in &self.in_a_row {
+        for (endpoint, failures) in &self.consecutive_failures {
             body.extend_from_slice(&endpoint.to_le_bytes());
             body.extend_from_slice(&failures.to_le_bytes());
         }

@@ -1,6 +1,6 @@
 //! A fixed retry delay and silence threshold, as specified in `plugins/fixed-retry/README.md`.
 
-use super::{Action, Failure, FailurePolicy, Heard, begin, small};
+use super::{Action, Failure, FailurePolicy, Heard, config_u32, parse_config};
 use crate::balancer::{Fault, Snapshot};
 
 const SCHEMA: u32 = 0x4652_0001;
@@ -16,17 +16,17 @@ pub struct FixedRetry {
 impl FixedRetry {
     /// Creates the policy, restoring `prior` if given.
     pub fn open(config: &[u8], prior: Option<&Snapshot>) -> Result<Self, Fault> {
-        let (config, applied) = begin(config, &["pause-ms", "silence-ms"], prior, SCHEMA)?;
-        let pause_ms = small(&config, "pause-ms", 100, 60_000)?;
-        let silence_ms = small(&config, "silence-ms", 5_000, 600_000)?;
+        let (config, applied) = parse_config(config, &["pause-ms", "silence-ms"], prior, SCHEMA)?;
+        let pause_ms = config_u32(&config, "pause-ms", 100, 60_000)?;
+        let silence_ms = config_u32(&config, "silence-ms", 5_000, 600_000)?;
         Ok(Self { pause_ms, silence_ms, applied })
     }
 }
 
 impl FailurePolicy for FixedRetry {
-    fn assess(&mut self, heard: &[Heard]) -> Result<Vec<u32>, Fault> {
-        let dead = |heard: &Heard| heard.silent_ms >= self.silence_ms;
-        Ok(heard.iter().map(|heard| u32::from(dead(heard)) * 1_000_000).collect())
+    fn assess(&mut self, heartbeats: &[Heard]) -> Result<Vec<u32>, Fault> {
+        let dead = |heartbeats: &Heard| heartbeats.silent_ms >= self.silence_ms;
+        Ok(heartbeats.iter().map(|heartbeats| u32::from(dead(heartbeats)) * 1_000_000).collect())
     }
 
     fn plan(&mut self, failure: &Failure) -> Result<Vec<Action>, Fault> {

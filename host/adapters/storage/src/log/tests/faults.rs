@@ -3,7 +3,7 @@
 use super::*;
 
 /// Crashes `disk` at the moment when the operation is acknowledged.
-fn crash_when_told(disk: &MemoryDisk) -> (Arc<Mutex<Option<MemoryDisk>>>, Done) {
+fn crash_on_ack(disk: &MemoryDisk) -> (Arc<Mutex<Option<MemoryDisk>>>, Done) {
     let crashed = Arc::new(Mutex::new(None));
     let (disk, slot) = (disk.clone(), Arc::clone(&crashed));
     let done = move |result: Result<(), _>| {
@@ -20,7 +20,7 @@ fn left_after(faults: &Faults, submit: impl FnOnce(&SimLog, Done)) -> (Seen, See
         vote(&open(&disk).await, B, "before").await;
         let disk = disk.crash();
         let log = open_with(&disk, 4096, faults).await.expect("opens").0;
-        let (crashed, done) = crash_when_told(&disk);
+        let (crashed, done) = crash_on_ack(&disk);
         submit(&log, done);
         // Returns once the writer has hit the crashed disk or has nothing left to write.
         drop(log.close().await);
@@ -35,8 +35,8 @@ fn vote_acked_early_is_lost_on_power_loss() {
     let submit = |log: &SimLog, done| {
         log.save_vote(B, Bytes::from_static(b"after"), done).expect("accepted");
     };
-    let (_, sound) = left_after(&Faults::none(), submit);
-    assert_eq!(sound.vote, Some(Bytes::from_static(b"after")));
+    let (_, valid) = left_after(&Faults::none(), submit);
+    assert_eq!(valid.vote, Some(Bytes::from_static(b"after")));
     let faults = Faults { vote_acked_early: true, ..Faults::none() };
     let (_, lost) = left_after(&faults, submit);
     assert_eq!(lost.vote, Some(Bytes::from_static(b"before")), "the injected bug loses the write");
@@ -47,8 +47,8 @@ fn append_acked_early_is_lost_on_power_loss() {
     let submit = |log: &SimLog, done| {
         log.append(A, vec![record(1, 1, "x")], done).expect("accepted");
     };
-    let (sound, _) = left_after(&Faults::none(), submit);
-    assert_eq!(sound.entries, [record(1, 1, "x")]);
+    let (valid, _) = left_after(&Faults::none(), submit);
+    assert_eq!(valid.entries, [record(1, 1, "x")]);
     let faults = Faults { append_acked_early: true, ..Faults::none() };
     let (lost, kept) = left_after(&faults, submit);
     assert!(lost.entries.is_empty(), "the injected bug loses the write");

@@ -15,12 +15,12 @@ async fn reopen(disk: &MemoryDisk) -> SimLog {
 /// Appends until the log reports a full disk. Returns the last accepted index.
 async fn append_until_refused(log: &SimLog) -> u64 {
     for index in log.last(A).map_or(0, |(last, _)| last.0) + 1.. {
-        let (tell, waits) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
+        let (sender, receiver) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
         let done = move |result: Result<(), Arc<LogError>>| {
-            drop(openraft_rt::OneshotSender::send(tell, result));
+            drop(openraft_rt::OneshotSender::send(sender, result));
         };
         match log.append(A, vec![record(index, 1, &"x".repeat(300))], done) {
-            Ok(()) => waits.await.expect("completed").expect("durable"),
+            Ok(()) => receiver.await.expect("completed").expect("durable"),
             Err(SubmitError::Full { .. }) => return index - 1,
             Err(error) => panic!("unexpected error: {error}"),
         }
@@ -43,7 +43,7 @@ fn full_disk_rejects_appends_accepts_votes_and_recovers() {
             vote(&log, A, "a vote on a full disk").await;
         }
         log.save_committed(A, Bytes::from_static(b"mark")).expect("accepted");
-        told::<SimRuntime>(|done| log.truncate_after(A, Index(last - 1), done))
+        complete::<SimRuntime>(|done| log.truncate_after(A, Index(last - 1), done))
             .await
             .expect("done");
 
@@ -66,13 +66,13 @@ fn full_disk_recycles_purged_segments() {
         disk.fill_after(100_000);
         let last = append_until_refused(&log).await;
         assert!(log.is_full());
-        told::<SimRuntime>(|done| log.purge_upto(A, Index(last - 1), Term(1), done))
+        complete::<SimRuntime>(|done| log.purge_upto(A, Index(last - 1), Term(1), done))
             .await
             .expect("done");
         let next = record(last + 1, 1, "after");
-        let room =
+        let wait =
             SimRuntime::timeout(Duration::from_secs(5), log.room(std::slice::from_ref(&next)));
-        room.await.expect("recycling frees space");
+        wait.await.expect("recycling frees space");
         append(&log, A, next).await;
         assert!(!log.is_full());
         assert_eq!(indices(&reopen(&disk.crash()).await, A), [last, last + 1]);
@@ -89,7 +89,7 @@ fn relocation_preserves_vote_reserve_on_full_disk() {
         }
         disk.fill_after(100_000);
         let last = append_until_refused(&log).await;
-        told::<SimRuntime>(|done| log.purge_upto(A, Index(last), Term(1), done))
+        complete::<SimRuntime>(|done| log.purge_upto(A, Index(last), Term(1), done))
             .await
             .expect("done");
         for _ in 0..50 {
@@ -145,23 +145,23 @@ fn accepted_operations_complete_once_space_is_freed() {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
         disk.fill_after(0);
-        let told_of = Arc::new(Mutex::new(Vec::new()));
+        let completions = Arc::new(Mutex::new(Vec::new()));
         for index in 1..=60 {
-            let told_of = Arc::clone(&told_of);
+            let completions = Arc::clone(&completions);
             let done = move |result: Result<(), _>| {
-                told_of.lock().expect("not poisoned").push((index, result.is_ok()));
+                completions.lock().expect("not poisoned").push((index, result.is_ok()));
             };
             log.append(A, vec![record(index, 1, &"x".repeat(900))], done).expect("accepted");
         }
         SimRuntime::sleep(Duration::from_secs(5)).await;
         assert!(
-            log.is_full() && told_of.lock().expect("not poisoned").is_empty(),
+            log.is_full() && completions.lock().expect("not poisoned").is_empty(),
             "one batch, not yet durable"
         );
         disk.free_up();
         vote(&log, A, "behind them all").await;
         let expected: Vec<_> = (1..=60).map(|index| (index, true)).collect();
-        assert_eq!(*told_of.lock().expect("not poisoned"), expected);
+        assert_eq!(*completions.lock().expect("not poisoned"), expected);
         assert!(!log.is_full());
         assert_eq!(indices(&reopen(&disk.crash()).await, A).len(), 60);
     });
@@ -204,7 +204,7 @@ fn spare_survives_restart_and_its_failed_sync_is_fatal() {
         disk.fail_syncs_after(1);
         append(&log, A, record(1, 1, &"x".repeat(10_000))).await;
         SimRuntime::sleep(Duration::from_millis(1)).await;
-        let next = told::<SimRuntime>(|done| log.save_vote(A, Bytes::new(), done)).await;
+        let next = complete::<SimRuntime>(|done| log.save_vote(A, Bytes::new(), done)).await;
         assert!(next.is_err(), "a sync failed");
         assert!(matches!(log.save_vote(A, Bytes::new(), drop), Err(SubmitError::Failed(_))));
     });
@@ -216,14 +216,14 @@ fn dropped_log_does_not_wait_for_space() {
         let disk = MemoryDisk::new();
         let log = reopen(&disk).await;
         disk.fill_after(0);
-        let (tell, waits) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
+        let (sender, receiver) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
         let done = move |result: Result<(), Arc<LogError>>| {
-            drop(openraft_rt::OneshotSender::send(tell, result));
+            drop(openraft_rt::OneshotSender::send(sender, result));
         };
         let much = (1..=60).map(|index| record(index, 1, &"x".repeat(900))).collect();
         log.append(A, much, done).expect("accepted");
         drop(log);
-        let told = SimRuntime::timeout(Duration::from_secs(60), waits).await.expect("in time");
-        assert!(told.expect("completed").is_err(), "there is no room");
+        let result = SimRuntime::timeout(Duration::from_secs(60), receiver).await.expect("in time");
+        assert!(result.expect("completed").is_err(), "the disk is full");
     });
 }

@@ -5,11 +5,11 @@ use super::*;
 /// 72 bytes: a frame takes 112, and 36 of them fill a segment of 4 KiB to its last byte.
 const BODY: &str = "an entry that leaves no byte of a segment over when thirty-six are there";
 
-async fn survey(disk: &MemoryDisk) -> LogSurvey {
+async fn inspect(disk: &MemoryDisk) -> LogSurvey {
     let before = dump(disk);
-    let survey = LogSurvey::take(disk, &options(4096)).await.expect("readable");
+    let report = LogSurvey::take(disk, &options(4096)).await.expect("readable");
     assert_eq!(dump(disk), before, "inspection is read-only");
-    survey
+    report
 }
 
 /// Returns a disk after separate writes of entries 1 to 100 and a power loss.
@@ -30,7 +30,7 @@ fn entries(count: u64, first: u64, last: u64) -> BTreeMap<GroupId, (u64, Index, 
 fn inspect_reports_segment_contents() {
     sim(async {
         let disk = hundred().await;
-        let found = survey(&disk).await;
+        let found = inspect(&disk).await;
         let of = |number, used, frames, entries| SegmentSurvey {
             file: super::segments::path_of(number),
             number,
@@ -51,18 +51,18 @@ fn inspect_reports_segment_contents() {
 
         let log = open(&disk).await;
         assert_eq!(log.groups(), [A]);
-        told::<SimRuntime>(|done| log.purge_upto(A, Index(100), Term(1), done))
+        complete::<SimRuntime>(|done| log.purge_upto(A, Index(100), Term(1), done))
             .await
             .expect("done");
         let states = |found: &LogSurvey| -> Vec<_> {
             found.segments.iter().map(|segment| segment.state).collect()
         };
         use SegmentState::{Free, Live, Unwritten};
-        assert_eq!(states(&survey(&disk.crash()).await), [Free, Free, Live]);
+        assert_eq!(states(&inspect(&disk.crash()).await), [Free, Free, Live]);
 
         let new = MemoryDisk::new();
         drop(open(&new).await);
-        assert_eq!(states(&survey(&new).await), [Unwritten]);
+        assert_eq!(states(&inspect(&new).await), [Unwritten]);
     });
 }
 
@@ -76,16 +76,16 @@ fn inspect_predicts_recovery() {
         // Three entries in one write, of which the first did not reach the disk.
         let position = log.counts().position;
         let three = (101..=103).map(|index| record(index, 1, BODY)).collect();
-        told::<SimRuntime>(|done| log.append(A, three, done)).await.expect("durable");
+        complete::<SimRuntime>(|done| log.append(A, three, done)).await.expect("durable");
         let disk = disk.crash();
         let (segment, end) = (position >> 32, usize::try_from(position & 0xffff_ffff));
         let end = end.expect("fits");
         assert!(disk.tamper(&super::segments::path_of(segment), |bytes| bytes[end] = 0));
 
-        let told = survey(&disk).await.recovered.expect("recoverable");
+        let predicted = inspect(&disk).await.recovered.expect("recoverable");
         let (_log, found) =
             open_with::<SimRuntime>(&disk, 4096, &Faults::none()).await.expect("opens");
-        assert_eq!(told, found);
+        assert_eq!(predicted, found);
         assert!((3 * 112..4 * 112).contains(&found.torn_bytes), "{found:?}");
         assert_eq!(found.groups[&A].last, Some((Index(100), Term(1))));
         let (_log, again) =
@@ -99,7 +99,7 @@ fn inspect_reports_corruption_and_readable_entries() {
     sim(async {
         let disk = hundred().await;
         disk.tamper(&super::segments::path_of(2), |bytes| bytes[64 + 112 + 50] ^= 1);
-        let found = survey(&disk).await;
+        let found = inspect(&disk).await;
         assert!(matches!(found.recovered, Err(OpenError::Damaged { .. })), "{:?}", found.recovered);
         let readable: Vec<_> =
             found.segments.iter().map(|segment| segment.entries.clone()).collect();

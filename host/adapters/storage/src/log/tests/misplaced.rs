@@ -11,7 +11,7 @@ const SEGMENT_BYTES: u32 = 16 << 10;
 const WRITES: u64 = 260;
 
 /// A log's history: copies of its disk, and the readers' view after each write.
-struct Past {
+struct History {
     disks: Vec<MemoryDisk>,
     states: Vec<(Seen, Seen)>,
     /// The newest segment and the offset of the last write in it.
@@ -39,69 +39,78 @@ fn end_of(disk: &MemoryDisk, path: &str) -> usize {
 }
 
 /// Writes a history with one busy and one idle group, recycling segments several times.
-async fn past() -> Past {
+async fn history() -> History {
     let disk = MemoryDisk::new();
     let log = reopen(&disk).await.expect("opens");
     for index in 1..=3 {
         append(&log, B, record(index, 1, "idle")).await;
     }
     vote(&log, B, "idle").await;
-    let mut past = Past { disks: Vec::new(), states: vec![state(&log)], last: (String::new(), 0) };
+    let mut history =
+        History { disks: Vec::new(), states: vec![state(&log)], last: (String::new(), 0) };
     for index in 1..=WRITES {
         if index == WRITES {
             let path = disk.paths().pop().expect("segments");
-            past.last = (path.clone(), end_of(&disk, &path));
+            history.last = (path.clone(), end_of(&disk, &path));
         }
         let text =
             format!("entry {index} {}", "x".repeat(usize::try_from(index * 37 % 700).unwrap_or(0)));
         append(&log, A, record(index, 1 + index / 50, &text)).await;
-        past.states.push(state(&log));
+        history.states.push(state(&log));
         if index % 40 == 0 {
             let mark = Index(index - 15);
-            told::<SimRuntime>(|done| log.purge_upto(A, mark, Term(1), done))
+            complete::<SimRuntime>(|done| log.purge_upto(A, mark, Term(1), done))
                 .await
                 .expect("durable");
-            past.states.push(state(&log));
+            history.states.push(state(&log));
         }
         if index % 10 == 0 {
-            past.disks.push(disk.fork());
+            history.disks.push(disk.fork());
         }
     }
-    past.disks.push(disk.fork());
-    let newest = past.disks.last().expect("forked").paths().pop().expect("segments");
-    assert_eq!(newest, past.last.0, "the last write did not roll");
-    past
+    history.disks.push(disk.fork());
+    let newest = history.disks.last().expect("forked").paths().pop().expect("segments");
+    assert_eq!(newest, history.last.0, "the last write did not roll");
+    history
 }
 
 thread_local! {
-    static PAST: Past = sim(past());
+    static HISTORY: History = sim(history());
 }
 
 #[derive(Clone, Debug)]
-enum Misdeed {
+enum DiskFault {
     /// A block is overwritten with another block.
-    Copy { from: (usize, usize), to: (usize, usize) },
-    /// Two blocks are swapped.
-    Swap { one: (usize, usize), other: (usize, usize) },
+    Copy {
+        from: (usize, usize),
+        to: (usize, usize),
+    },
+    Swap {
+        one: (usize, usize),
+        other: (usize, usize),
+    },
     /// A block reverts to an earlier content.
-    Revert { block: (usize, usize), age: usize },
+    Revert {
+        block: (usize, usize),
+        age: usize,
+    },
 }
 
-fn misdeed() -> impl Strategy<Value = Misdeed> {
+fn fault() -> impl Strategy<Value = DiskFault> {
     let block = || {
         (any::<prop::sample::Index>(), any::<prop::sample::Index>())
             .prop_map(|(file, block)| (file.index(1 << 20), block.index(1 << 20)))
     };
     prop_oneof![
-        (block(), block()).prop_map(|(from, to)| Misdeed::Copy { from, to }),
-        (block(), block()).prop_map(|(one, other)| Misdeed::Swap { one, other }),
+        (block(), block()).prop_map(|(from, to)| DiskFault::Copy { from, to }),
+        (block(), block()).prop_map(|(one, other)| DiskFault::Swap { one, other }),
         (block(), any::<prop::sample::Index>())
-            .prop_map(|(block, age)| Misdeed::Revert { block, age: age.index(1 << 20) }),
+            .prop_map(|(block, age)| DiskFault::Revert { block, age: age.index(1 << 20) }),
     ]
 }
 
 /// Resolves a block of `size` bytes to its file and offset.
-fn place(disk: &MemoryDisk, (file, block): (usize, usize), size: usize) -> (String, usize) {
+fn locate(disk: &MemoryDisk, (file, block): (usize, usize), size: usize) -> (String, usize) {
     let paths = disk.paths();
     let path = paths[file % paths.len()].clone();
     let blocks = disk.bytes(&path).expect("exists").len() / size;
@@ -117,24 +126,29 @@ fn put_block(disk: &MemoryDisk, (path, at): &(String, usize), block: &[u8]) {
 }
 
 /// Applies the fault and returns the changed blocks.
-fn commit(past: &Past, disk: &MemoryDisk, misdeed: &Misdeed, size: usize) -> Vec<(String, usize)> {
-    match *misdeed {
-        Misdeed::Copy { from, to } => {
-            let (from, to) = (place(disk, from, size), place(disk, to, size));
+fn inject(
+    history: &History,
+    disk: &MemoryDisk,
+    fault: &DiskFault,
+    size: usize,
+) -> Vec<(String, usize)> {
+    match *fault {
+        DiskFault::Copy { from, to } => {
+            let (from, to) = (locate(disk, from, size), locate(disk, to, size));
             put_block(disk, &to, &block(disk, &from, size).expect("exists"));
             vec![to]
         }
-        Misdeed::Swap { one, other } => {
-            let (one, other) = (place(disk, one, size), place(disk, other, size));
+        DiskFault::Swap { one, other } => {
+            let (one, other) = (locate(disk, one, size), locate(disk, other, size));
             let (first, second) = (block(disk, &one, size), block(disk, &other, size));
             put_block(disk, &one, &second.expect("exists"));
             put_block(disk, &other, &first.expect("exists"));
             vec![one, other]
         }
-        Misdeed::Revert { block: which, age } => {
-            let which = place(disk, which, size);
+        DiskFault::Revert { block: which, age } => {
+            let which = locate(disk, which, size);
             // The file may have been renamed since. A lost write leaves its earlier content.
-            let older = &past.disks[age % past.disks.len()];
+            let older = &history.disks[age % history.disks.len()];
             let paths = older.paths();
             let path = if older.bytes(&which.0).is_some() {
                 which.0.clone()
@@ -148,18 +162,21 @@ fn commit(past: &Past, disk: &MemoryDisk, misdeed: &Misdeed, size: usize) -> Vec
     }
 }
 
-async fn judge(
-    past: &Past,
+async fn check_recovery(
+    history: &History,
     disk: &MemoryDisk,
     changed: &[(String, usize)],
     size: usize,
 ) -> Result<bool, TestCaseError> {
-    let now = past.states.last().expect("non-empty");
+    let now = history.states.last().expect("non-empty");
     let Ok(log) = reopen(&disk.crash()).await else { return Ok(false) };
     let found = state(&log);
     let end_touched =
-        changed.iter().any(|(path, at)| *path == past.last.0 && at + size > past.last.1);
-    prop_assert!(past.states.contains(&found), "recovered a state that never existed: {found:?}");
+        changed.iter().any(|(path, at)| *path == history.last.0 && at + size > history.last.1);
+    prop_assert!(
+        history.states.contains(&found),
+        "recovered a state that never existed: {found:?}"
+    );
     prop_assert!(end_touched || found == *now, "acknowledged writes are gone: {found:?}");
     Ok(true)
 }
@@ -169,48 +186,45 @@ proptest! {
 
     #[test]
     fn misdirected_or_stale_blocks_never_yield_invalid_state(
-        misdeed in misdeed(),
+        fault in fault(),
         size in prop_oneof![Just(512_usize), Just(4096)],
     ) {
-        PAST.with(|past| {
-            let disk = past.disks.last().expect("forked").fork();
-            let changed = commit(past, &disk, &misdeed, size);
-            sim(judge(past, &disk, &changed, size)).map(drop)
+        HISTORY.with(|history| {
+            let disk = history.disks.last().expect("forked").fork();
+            let changed = inject(history, &disk, &fault, size);
+            sim(check_recovery(history, &disk, &changed, size)).map(drop)
         })?;
     }
 }
 
 #[test]
 fn overwritten_live_blocks_are_detected() {
-    PAST.with(|past| {
-        let now = past.disks.last().expect("forked");
-        let (mut refused, mut kept) = (0, 0);
+    HISTORY.with(|history| {
+        let now = history.disks.last().expect("forked");
+        let (mut rejected, mut kept) = (0, 0);
         for path in now.paths() {
-            for at in (0..end_of(now, &path)).step_by(512).filter(|at| at + 512 <= past.last.1) {
+            for at in (0..end_of(now, &path)).step_by(512).filter(|at| at + 512 <= history.last.1) {
                 let disk = now.fork();
-                let elsewhere = (path.clone(), (at + 1024) % 8192);
-                put_block(
-                    &disk,
-                    &(path.clone(), at),
-                    &block(now, &elsewhere, 512).expect("exists"),
-                );
+                let source = (path.clone(), (at + 1024) % 8192);
+                put_block(&disk, &(path.clone(), at), &block(now, &source, 512).expect("exists"));
                 let changed = [(path.clone(), at)];
-                let opened = sim(judge(past, &disk, &changed, 512)).expect("no invalid state");
-                if opened { kept += 1 } else { refused += 1 }
+                let opened =
+                    sim(check_recovery(history, &disk, &changed, 512)).expect("no invalid state");
+                if opened { kept += 1 } else { rejected += 1 }
             }
         }
-        assert!(refused > 40, "only {refused} refused: the scenario has no live blocks");
-        assert!(kept < refused, "{kept} of dead segments, {refused} of live ones");
+        assert!(rejected > 40, "only {rejected} refused: the scenario has no live blocks");
+        assert!(kept < rejected, "{kept} of dead segments, {rejected} of live ones");
     });
 }
 
 #[test]
 fn swapped_copied_or_lost_files_are_rejected_or_harmless() {
-    PAST.with(|past| {
-        let now = past.disks.last().expect("forked");
+    HISTORY.with(|history| {
+        let now = history.disks.last().expect("forked");
         let paths = now.paths();
         let newest = paths.last().expect("segments").clone();
-        let mut refused = 0;
+        let mut rejected = 0;
         for one in &paths {
             for other in paths.iter().filter(|other| *other != one) {
                 for swap in [false, true] {
@@ -222,8 +236,9 @@ fn swapped_copied_or_lost_files_are_rejected_or_harmless() {
                         disk.tamper(other, |bytes| *bytes = mine);
                     }
                     // No write is torn here, so even a loss at the end of the log is a failure.
-                    let opened = sim(judge(past, &disk, &[], 512)).expect("no invalid state");
-                    refused += usize::from(!opened);
+                    let opened =
+                        sim(check_recovery(history, &disk, &[], 512)).expect("no invalid state");
+                    rejected += usize::from(!opened);
                     assert!(
                         !(opened && (*one == newest || (swap && *other == newest))),
                         "{one} {other}"
@@ -233,10 +248,10 @@ fn swapped_copied_or_lost_files_are_rejected_or_harmless() {
             let disk = now.fork();
             sim(disk.remove(one)).expect("removed");
             if *one != newest {
-                sim(judge(past, &disk, &[], 512)).expect("no invalid state");
+                sim(check_recovery(history, &disk, &[], 512)).expect("no invalid state");
             }
         }
-        assert!(refused > paths.len(), "{refused}");
+        assert!(rejected > paths.len(), "{rejected}");
         assert!(
             paths
                 .iter()

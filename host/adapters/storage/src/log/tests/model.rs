@@ -39,20 +39,17 @@ enum Op {
         bytes: usize,
     },
     /// Lets `syncs` more syncs succeed, and fails all later ones.
-    Doom {
+    FailSyncs {
         syncs: u64,
     },
-    /// Cuts the power, keeping a random subset of unsynced sectors, and restarts with segments of
-    /// `size`.
+    /// Cuts the power, keeping random unsynced sectors, and restarts with segments of `size`.
     Crash {
         seed: u64,
         size: u32,
     },
-    /// Kills the process and restarts.
     Kill {
         size: u32,
     },
-    /// Closes the log cleanly and restarts.
     Close {
         size: u32,
     },
@@ -70,7 +67,7 @@ fn op() -> impl Strategy<Value = Op> {
         1 => group.prop_map(|group| Op::Commit { group }),
         4 => Just(Op::Settle),
         1 => (0..3_usize).prop_map(|segments| Op::Fill { bytes: segments * 1_500 }),
-        1 => (0..5_u64).prop_map(|syncs| Op::Doom { syncs }),
+        1 => (0..5_u64).prop_map(|syncs| Op::FailSyncs { syncs }),
         1 => (any::<u64>(), size()).prop_map(|(seed, size)| Op::Crash { seed, size }),
         1 => size().prop_map(|size| Op::Kill { size }),
         1 => size().prop_map(|size| Op::Close { size }),
@@ -163,7 +160,7 @@ impl Model {
             }
             Op::Settle => self.settle().await,
             Op::Fill { bytes } => self.disk.fill_after(bytes),
-            Op::Doom { syncs } => self.disk.fail_syncs_after(syncs),
+            Op::FailSyncs { syncs } => self.disk.fail_syncs_after(syncs),
             Op::Crash { seed, size } => {
                 let mut rng = Rng::new(seed);
                 let chance = u32::try_from(rng.below(1_000_001)).expect("fits");
@@ -219,14 +216,14 @@ impl Model {
 
     async fn settle(&mut self) {
         self.disk.free_up();
-        let (tell, waits) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
+        let (sender, receiver) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
         let done = move |result: Result<(), Arc<LogError>>| {
-            drop(openraft_rt::OneshotSender::send(tell, result));
+            drop(openraft_rt::OneshotSender::send(sender, result));
         };
         // An empty append completes once all earlier operations are durable.
         if self.log.append(GroupId(0), Vec::new(), done).is_ok() {
             // A failure is allowed: the log must still recover all that it acknowledged.
-            drop(waits.await.expect("completed"));
+            drop(receiver.await.expect("completed"));
         }
     }
 

@@ -3,7 +3,7 @@
 use quorate_types::rng::Rng;
 
 use super::frame::{
-    Framing, HEAD_BYTES, Head, Kind, SEGMENT_FRAME_BYTES, SegmentBody, framed_bytes,
+    FrameHeader, Framing, HEADER_BYTES, Kind, SEGMENT_FRAME_BYTES, SegmentBody, framed_bytes,
 };
 use super::segments::path_of;
 use super::*;
@@ -22,7 +22,6 @@ async fn written(count: u64) -> MemoryDisk {
     disk.crash()
 }
 
-/// Returns the offset of entry `index`.
 fn start_of(index: usize) -> usize {
     SEGMENT_FRAME_BYTES + (index - 1) * framed_bytes(BODY.len())
 }
@@ -54,7 +53,7 @@ fn tail_torn_at_any_byte_is_dropped() {
                 let disk = disk.fork();
                 disk.tamper(FIRST, |bytes| bytes[start + torn..start + frame].fill(filler));
                 let log = open(&disk).await;
-                let kept: &[u64] = if torn < HEAD_BYTES + 13 { &[1, 2] } else { &[1, 2, 3] };
+                let kept: &[u64] = if torn < HEADER_BYTES + 13 { &[1, 2] } else { &[1, 2, 3] };
                 assert_eq!(indices(&log, A), kept, "torn at {torn}");
                 log.truncate_after(A, Index(2), drop).expect("accepted");
                 append(&log, A, record(3, 2, "instead")).await;
@@ -112,20 +111,20 @@ fn bit_flip_in_durable_data_is_reported_with_offset() {
     sim(async {
         let disk = written(8).await;
         for at in 0..start_of(8) {
-            let rotten = disk.fork();
-            rotten.tamper(FIRST, |bytes| bytes[at] ^= 1 << (at % 8));
-            let before = dump(&rotten);
-            let refused = refusal(&rotten).await;
-            let OpenError::Damaged { file, offset, .. } = &refused else {
-                panic!("byte {at}: {refused}");
+            let corrupted = disk.fork();
+            corrupted.tamper(FIRST, |bytes| bytes[at] ^= 1 << (at % 8));
+            let before = dump(&corrupted);
+            let rejected = open_error(&corrupted).await;
+            let OpenError::Damaged { file, offset, .. } = &rejected else {
+                panic!("byte {at}: {rejected}");
             };
             let frame = (1..=7).map(start_of).filter(|start| *start <= at).max().unwrap_or(0);
             assert_eq!((file.as_str(), *offset), (FIRST, frame), "byte {at}");
             assert!(
-                refused.to_string().contains("quorate cluster member replace"),
+                rejected.to_string().contains("quorate cluster member replace"),
                 "the error gives a remedy"
             );
-            assert_eq!(dump(&rotten), before, "byte {at}: nothing is changed");
+            assert_eq!(dump(&corrupted), before, "byte {at}: nothing is changed");
         }
         for at in start_of(8)..start_of(9) {
             let torn = disk.fork();
@@ -144,9 +143,9 @@ fn close_marker_exposes_corruption_in_last_write() {
         append(&log, A, record(1, 1, BODY)).await;
         log.close().await.expect("closed");
         for at in 0..start_of(2) {
-            let rotten = disk.fork();
-            rotten.tamper(FIRST, |bytes| bytes[at] ^= 1);
-            assert!(matches!(refusal(&rotten).await, OpenError::Damaged { .. }), "byte {at}");
+            let corrupted = disk.fork();
+            corrupted.tamper(FIRST, |bytes| bytes[at] ^= 1);
+            assert!(matches!(open_error(&corrupted).await, OpenError::Damaged { .. }), "byte {at}");
         }
         assert_eq!(indices(&open(&disk).await, A), [1]);
     });
@@ -159,14 +158,14 @@ fn corruption_at_end_of_earlier_segment_is_rejected() {
         let log = open(&disk).await;
         // There is one write per segment, so only the next segment records where this one ends.
         let many = (1..=100).map(|index| record(index, 1, BODY)).collect();
-        told::<SimRuntime>(|done| log.append(A, many, done)).await.expect("durable");
+        complete::<SimRuntime>(|done| log.append(A, many, done)).await.expect("durable");
         let frames = (4096 - SEGMENT_FRAME_BYTES) / framed_bytes(BODY.len());
         let last = start_of(frames);
-        disk.tamper(FIRST, |bytes| bytes[last + HEAD_BYTES] ^= 4);
-        let refused = refusal(&disk.crash()).await;
+        disk.tamper(FIRST, |bytes| bytes[last + HEADER_BYTES] ^= 4);
+        let rejected = open_error(&disk.crash()).await;
         assert!(
-            matches!(&refused, OpenError::Damaged { file, offset, .. } if file == FIRST && *offset == last),
-            "{refused}"
+            matches!(&rejected, OpenError::Damaged { file, offset, .. } if file == FIRST && *offset == last),
+            "{rejected}"
         );
     });
 }
@@ -182,19 +181,19 @@ fn missing_or_truncated_segment_is_rejected() {
         let disk = disk.crash();
         let missing = disk.fork();
         missing.remove(&path_of(2)).await.expect("removed");
-        let refused = refusal(&missing).await;
+        let rejected = open_error(&missing).await;
         assert!(
-            matches!(&refused, OpenError::Missing { file } if *file == path_of(2)),
-            "{refused}"
+            matches!(&rejected, OpenError::Missing { file } if *file == path_of(2)),
+            "{rejected}"
         );
         let missing = disk.fork();
         missing.remove(FIRST).await.expect("removed");
-        let refused = refusal(&missing).await;
-        assert!(matches!(&refused, OpenError::Missing { file } if file == FIRST), "{refused}");
+        let rejected = open_error(&missing).await;
+        assert!(matches!(&rejected, OpenError::Missing { file } if file == FIRST), "{rejected}");
         let cut = disk.fork();
         cut.tamper(&path_of(2), |bytes| bytes.truncate(3_000));
-        let refused = refusal(&cut).await;
-        assert!(matches!(&refused, OpenError::Damaged { offset: 3_000, .. }), "{refused}");
+        let rejected = open_error(&cut).await;
+        assert!(matches!(&rejected, OpenError::Damaged { offset: 3_000, .. }), "{rejected}");
     });
 }
 
@@ -204,8 +203,8 @@ fn segments_of_other_directory_are_rejected() {
         let disk = written(3).await;
         let before = dump(&disk);
         let foreign = LogOptions { directory: DirectoryId([2; 16]), ..options(4096) };
-        let refused = SimLog::open(disk.clone(), foreign, &Faults::none()).await;
-        assert!(matches!(refused, Err(OpenError::Damaged { offset: 0, .. })));
+        let rejected = SimLog::open(disk.clone(), foreign, &Faults::none()).await;
+        assert!(matches!(rejected, Err(OpenError::Damaged { offset: 0, .. })));
         assert_eq!(dump(&disk), before);
     });
 }
@@ -219,11 +218,11 @@ fn newer_log_format_is_rejected() {
         newer.tamper(FIRST, |bytes| {
             let body = SegmentBody { format: 3, size: 4096, first: 1, previous_end: 0 };
             let mut out = bytes::BytesMut::new();
-            framing.put(&mut out, Head::of_segment(Kind::Segment, 1), 0, &body.encode());
+            framing.put(&mut out, FrameHeader::of_segment(Kind::Segment, 1), 0, &body.encode());
             bytes[..out.len()].copy_from_slice(&out);
         });
-        let refused = refusal(&newer).await;
-        assert!(matches!(refused, OpenError::Format { found: 3, known: 2, .. }), "{refused}");
+        let rejected = open_error(&newer).await;
+        assert!(matches!(rejected, OpenError::Format { found: 3, known: 2, .. }), "{rejected}");
     });
 }
 
@@ -241,7 +240,9 @@ fn truncation_and_later_appends_survive_crash() {
         let log = open(&disk).await;
         let tail = log.read(A, Index(3)..Index(9));
         assert_eq!(tail, [record(3, 1, "old"), record(4, 2, "new")]);
-        told::<SimRuntime>(|done| log.truncate_after(A, Index(0), done)).await.expect("durable");
+        complete::<SimRuntime>(|done| log.truncate_after(A, Index(0), done))
+            .await
+            .expect("durable");
         let log = open(&disk.crash()).await;
         assert_eq!((log.last(A), indices(&log, A).len()), (None, 0));
     });
@@ -254,7 +255,8 @@ fn recovery_makes_cached_writes_durable() {
         let log = open(&disk).await;
         append(&log, A, record(1, 1, "durable")).await;
         disk.fail_syncs_after(0);
-        let failed = told::<SimRuntime>(|done| log.append(A, vec![record(2, 1, "written")], done));
+        let failed =
+            complete::<SimRuntime>(|done| log.append(A, vec![record(2, 1, "written")], done));
         assert!(failed.await.is_err());
         // The process is killed: the page cache still has the record and a start finds it.
         let disk = disk.kill();
@@ -272,7 +274,7 @@ fn log_opens_after_crash_in_first_write() {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
         disk.fail_syncs_after(0);
-        let first = told::<SimRuntime>(|done| log.append(A, vec![record(1, 1, BODY)], done));
+        let first = complete::<SimRuntime>(|done| log.append(A, vec![record(1, 1, BODY)], done));
         assert!(first.await.is_err());
         for kept in 0..2 {
             let disk = disk.fork();
@@ -290,21 +292,21 @@ fn durable_position_never_decreases() {
     sim(async {
         let mut disk = MemoryDisk::new();
         let mut before = 0;
-        for life in 1..=8 {
+        for boot in 1..=8 {
             let log = open(&disk).await;
-            assert!(log.counts().position >= before, "position decreased in boot {life}");
+            assert!(log.counts().position >= before, "position decreased in boot {boot}");
             before = log.counts().position;
             for _ in 0..100 {
                 vote(&log, A, "some words that fill a segment of 4 KiB in a while").await;
                 assert!(log.counts().position > before);
                 before = log.counts().position;
             }
-            disk = if life % 2 == 0 { disk.crash() } else { disk.kill() };
+            disk = if boot % 2 == 0 { disk.crash() } else { disk.kill() };
         }
         // A failed write must not advance the position, even if it started a new segment.
         let log = open(&disk).await;
         disk.fail_syncs_after(0);
-        while told::<SimRuntime>(|done| log.save_vote(A, Bytes::from_static(&[7; 900]), done))
+        while complete::<SimRuntime>(|done| log.save_vote(A, Bytes::from_static(&[7; 900]), done))
             .await
             .is_ok()
         {}

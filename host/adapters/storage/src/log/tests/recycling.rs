@@ -1,11 +1,10 @@
 //! Tests of segment recycling: live data survives, dead data stays dead, and the number of segments
 //! follows the amount of live data.
 
-use super::frame::{Framing, NoFrame};
+use super::frame::{FrameError, Framing};
 use super::segments::{number_of, path_of};
 use super::*;
 
-/// The numbers of the segment files.
 fn numbers(disk: &MemoryDisk) -> Vec<u64> {
     let name = |path: &String| number_of(path.strip_prefix("log/")?);
     disk.paths().iter().filter_map(name).collect()
@@ -82,7 +81,7 @@ fn stale_frames_in_recycled_segment_are_ignored() {
         let framing = Framing::new(DirectoryId([0x1d; 16]), newest);
         let ours = (0..bytes.len()).step_by(8).filter(|at| framing.read(&bytes, *at).is_ok());
         assert!(ours.count() > 0);
-        assert_eq!(framing.read(&bytes, bytes.len() - 8).err(), Some(NoFrame::Unreadable));
+        assert_eq!(framing.read(&bytes, bytes.len() - 8).err(), Some(FrameError::Unreadable));
         let opened = open_with::<SimRuntime>(&disk.crash(), 4096, &Faults::none()).await;
         let (log, recovered) = opened.expect("opens");
         assert_eq!((seen(&log, A), recovered.torn_bytes), (before, 0));
@@ -134,7 +133,7 @@ fn truncation_survives_release_of_its_segment() {
             .expect("accepted");
         // This frees all segments at once. The file with the truncated entries is kept for
         // recycling, and the file with the truncation is deleted as surplus.
-        told::<SimRuntime>(|done| log.purge_upto(B, Index(13), Term(1), done))
+        complete::<SimRuntime>(|done| log.purge_upto(B, Index(13), Term(1), done))
             .await
             .expect("durable");
         assert!(disk.paths().contains(&path_of(1)), "{:?}", disk.paths());
@@ -175,9 +174,9 @@ fn segment_size_too_small_for_live_data_is_rejected() {
     sim(async {
         let disk = MemoryDisk::new();
         append(&open(&disk).await, A, record(1, 1, &"x".repeat(3_000))).await;
-        let refused = open_with::<SimRuntime>(&disk.crash(), 1024, &Faults::none()).await;
-        let Err(OpenError::SegmentBytes { got: 1024, least }) = refused else {
-            panic!("unexpected result: {refused:?}");
+        let rejected = open_with::<SimRuntime>(&disk.crash(), 1024, &Faults::none()).await;
+        let Err(OpenError::SegmentBytes { got: 1024, least }) = rejected else {
+            panic!("unexpected result: {rejected:?}");
         };
         let least = u32::try_from(least).expect("fits");
         assert!(body_bytes_max(least) >= 3_000 && body_bytes_max(least - 8) < 3_000);

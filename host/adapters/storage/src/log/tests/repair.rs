@@ -7,7 +7,7 @@ use super::*;
 const BODY: &str = "an entry of some length that fills segments of four kilobytes in a while";
 
 /// Builds a log of several segments and flips a bit in the third.
-async fn damaged() -> (MemoryDisk, OpenError) {
+async fn corrupt_log() -> (MemoryDisk, OpenError) {
     let disk = MemoryDisk::new();
     let log = open(&disk).await;
     vote(&log, B, "b's vote").await;
@@ -17,17 +17,17 @@ async fn damaged() -> (MemoryDisk, OpenError) {
     vote(&log, A, "a's vote").await;
     let disk = disk.crash();
     disk.tamper(&path_of(3), |bytes| bytes[1_000] ^= 1);
-    let error = refusal(&disk).await;
+    let error = open_error(&disk).await;
     assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
     (disk, error)
 }
 
-async fn look(disk: &MemoryDisk, error: OpenError) -> Salvage {
+async fn salvage_of(disk: &MemoryDisk, error: OpenError) -> Salvage {
     Salvage::of(disk, &options(4096), error).await.expect("readable").expect("repairable")
 }
 
 /// Another voter's data.
-fn anew() -> BTreeMap<GroupId, Anew> {
+fn contents() -> BTreeMap<GroupId, Anew> {
     let vote = Some(Bytes::from_static(b"a higher term"));
     let a = Anew {
         vote: vote.clone(),
@@ -39,13 +39,13 @@ fn anew() -> BTreeMap<GroupId, Anew> {
 }
 
 async fn rewrite(salvage: &Salvage, disk: &MemoryDisk) -> Result<(), super::salvage::RewriteError> {
-    salvage.rewrite(PhantomData::<SimRuntime>, disk, &options(4096), anew()).await
+    salvage.rewrite(PhantomData::<SimRuntime>, disk, &options(4096), contents()).await
 }
 
-fn assert_anew(log: &SimLog) {
+fn assert_rewritten(log: &SimLog) {
     let vote = Some(Bytes::from_static(b"a higher term"));
     let purged = Some((Index(40), Term(1)));
-    let entries = anew().remove(&A).expect("exists").records;
+    let entries = contents().remove(&A).expect("exists").records;
     assert_eq!(seen(log, A), Seen { entries, purged, vote: vote.clone() });
     assert_eq!(seen(log, B), Seen { entries: Vec::new(), purged: None, vote });
     assert_eq!(log.committed(A), Some(Bytes::from_static(b"mark")));
@@ -54,9 +54,9 @@ fn assert_anew(log: &SimLog) {
 #[test]
 fn salvage_reports_readable_frames() {
     sim(async {
-        let (disk, error) = damaged().await;
+        let (disk, error) = corrupt_log().await;
         let before = dump(&disk);
-        let salvage = look(&disk, error).await;
+        let salvage = salvage_of(&disk, error).await;
         let a = Remains {
             votes: vec![Bytes::from_static(b"a's vote")],
             term: Term(3),
@@ -72,20 +72,20 @@ fn salvage_reports_readable_frames() {
 #[test]
 fn rewritten_log_opens_and_frees_corrupt_segments() {
     sim(async {
-        let (disk, error) = damaged().await;
+        let (disk, error) = corrupt_log().await;
         let position = {
             let segment = disk.paths().len();
             u64::try_from(segment).expect("fits") << 32
         };
-        rewrite(&look(&disk, error).await, &disk).await.expect("written");
+        rewrite(&salvage_of(&disk, error).await, &disk).await.expect("written");
         let disk = disk.crash();
         let log = open(&disk).await;
-        assert_anew(&log);
+        assert_rewritten(&log);
         assert!(log.counts().position > position, "the position never decreases");
         for index in 211..=600 {
             append(&log, A, record(index, 4, BODY)).await;
         }
-        told::<SimRuntime>(|done| log.purge_upto(A, Index(590), Term(4), done))
+        complete::<SimRuntime>(|done| log.purge_upto(A, Index(590), Term(4), done))
             .await
             .expect("done");
         for _ in 0..200 {
@@ -99,31 +99,31 @@ fn rewritten_log_opens_and_frees_corrupt_segments() {
 #[test]
 fn rewrite_is_atomic_under_crash_at_any_sync() {
     sim(async {
-        let (mut refused, mut opened) = (0, 0);
+        let (mut rejected, mut opened) = (0, 0);
         for syncs in 0..40 {
             for kept in [0, 500_000, 1_000_000] {
-                let (disk, error) = damaged().await;
-                let salvage = look(&disk, error).await;
+                let (disk, error) = corrupt_log().await;
+                let salvage = salvage_of(&disk, error).await;
                 disk.fail_syncs_after(syncs);
                 let rewritten = rewrite(&salvage, &disk).await;
                 let mut rng = quorate_types::rng::Rng::new(syncs);
                 let disk = disk.crash_keeping(|| rng.chance(kept));
                 match open_with::<SimRuntime>(&disk, 4096, &Faults::none()).await {
                     Ok((log, _)) => {
-                        assert_anew(&log);
+                        assert_rewritten(&log);
                         opened += 1;
                     }
                     Err(error) => {
                         assert!(rewritten.is_err(), "{error}");
-                        let again = look(&disk, error).await;
+                        let again = salvage_of(&disk, error).await;
                         rewrite(&again, &disk).await.expect("the retry succeeds");
-                        assert_anew(&open(&disk.crash()).await);
-                        refused += 1;
+                        assert_rewritten(&open(&disk.crash()).await);
+                        rejected += 1;
                     }
                 }
             }
         }
-        assert!(refused > 10 && opened > 10, "{refused} refused, {opened} opened");
+        assert!(rejected > 10 && opened > 10, "{rejected} refused, {opened} opened");
     });
 }
 
@@ -131,11 +131,11 @@ fn rewrite_is_atomic_under_crash_at_any_sync() {
 #[test]
 fn partly_moved_rewrite_does_not_open() {
     sim(async {
-        let (disk, error) = damaged().await;
+        let (disk, error) = corrupt_log().await;
         let newest =
             disk.paths().into_iter().rfind(|path| path.ends_with(".wal")).expect("several");
         let done = disk.fork();
-        rewrite(&look(&done, error).await, &done).await.expect("written");
+        rewrite(&salvage_of(&done, error).await, &done).await.expect("written");
         let added: Vec<String> = done
             .paths()
             .into_iter()
@@ -147,13 +147,13 @@ fn partly_moved_rewrite_does_not_open() {
             for path in &added[..missing] {
                 half.remove(path).await.expect("exists");
             }
-            let error = refusal(&half).await;
+            let error = open_error(&half).await;
             assert!(
                 matches!(&error, OpenError::Missing { file } if added[..missing].contains(file)),
                 "{error}"
             );
-            rewrite(&look(&half, error).await, &half).await.expect("the retry succeeds");
-            assert_anew(&open(&half.crash()).await);
+            rewrite(&salvage_of(&half, error).await, &half).await.expect("the retry succeeds");
+            assert_rewritten(&open(&half.crash()).await);
         }
         assert!(added[0] > newest, "new segments have higher numbers");
     });
@@ -162,10 +162,10 @@ fn partly_moved_rewrite_does_not_open() {
 #[test]
 fn salvage_rejects_invalid_contents_and_other_errors() {
     sim(async {
-        let (disk, error) = damaged().await;
-        let salvage = look(&disk, error).await;
+        let (disk, error) = corrupt_log().await;
+        let salvage = salvage_of(&disk, error).await;
         let gap = Anew { records: vec![record(5, 1, "x"), record(7, 1, "y")], ..Anew::default() };
-        let behind = Anew {
+        let overlapping = Anew {
             purged: Some((Index(9), Term(1))),
             records: vec![record(9, 1, "x")],
             ..Anew::default()
@@ -173,19 +173,23 @@ fn salvage_rejects_invalid_contents_and_other_errors() {
         let zeroth = Anew { records: vec![record(0, 1, "x")], ..Anew::default() };
         let large = Anew { records: vec![record(1, 1, &"x".repeat(5_000))], ..Anew::default() };
         // A log without a purge mark may start at any positive index.
-        let wrong =
-            [(gap, "entry 7"), (behind, "entry 9"), (zeroth, "entry 0"), (large, "holds at most")];
+        let wrong = [
+            (gap, "entry 7"),
+            (overlapping, "entry 9"),
+            (zeroth, "entry 0"),
+            (large, "holds at most"),
+        ];
         for (wrong, why) in wrong {
             let groups = BTreeMap::from([(A, wrong)]);
             let runtime = PhantomData::<SimRuntime>;
-            let refused = salvage.rewrite(runtime, &disk, &options(4096), groups).await;
-            let Err(super::salvage::RewriteError::Refused { group: A, source }) = refused else {
-                panic!("{why}: {refused:?}")
+            let rejected = salvage.rewrite(runtime, &disk, &options(4096), groups).await;
+            let Err(super::salvage::RewriteError::Refused { group: A, source }) = rejected else {
+                panic!("{why}: {rejected:?}")
             };
             assert!(source.to_string().contains(why), "{source}");
         }
         let newer = OpenError::Format { file: "f".to_owned(), found: 9, known: 2 };
-        let told = Salvage::of(&disk, &options(4096), newer).await.expect("readable");
-        assert!(matches!(told, Err(OpenError::Format { .. })));
+        let result = Salvage::of(&disk, &options(4096), newer).await.expect("readable");
+        assert!(matches!(result, Err(OpenError::Format { .. })));
     });
 }

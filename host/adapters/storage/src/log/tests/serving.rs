@@ -18,7 +18,7 @@ async fn round_trip<RT: AsyncRuntime>() {
     log.truncate_after(A, Index(3), drop).expect("accepted");
     log.append(A, vec![record(4, 2, "instead")], drop).expect("accepted");
     log.save_committed(A, Bytes::from_static(b"3")).expect("accepted");
-    told::<RT>(|done| log.purge_upto(A, Index(1), Term(1), done)).await.expect("durable");
+    complete::<RT>(|done| log.purge_upto(A, Index(1), Term(1), done)).await.expect("durable");
     let before = (seen(&log, A), seen(&log, B));
     assert_eq!(before.0.purged, Some((Index(1), Term(1))));
     assert_eq!(
@@ -126,14 +126,14 @@ fn out_of_order_operations_are_rejected() {
             vec![record(11, 2, "gap")],
             vec![record(10, 2, "sound"), record(12, 2, "gap within")],
         ] {
-            let refused = log.append(A, wrong, drop);
-            assert!(matches!(refused, Err(SubmitError::OutOfOrder { last: Index(9), .. })));
+            let rejected = log.append(A, wrong, drop);
+            assert!(matches!(rejected, Err(SubmitError::OutOfOrder { last: Index(9), .. })));
         }
         assert!(log.append(B, vec![record(0, 1, "no such index")], drop).is_err());
         assert_eq!(seen(&log, A), before);
         log.purge_upto(A, Index(7), Term(1), drop).expect("accepted");
-        let refused = log.truncate_after(A, Index(6), drop);
-        assert!(matches!(refused, Err(SubmitError::OutOfOrder { .. })), "the index was purged");
+        let rejected = log.truncate_after(A, Index(6), drop);
+        assert!(matches!(rejected, Err(SubmitError::OutOfOrder { .. })), "the index was purged");
         assert_eq!(indices(&log, A), [8, 9]);
     });
 }
@@ -144,9 +144,9 @@ fn body_size_is_limited_by_segment_size() {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
         let limit = body_bytes_max(4096);
-        let refused = log.append(A, vec![record(1, 1, &"x".repeat(limit + 1))], drop);
+        let rejected = log.append(A, vec![record(1, 1, &"x".repeat(limit + 1))], drop);
         assert!(
-            matches!(refused, Err(SubmitError::TooLarge { limit: named, .. }) if named == limit)
+            matches!(rejected, Err(SubmitError::TooLarge { limit: named, .. }) if named == limit)
         );
         for index in 1..=4 {
             append(&log, A, record(index, 1, &"x".repeat(limit))).await;
@@ -170,8 +170,8 @@ fn full_queue_returns_busy_until_drained() {
         for index in 1..=16 {
             log.append(A, big(index), drop).expect("64 MiB fit");
         }
-        let refused = log.append(A, big(17), drop);
-        assert!(matches!(refused, Err(SubmitError::Busy { queued: 16, .. })), "{refused:?}");
+        let rejected = log.append(A, big(17), drop);
+        assert!(matches!(rejected, Err(SubmitError::Busy { queued: 16, .. })), "{rejected:?}");
         assert_eq!(log.last(A), Some((Index(16), Term(1))), "a rejected append is invisible");
         log.save_vote(A, Bytes::from_static(b"v"), drop).expect("votes bypass the append limit");
         log.room(&big(17)).await;
@@ -186,11 +186,11 @@ fn failed_sync_is_fatal() {
         let log = open(&disk).await;
         append(&log, A, record(1, 1, "durable")).await;
         disk.fail_syncs_after(0);
-        let first = told::<SimRuntime>(|done| log.append(A, vec![record(2, 1, "lost")], done));
+        let first = complete::<SimRuntime>(|done| log.append(A, vec![record(2, 1, "lost")], done));
         let failed = first.await.expect_err("the sync fails");
         let LogError::Disk(error) = &*failed;
         assert_eq!(
-            (error.act, error.file.as_str()),
+            (error.operation, error.file.as_str()),
             ("write and sync", "log/00000000000000000001.wal")
         );
         // The disk would now accept a sync, but the log must stay failed.
@@ -290,14 +290,14 @@ fn accepted_operations_are_written_after_last_handle_drops() {
     sim(async {
         let disk = MemoryDisk::new();
         let log = open(&disk).await;
-        let waits = {
-            let (tell, waits) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
-            let done = move |result| drop(openraft_rt::OneshotSender::send(tell, result));
+        let receiver = {
+            let (sender, receiver) = <<SimRuntime as AsyncRuntime>::Oneshot as Oneshot>::channel();
+            let done = move |result| drop(openraft_rt::OneshotSender::send(sender, result));
             log.append(A, vec![record(1, 1, "x")], done).expect("accepted");
-            waits
+            receiver
         };
         drop(log);
-        let result: Result<(), Arc<LogError>> = waits.await.expect("completed");
+        let result: Result<(), Arc<LogError>> = receiver.await.expect("completed");
         result.expect("durable");
         assert_eq!(indices(&open(&disk.crash()).await, A), [1]);
     });

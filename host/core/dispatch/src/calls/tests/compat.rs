@@ -2,7 +2,7 @@
 
 use quorate_types::{Digest, Wanted};
 
-use crate::policy_state::Memory;
+use crate::policy_state::PolicyStates;
 
 /// The SHA-256 of the content, then the content.
 const FILE: &[u8] = include_bytes!("../../../../../../tests/fixtures/v1/policy-state");
@@ -11,13 +11,13 @@ const FILE: &[u8] = include_bytes!("../../../../../../tests/fixtures/v1/policy-s
 fn released_policy_state_is_restored() {
     let (digest, content) = FILE.split_at(32);
     assert_eq!(digest, Digest::of(content).0);
-    let memory = Memory::read(content).expect("policy state");
-    assert_eq!(memory.write(), content);
+    let states = PolicyStates::decode(content).expect("policy state");
+    assert_eq!(states.encode(), content);
 
     let capabilities = vec!["echo".to_owned()].into();
     let pool = Wanted { namespace: "default".into(), capabilities, elsewhere: Vec::new() };
-    let saved = memory.of(&pool).expect("the pool that served the calls");
-    assert_eq!(saved.seats.len(), 3, "one agent per node");
+    let saved = states.get(&pool).expect("the pool that served the calls");
+    assert_eq!(saved.assignments.len(), 3, "one agent per node");
     assert!(saved.state.applied >= 900, "{} observations", saved.state.applied);
     let restored = quorate_policy::open("q-learning", &[], 1, Some(&saved.state));
     assert!(matches!(restored, Some(Ok(_))), "the policy accepts its state");

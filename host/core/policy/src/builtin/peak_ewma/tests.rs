@@ -15,7 +15,7 @@ fn end(policy: &mut PeakEwma, slot: Slot, latency_us: u64, outcome: Outcome) {
 }
 
 fn of(policy: &PeakEwma, slot: Slot) -> Estimate {
-    policy.seats.rows().iter().find(|(at, _)| *at == slot).unwrap().1
+    policy.table.rows().iter().find(|(at, _)| *at == slot).unwrap().1
 }
 
 #[test]
@@ -96,13 +96,13 @@ fn samples_are_distinct_and_cover_all_slots() {
     let mut policy = pool(r#"{"choices": 3}"#, 11, 7);
     let mut reached = [0_u32; 7];
     for _ in 0..7_000 {
-        let mut drawn = policy.draw();
-        for place in &drawn {
-            reached[*place] += 1;
+        let mut sampled = policy.sample();
+        for index in &sampled {
+            reached[*index] += 1;
         }
-        drawn.sort_unstable();
-        drawn.dedup();
-        assert_eq!(drawn.len(), 3);
+        sampled.sort_unstable();
+        sampled.dedup();
+        assert_eq!(sampled.len(), 3);
     }
     assert!(reached.iter().all(|count| (2_800..3_200).contains(count)), "{reached:?}");
 }
@@ -110,9 +110,9 @@ fn samples_are_distinct_and_cover_all_slots() {
 #[test]
 fn restored_policy_makes_same_picks() {
     let mut first = pool("", 5, 40);
-    for turn in 0..500_u64 {
-        let slot = first.pick(turn, 1).unwrap().unwrap();
-        let outcome = if turn % 7 == 0 { Outcome::Error } else { Outcome::Ok };
+    for key in 0..500_u64 {
+        let slot = first.pick(key, 1).unwrap().unwrap();
+        let outcome = if key % 7 == 0 { Outcome::Error } else { Outcome::Ok };
         end(&mut first, slot, 1_000 + 300 * u64::from(slot), outcome);
     }
     let saved = first.save().unwrap();
@@ -135,7 +135,7 @@ fn corrupt_state_is_rejected() {
         edit(&mut snapshot.body);
         PeakEwma::open(&Config::default(), 0, Some(&snapshot)).err()
     };
-    for refusal in [
+    for error in [
         broken(|body| body.truncate(10)),
         broken(|body| body.push(0)),
         broken(|body| body[16] = 9),
@@ -143,6 +143,6 @@ fn corrupt_state_is_rejected() {
         broken(|body| body[28..32].fill(0xff)),
         broken(|body| body[32] = 1),
     ] {
-        assert!(matches!(refusal, Some(Fault::Invalid(_))), "{refusal:?}");
+        assert!(matches!(error, Some(Fault::Invalid(_))), "{error:?}");
     }
 }
