@@ -1,4 +1,5 @@
-//! The command line: noun, then verb. Each `--help` ends with examples.
+//! Command-line definitions. Doc comments on commands and fields become the `--help` text, and the
+//! help of every leaf command ends with examples.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -6,20 +7,20 @@ use std::sync::LazyLock;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use quorate_types::{AgentId, TaskId, TaskState};
 
-use crate::cluster_args::{ClusterVerb, MemberVerb};
-use crate::key_args::{ElectArgs, KvVerb, LockArgs};
+use crate::cluster_args::{ClusterCommand, MemberCommand};
+use crate::key_args::{ElectArgs, KvCommand, LockArgs};
 use crate::output::Format;
-use crate::plugin::PluginVerb;
-use crate::policy_args::PolicyVerb;
-use crate::run_args::{DemoArgs, DevArgs, NodeVerb};
-use crate::sim_args::SimVerb;
-use crate::verbs::council::{BftVerb, DecideArgs};
-use crate::verbs::storage::StorageVerb;
+use crate::plugin::PluginCommand;
+use crate::policy_args::PolicyCommand;
+use crate::run_args::{DemoArgs, DevArgs, NodeCommand};
+use crate::sim_args::SimCommand;
+use crate::verbs::council::{BftCommand, DecideArgs};
+use crate::verbs::storage::StorageCommand;
 
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} (commit {})", env!("CARGO_PKG_VERSION"), quorate_sim::COMMIT));
 
-/// Agents, tasks and calls on a cluster that survives its nodes.
+/// A fault-tolerant coordination runtime for agents, tasks, calls and keys.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate",
@@ -28,11 +29,11 @@ static VERSION: LazyLock<String> =
     arg_required_else_help = true,
     after_help = "\
 Examples:
-  quorate demo                                  a real job on a real cluster, checked at its end
-  quorate dev                                   a local cluster that stays up
-  quorate task submit --capability echo --input hello
-  quorate plugin new crier --world agent        an agent of your own; `quorate dev --plugin crier` runs it
-  quorate call shout --input hello              what that one can do
+  quorate demo                              Run a sample job through failures and verify it
+  quorate dev                               Start a local cluster
+  quorate task submit -c echo -i hello      Submit a task
+  quorate plugin new crier --world agent    Create an agent; `quorate dev --plugin crier` runs it
+  quorate call shout --input hello          Call that agent
 
 Exit codes: 0 ok, 1 failed, 2 usage, 3 not found, 4 conflict, 5 denied, 6 no quorum or timeout,
 7 check failed."
@@ -44,22 +45,22 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// What every command understands.
+/// Flags that every command accepts.
 #[derive(Debug, Args)]
 pub(crate) struct Global {
-    /// A node's HTTP door; several, so that another is asked when one does not answer.
+    /// Node API URLs, comma-separated. The CLI fails over between them.
     #[arg(long, global = true, env = "QUORATE_URL", value_delimiter = ',', value_name = "URL")]
     pub(crate) url: Vec<String>,
-    /// The cluster's token.
+    /// API token of the cluster.
     #[arg(long, global = true, env = "QUORATE_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
-    /// Whose tasks and agents.
+    /// Namespace of tasks, agents, keys and locks.
     #[arg(short, long, global = true, env = "QUORATE_NAMESPACE", default_value = "default")]
     pub(crate) namespace: String,
-    /// How answers are shown.
+    /// Output format.
     #[arg(short, long, global = true, env = "QUORATE_OUTPUT", value_enum, default_value = "table")]
     pub(crate) output: Format,
-    /// Seconds within which an answer is wanted.
+    /// Request timeout, in seconds.
     #[arg(
         long, global = true, env = "QUORATE_TIMEOUT", default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(1..=300), value_name = "SECONDS"
@@ -67,64 +68,64 @@ pub(crate) struct Global {
     pub(crate) timeout: u64,
 }
 
-/// The nouns.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Durable work: submit it, see it, wait for it.
+    /// Submit, inspect and cancel durable tasks.
     #[command(subcommand)]
-    Task(TaskVerb),
+    Task(TaskCommand),
     /// Call an agent and print its reply.
     Call(CallArgs),
-    /// Keys: read them, put them, watch them.
+    /// Read, write and watch keys, and manage leases.
     #[command(subcommand)]
-    Kv(KvVerb),
+    Kv(KvCommand),
     /// Run a command while holding a lock.
     Lock(LockArgs),
-    /// Lead while you live; see who leads.
+    /// Campaign in a leader election, or observe one.
     Elect(ElectArgs),
-    /// Who works.
+    /// List, upgrade, roll back and remove agents.
     #[command(subcommand)]
-    Agent(AgentVerb),
-    /// What chooses who works.
+    Agent(AgentCommand),
+    /// Apply, compare and roll back load-balancing policies.
     #[command(subcommand)]
-    Policy(PolicyVerb),
-    /// A policy or an agent of your own: begin, build, test and check it.
+    Policy(PolicyCommand),
+    /// Create, build, test, sign and publish plugins.
     #[command(subcommand)]
-    Plugin(PluginVerb),
-    /// Groups, leaders and the digests of their state.
+    Plugin(PluginCommand),
+    /// Check, reconfigure, back up and restore the cluster.
     #[command(subcommand)]
-    Cluster(ClusterVerb),
-    /// Nodes, as the answering one sees them.
+    Cluster(ClusterCommand),
+    /// List, add, remove and replace cluster members.
     #[command(subcommand)]
-    Member(MemberVerb),
-    /// What happens, in the order of the log, until interrupted.
+    Member(MemberCommand),
+    /// Stream cluster events in log order until interrupted.
     Events(EventsArgs),
-    /// What was changed in the cluster, or denied.
+    /// Read the audit log of changes and denied requests.
     #[command(subcommand)]
-    Audit(AuditVerb),
-    /// Have the council decide something, whatever some of its members say.
+    Audit(AuditCommand),
+    /// Propose a value to the council for a Byzantine fault tolerant decision.
     Decide(DecideArgs),
-    /// The council: who votes, what was decided, and proofs of it.
+    /// Manage the council, and list or verify its decisions.
     #[command(subcommand)]
-    Bft(BftVerb),
-    /// One node.
+    Bft(BftCommand),
+    /// Run a node, or create its key.
     #[command(subcommand)]
-    Node(NodeVerb),
-    /// A local cluster that stays up until interrupted.
+    Node(NodeCommand),
+    /// Run a local cluster until interrupted.
     Dev(DevArgs),
-    /// Run a real job on a real cluster, kill its leader, swap its policy, check every result.
+    /// Run a sample job on a local cluster, kill the leader, swap the policy and verify the
+    /// results.
     Demo(DemoArgs),
-    /// The same code under simulated time, disk and network.
+    /// Run deterministic simulations of a cluster or a policy.
     #[command(subcommand)]
-    Sim(SimVerb),
-    /// A data directory whose node is stopped: what lies in it, and whether it is sound.
+    Sim(SimCommand),
+    /// Inspect or verify a stopped node's data directory.
     #[command(subcommand)]
-    Storage(StorageVerb),
+    Storage(StorageCommand),
 }
 
 impl Command {
-    /// The commands that show what there is of its kind.
-    pub(crate) const fn look(&self) -> &'static str {
+    /// The commands to suggest after a not-found or conflict error.
+    pub(crate) const fn list_hint(&self) -> &'static str {
         match self {
             Self::Task(_) => "`quorate task ls`",
             Self::Kv(_) => "`quorate kv ls PREFIX/`, `quorate kv lease ls`",
@@ -147,10 +148,9 @@ impl Command {
     }
 }
 
-/// What can be done with tasks.
 #[derive(Debug, Subcommand)]
-pub(crate) enum TaskVerb {
-    /// Submit a task; returns when a quorum has it on disk.
+pub(crate) enum TaskCommand {
+    /// Submit a task. Returns once a quorum has stored it on disk.
     #[command(after_help = "\
 Examples:
   quorate task submit --capability echo --input hello
@@ -158,66 +158,63 @@ Examples:
   quorate task submit --spec task.json
   producer | quorate task submit --capability echo --file -")]
     Submit(SubmitArgs),
-    /// List tasks, in order of their ids.
-    #[command(
-        visible_alias = "list",
-        after_help = "\
+    /// List tasks, ordered by id.
+    #[command(visible_alias = "list")]
+    #[command(after_help = "\
 Examples:
   quorate task ls --state queued
-  quorate task ls --queue default --limit 500 -o jsonl"
-    )]
+  quorate task ls --queue default --limit 500 -o jsonl")]
     Ls(TaskLsArgs),
-    /// Show one task, its result included.
+    /// Show a task and its result.
     #[command(after_help = "Example:\n  quorate task get t0000000000000001 -o json")]
     Get {
-        /// The task.
+        /// Task id.
         id: TaskId,
-        /// Accept what the answering node has applied, without asking the leader.
+        /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
     },
-    /// Show how far a task is, as its agent says.
+    /// Show the progress that a task's agent has reported.
     #[command(after_help = "Example:\n  quorate task progress t0000000000000001")]
     Progress {
-        /// The task.
+        /// Task id.
         id: TaskId,
     },
-    /// Explain each routing decision: who could, what the policy knew, who was chosen.
+    /// Explain a task's routing: the policy, the candidates and the agent chosen for each attempt.
     #[command(after_help = "Example:\n  quorate task why t0000000000000001")]
     Why {
-        /// The task.
+        /// Task id.
         id: TaskId,
-        /// Accept what the answering node has applied, without asking the leader.
+        /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
     },
-    /// Follow a task until it ends; exits 1 if it did not complete.
+    /// Follow a task until it ends. Exits 1 unless it completes.
     #[command(after_help = "Example:\n  quorate task watch t0000000000000001")]
     Watch {
-        /// The task.
+        /// Task id.
         id: TaskId,
     },
-    /// Cancel a task; what its agent still delivers is refused.
+    /// Cancel a task. A result that arrives later is rejected.
     #[command(after_help = "Example:\n  quorate task cancel t0000000000000001")]
     Cancel {
-        /// The task.
+        /// Task id.
         id: TaskId,
     },
 }
 
-/// A task as described on the command line.
 #[derive(Debug, Args)]
 pub(crate) struct SubmitArgs {
-    /// A capability that its agent must have; several are all needed.
+    /// Capability that the agent must have. Repeat to require several.
     #[arg(short, long = "capability", required_unless_present = "spec")]
     pub(crate) capabilities: Vec<String>,
-    /// The input, as text.
+    /// Task input, as text.
     #[arg(short, long, group = "content")]
     pub(crate) input: Option<String>,
-    /// The input, from a file, `-` for standard input; stored as a blob above 64 KiB.
+    /// Read the input from a file (`-` for stdin). Input over 64 KiB is stored as a blob.
     #[arg(short, long, group = "content", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
-    /// The whole task as JSON from a file, `-` for standard input, as the HTTP door takes it.
+    /// Read the whole task from a JSON file (`-` for stdin), in the format of POST /v1/tasks.
     #[arg(
         long, value_name = "FILE",
         conflicts_with_all = [
@@ -225,93 +222,90 @@ pub(crate) struct SubmitArgs {
         ]
     )]
     pub(crate) spec: Option<PathBuf>,
-    /// The queue it waits in.
+    /// Queue name.
     #[arg(short, long, default_value = "default")]
     pub(crate) queue: String,
-    /// 0-9; higher goes first.
+    /// Priority from 0 to 9. Higher runs first.
     #[arg(short, long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(0..=9))]
     pub(crate) priority: u8,
-    /// Idempotency key: the same key with the same task is the same task.
+    /// Idempotency key. Resubmitting the same task with the same key returns the existing task.
     #[arg(short, long)]
     pub(crate) key: Option<String>,
-    /// A label, NAME=VALUE.
-    #[arg(short, long = "label", value_parser = label, value_name = "NAME=VALUE")]
+    /// Label to attach. Repeatable.
+    #[arg(short, long = "label", value_parser = parse_label, value_name = "NAME=VALUE")]
     pub(crate) labels: Vec<(String, String)>,
     /// Media type of the input.
     #[arg(long, default_value = "application/octet-stream")]
     pub(crate) content_type: String,
-    /// Whoever works on it finds the same, byte for byte.
+    /// Declare that every honest agent returns a byte-identical result.
     #[arg(long)]
     pub(crate) deterministic: bool,
-    /// So many nodes that work on it may lie: one more than that must find the same result.
+    /// Tolerate N Byzantine nodes by requiring N+1 matching results.
     #[arg(
-        long, value_name = "N", default_value_t = 0, requires = "deterministic",
+        long, alias = "liars", value_name = "N", default_value_t = 0, requires = "deterministic",
         value_parser = clap::value_parser!(u8).range(0..=5)
     )]
-    pub(crate) liars: u8,
-    /// Follow it until it ends; exits 1 if it did not complete.
+    pub(crate) byzantine: u8,
+    /// Follow the task until it ends. Exits 1 unless it completes.
     #[arg(short, long)]
     pub(crate) wait: bool,
 }
 
-fn label(text: &str) -> Result<(String, String), String> {
+fn parse_label(text: &str) -> Result<(String, String), String> {
     text.split_once('=')
         .filter(|(name, _)| !name.is_empty())
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .ok_or_else(|| "write a label as NAME=VALUE".to_owned())
+        .ok_or_else(|| "expected NAME=VALUE".to_owned())
 }
 
-/// Which tasks to list.
 #[derive(Debug, Args)]
 pub(crate) struct TaskLsArgs {
-    /// In this state.
+    /// List only tasks in this state.
     #[arg(short, long, value_enum)]
-    pub(crate) state: Option<State>,
-    /// In this queue.
+    pub(crate) state: Option<TaskStateArg>,
+    /// List only tasks in this queue.
     #[arg(short, long)]
     pub(crate) queue: Option<String>,
-    /// At most this many.
+    /// Maximum number of tasks to list.
     #[arg(short, long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) limit: u32,
-    /// Go on after a page; the page before ends with its cursor.
+    /// Continue from the cursor printed after the previous page.
     #[arg(long)]
     pub(crate) cursor: Option<String>,
-    /// Accept what the answering node has applied, without asking the leader.
+    /// Read the node's local state without contacting the leader. May be out of date.
     #[arg(long)]
     pub(crate) stale: bool,
 }
 
-/// Task states, as typed.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum State {
-    /// Waits for an agent.
+pub(crate) enum TaskStateArg {
+    /// Waiting for an agent.
     Queued,
-    /// An agent holds it.
+    /// Assigned to an agent.
     Leased,
-    /// Failed and waits for its next attempt.
+    /// Failed, and waiting for the next attempt.
     Retrying,
-    /// Done.
+    /// Finished successfully.
     Completed,
     /// Out of attempts, or past its deadline.
     DeadLetter,
-    /// Cancelled by its owner.
+    /// Cancelled by a client.
     Cancelled,
 }
 
-impl From<State> for TaskState {
-    fn from(state: State) -> Self {
+impl From<TaskStateArg> for TaskState {
+    fn from(state: TaskStateArg) -> Self {
         match state {
-            State::Queued => Self::Queued,
-            State::Leased => Self::Leased,
-            State::Retrying => Self::Retrying,
-            State::Completed => Self::Completed,
-            State::DeadLetter => Self::DeadLetter,
-            State::Cancelled => Self::Cancelled,
+            TaskStateArg::Queued => Self::Queued,
+            TaskStateArg::Leased => Self::Leased,
+            TaskStateArg::Retrying => Self::Retrying,
+            TaskStateArg::Completed => Self::Completed,
+            TaskStateArg::DeadLetter => Self::DeadLetter,
+            TaskStateArg::Cancelled => Self::Cancelled,
         }
     }
 }
 
-/// A call.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -319,104 +313,99 @@ Examples:
   quorate call search --file query.json --deadline-ms 2000
   quorate call tail --stream")]
 pub(crate) struct CallArgs {
-    /// A capability that the agent must have; several are all needed.
+    /// Capabilities that the agent must have.
     #[arg(required = true)]
     pub(crate) capabilities: Vec<String>,
-    /// The body, as text.
+    /// Request body, as text.
     #[arg(short, long, group = "content")]
     pub(crate) input: Option<String>,
-    /// The body, from a file, `-` for standard input.
+    /// Read the request body from a file (`-` for stdin).
     #[arg(short, long, group = "content", value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     /// Media type of the body.
     #[arg(long, default_value = "application/octet-stream")]
     pub(crate) content_type: String,
-    /// Within this span there is a reply or an error; --timeout by default.
+    /// Deadline for the reply, in milliseconds. Defaults to --timeout.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=300_000))]
     pub(crate) deadline_ms: Option<u64>,
-    /// The call may run twice: repeat it when its node dies half-way.
+    /// Declare the call safe to run twice, so that it is retried if its node fails mid-call.
     #[arg(long)]
     pub(crate) idempotent: bool,
-    /// Calls of one key go to one agent, where the policy keeps them together (`bounded-hash`).
+    /// Affinity key. A policy such as `bounded-hash` routes calls with equal keys to one agent.
     #[arg(long)]
     pub(crate) key: Option<String>,
-    /// Print the reply as it comes.
+    /// Print the reply as it arrives.
     #[arg(long)]
     pub(crate) stream: bool,
 }
 
-/// What can be done with agents.
 #[derive(Debug, Subcommand)]
-pub(crate) enum AgentVerb {
-    /// List agents with their load.
-    #[command(
-        visible_alias = "list",
-        after_help = "\
+pub(crate) enum AgentCommand {
+    /// List agents and their load.
+    #[command(visible_alias = "list")]
+    #[command(after_help = "\
 Examples:
   quorate agent ls
-  quorate agent ls --capability index --capability rust"
-    )]
+  quorate agent ls --capability index --capability rust")]
     Ls {
-        /// Only those that have it; several are all needed.
+        /// List only agents with this capability. Repeat to require several.
         #[arg(short, long = "capability")]
         capabilities: Vec<String>,
-        /// Accept what the answering node has applied, without asking the leader.
+        /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
     },
-    /// Let a plugin's agents work by another version, on all nodes; work in hand ends as it began.
+    /// Upgrade a plugin's agents on all nodes. Work in flight finishes on the old version.
     #[command(after_help = "\
 Examples:
   quorate agent apply ./crier.wasm
   quorate agent apply crier@1.2.0 --plugin crier")]
     Apply {
-        /// A component file, or a plugin that the cluster holds.
+        /// Component file, or a plugin stored in the cluster.
         #[arg(value_name = "FILE|NAME@VERSION")]
         component: String,
-        /// What the component calls itself; a file is asked where this is not said.
+        /// Plugin name. Defaults to the name that the component declares.
         #[arg(long)]
         plugin: Option<String>,
-        /// Although a live member cannot run it, which goes on with the version before.
+        /// Apply even if a live member cannot run it. That member keeps the previous version.
         #[arg(long)]
         force: bool,
     },
-    /// Let a plugin's agents work by the version before.
+    /// Roll a plugin's agents back to the previous version.
     #[command(after_help = "Example:\n  quorate agent rollback crier")]
     Rollback {
-        /// What the component calls itself.
+        /// Plugin name, as the component declares it.
         plugin: String,
     },
-    /// Retire an agent; its leases are requeued.
+    /// Deregister an agent and requeue its leased tasks.
     #[command(visible_alias = "delete", after_help = "Example:\n  quorate agent rm a3")]
     Rm {
-        /// The agent.
+        /// Agent id.
         id: AgentId,
     },
 }
 
-/// What can be done with the audit.
 #[derive(Debug, Subcommand)]
-pub(crate) enum AuditVerb {
-    /// List what was done, the newest first.
+pub(crate) enum AuditCommand {
+    /// List audit entries, newest first.
+    #[command(visible_alias = "list")]
     #[command(
-        visible_alias = "list",
         after_help = "Examples:\n  quorate audit ls\n  quorate audit ls --limit 1000 -o jsonl"
     )]
     Ls {
-        /// At most this many.
+        /// Maximum number of entries to list.
         #[arg(short, long, default_value_t = 50)]
         limit: u32,
     },
 }
 
-/// Which events.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   quorate events
   quorate events --after 0-160.0 -o jsonl")]
 pub(crate) struct EventsArgs {
-    /// Go on after this revision; from now on by default.
+    /// Resume after this revision. By default, only new events are shown.
     #[arg(long, value_name = "REVISION")]
     pub(crate) after: Option<String>,
 }
@@ -428,31 +417,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_well_formed() {
+    fn definitions_are_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn every_verb_shows_examples() {
-        fn leaves(command: &clap::Command, without: &mut Vec<String>) {
-            let verbs: Vec<_> = command.get_subcommands().collect();
-            let shows =
+    fn every_leaf_command_has_examples() {
+        fn collect_missing(command: &clap::Command, missing: &mut Vec<String>) {
+            let children: Vec<_> = command.get_subcommands().collect();
+            let has_examples =
                 command.get_after_help().is_some_and(|help| help.to_string().contains("Example"));
-            if verbs.is_empty() && !shows {
-                without.push(command.get_name().to_owned());
+            if children.is_empty() && !has_examples {
+                missing.push(command.get_name().to_owned());
             }
-            verbs.into_iter().for_each(|verb| leaves(verb, without));
+            children.into_iter().for_each(|child| collect_missing(child, missing));
         }
-        let mut without = Vec::new();
-        leaves(&Cli::command(), &mut without);
-        assert_eq!(without, Vec::<String>::new());
+        let mut missing = Vec::new();
+        collect_missing(&Cli::command(), &mut missing);
+        assert_eq!(missing, Vec::<String>::new());
     }
 
     #[test]
-    fn a_task_needs_a_capability_or_a_spec() {
+    fn submit_requires_capability_or_spec() {
         let parse = |line: &str| Cli::try_parse_from(line.split(' '));
         assert!(parse("quorate task submit --capability echo --input hi -o json").is_ok());
-        assert!(parse("quorate task submit --input hi").is_err(), "nobody could do it");
+        assert!(parse("quorate task submit --input hi").is_err(), "needs a capability");
         assert!(parse("quorate task submit --spec t.json --input hi").is_err(), "two inputs");
     }
 }

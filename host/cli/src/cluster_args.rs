@@ -1,4 +1,4 @@
-//! The command line of members, voters and leaders.
+//! Arguments of `quorate cluster` and `quorate member`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,28 +7,33 @@ use std::str::FromStr;
 use clap::{Args, Subcommand};
 use quorate_types::{Era, GroupId, NodeId};
 
-/// What can be done with the cluster.
 #[derive(Debug, Subcommand)]
-pub(crate) enum ClusterVerb {
-    /// Show each node's groups; exits 7 if two nodes differ at one index, 6 if no group has a leader.
+pub(crate) enum ClusterCommand {
+    /// Show each node's Raft groups, leaders and state digests.
+    ///
+    /// Exits 6 if a group has no leader, or 7 if two replicas differ at the same log index.
     #[command(after_help = "Example:\n  quorate cluster status -o json")]
     Status,
-    /// Write the whole cluster to a file: every group's state at one moment, and the blobs that
-    /// records refer to. Exits 7 if a blob could not be had.
+    /// Back up the cluster to a file.
+    ///
+    /// The backup holds a point-in-time snapshot of each group and the blobs that it refers to.
+    /// Exits 7 if a blob could not be fetched.
     #[command(after_help = "\
 Examples:
   quorate cluster backup tuesday.backup
   quorate cluster backup tuesday.backup --without-blobs
   quorate storage verify tuesday.backup")]
     Backup(BackupArgs),
-    /// Lay out the data directory of a node of a new cluster from a backup. Asks no cluster.
+    /// Create the data directory of a new cluster's node from a backup. Runs offline.
     #[command(after_help = "\
 Examples, on each voter of the new cluster:
   quorate cluster restore tuesday.backup -f node-1.toml
-  quorate cluster restore tuesday.backup -f node-2.toml --era 1:5f…")]
+  quorate cluster restore tuesday.backup -f node-2.toml --generation 1:5f…")]
     Restore(RestoreArgs),
-    /// Go on from one survivor, alone, after a quorum is lost for good. What the others had and it
-    /// has not is lost. Without --accept-loss it only says how the survivor stands. Asks no cluster.
+    /// Restart from a single surviving node after quorum is permanently lost. Runs offline.
+    ///
+    /// Writes that the survivor does not have are lost. Without --accept-loss, the command only
+    /// shows how far the survivor's log reaches.
     #[command(after_help = "\
 Examples, on the stopped survivors:
   quorate cluster recover -f node-1.toml
@@ -36,23 +41,23 @@ Examples, on the stopped survivors:
     Recover(RecoverArgs),
     /// List, add, remove and replace members.
     #[command(subcommand)]
-    Member(MemberVerb),
-    /// Change who votes.
+    Member(MemberCommand),
+    /// Change the set of voters.
     #[command(subcommand)]
-    Voters(VotersVerb),
-    /// Change who leads.
+    Voters(VotersCommand),
+    /// Transfer Raft leadership.
     #[command(subcommand)]
-    Leader(LeaderVerb),
-    /// What the members of a cluster have agreed that all of them know: after an update of every
-    /// node it is raised, and older programs cannot join any more.
+    Leader(LeaderCommand),
+    /// Show or raise the cluster's feature level.
+    ///
+    /// Raise the level after upgrading every node. Older binaries can then no longer join.
     #[command(subcommand)]
-    FeatureLevel(FeatureLevelVerb),
+    FeatureLevel(FeatureLevelCommand),
 }
 
-/// What can be done with voters.
 #[derive(Debug, Subcommand)]
-pub(crate) enum VotersVerb {
-    /// Make exactly these members the voters, in one joint step; an odd number, up to 7.
+pub(crate) enum VotersCommand {
+    /// Replace the voters in one joint-consensus step. Give an odd number of members, up to 7.
     #[command(after_help = "\
 Examples:
   quorate cluster voters set 1,2,3,4,5
@@ -61,145 +66,137 @@ Examples:
         /// Node ids.
         #[arg(value_delimiter = ',', required = true)]
         voters: Vec<NodeId>,
-        /// Of this group only; of every group by default.
+        /// Change only this group. Defaults to all groups.
         #[arg(long)]
         group: Option<GroupId>,
     },
 }
 
-/// What can be done with the feature level.
 #[derive(Debug, Subcommand)]
-pub(crate) enum FeatureLevelVerb {
-    /// Show what is agreed on, and what each member's program knows.
+pub(crate) enum FeatureLevelCommand {
+    /// Show the cluster's feature level and the highest level that each member supports.
     #[command(after_help = "Example:\n  quorate cluster feature-level show")]
     Show,
-    /// Raise it, when every member knows as much. It is never lowered.
+    /// Raise the feature level. Every member must support it, and it can never be lowered.
     #[command(after_help = "\
 Examples:
   quorate cluster feature-level raise
   quorate cluster feature-level raise --to 2")]
     Raise {
-        /// To this level; to the highest that every member knows by default.
+        /// Target level. Defaults to the highest that every member supports.
         #[arg(long)]
         to: Option<u32>,
     },
 }
 
-/// What can be done with leaders.
 #[derive(Debug, Subcommand)]
-pub(crate) enum LeaderVerb {
-    /// Hand leadership over without losing a beat.
+pub(crate) enum LeaderCommand {
+    /// Transfer leadership to another voter without waiting for an election timeout.
     #[command(after_help = "\
 Examples:
   quorate cluster leader transfer
   quorate cluster leader transfer --to 2 --group 0")]
     Transfer {
-        /// To this voter; to the one that has most of the log by default.
+        /// Target voter. Defaults to the voter with the most up-to-date log.
         #[arg(long)]
         to: Option<NodeId>,
-        /// Of this group.
+        /// Raft group.
         #[arg(long, default_value = "0")]
         group: GroupId,
     },
 }
 
-/// What to back up, and where to.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// The file; it is there when it is whole, checked and on disk, and not before.
+    /// Output file. It appears only once the backup is complete, verified and synced.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// Leave contents out: tasks and policies that refer to a blob keep its name only.
+    /// Omit blob contents. Tasks and policies keep only their references to blobs.
     #[arg(long)]
     pub(crate) without_blobs: bool,
 }
 
-/// What to restore, and where to.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// What `quorate cluster backup` wrote.
+    /// Backup file written by `quorate cluster backup`.
     #[arg(value_name = "BACKUP")]
     pub(crate) backup: PathBuf,
-    /// The node file; its members are the voters, its data directory is empty.
+    /// The node's config file. Its members become the voters; its data directory must be empty.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// The era that the first node's `restore` printed; drawn by default.
-    #[arg(long)]
-    pub(crate) era: Option<Era>,
+    /// Cluster generation printed by the first node's restore. Omit it on the first node.
+    #[arg(long, alias = "era")]
+    pub(crate) generation: Option<Era>,
 }
 
-/// From whom to go on.
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// The survivor's node file.
+    /// The surviving node's config file.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// What the lost nodes had and this one has not is lost, and they may never come back.
+    /// Confirm that writes missing from this node are lost, and that the lost nodes never return.
     #[arg(long)]
     pub(crate) accept_loss: bool,
 }
 
-/// A node that shall be a member.
 #[derive(Debug, Args)]
 pub(crate) struct NewMemberArgs {
-    /// Its id, above every one that was given before, and where it listens.
+    /// Node id and peer address. The id must be higher than every id used before.
     #[arg(value_name = "ID@IP:PORT")]
-    pub(crate) place: Place,
-    /// Its peer id; `quorate node key FILE` on the new node prints it.
+    pub(crate) endpoint: NodeAddress,
+    /// Peer id, as printed by `quorate node key FILE` on the new node.
     #[arg(long, value_name = "PEER_ID")]
     pub(crate) peer: String,
-    /// For people; `node-ID` by default.
+    /// Display name. Defaults to `node-ID`.
     #[arg(long)]
     pub(crate) name: Option<String>,
 }
 
-/// `ID@IP:PORT`
+/// A node id and its peer address, written `ID@IP:PORT`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct NodeAddress {
     pub(crate) id: NodeId,
     pub(crate) address: SocketAddr,
 }
 
-impl FromStr for Place {
+impl FromStr for NodeAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (id, address) = text.split_once('@').ok_or("write it as ID@IP:PORT")?;
-        let id = id.parse().map_err(|error| format!("`{id}` is no node id: {error}"))?;
+        let (id, address) = text.split_once('@').ok_or("expected ID@IP:PORT")?;
+        let id = id.parse().map_err(|error| format!("invalid node id `{id}`: {error}"))?;
         let address = address
             .parse()
-            .map_err(|_error| format!("`{address}` is no address; write it as IP:PORT"))?;
+            .map_err(|_error| format!("invalid address `{address}`; expected IP:PORT"))?;
         Ok(Self { id, address })
     }
 }
 
-/// What can be done with members.
 #[derive(Debug, Subcommand)]
-pub(crate) enum MemberVerb {
-    /// List members and whether they live.
+pub(crate) enum MemberCommand {
+    /// List members and their status, as seen by the node that answers.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate member ls")]
     Ls,
-    /// Admit a node: it may connect from then on, and follows without a vote.
+    /// Add a node as a learner. It may then connect and replicate, but does not vote.
     #[command(after_help = "\
 Example:
   quorate cluster member add 4@10.0.0.4:7000 --peer 12D3KooW…
-Then start the node with `joins = true` under [node] and a [[member]] or two of the
-cluster in its file, and let it vote: quorate cluster voters set …")]
+Then start the node with `join = true` under [node] and at least one existing [[member]]
+in its config file. To make it a voter: quorate cluster voters set …")]
     Add(NewMemberArgs),
-    /// Remove a node that votes in no group; its id is never given again.
+    /// Remove a member that is not a voter in any group. Its id is never reused.
     #[command(after_help = "Example:\n  quorate cluster member remove 4")]
     Remove {
-        /// The node.
+        /// Node id.
         node: NodeId,
     },
-    /// Put a new node in the place of another, dead or alive, and let it vote there.
+    /// Replace a member, running or failed, with a new node that takes over its votes.
     #[command(after_help = "\
 Example:
   quorate cluster member replace 2 4@10.0.0.4:7000 --peer 12D3KooW…")]
     Replace {
-        /// Who goes.
+        /// Id of the node to replace.
         old: NodeId,
-        /// Who comes.
         #[command(flatten)]
         new: NewMemberArgs,
     },

@@ -1,4 +1,5 @@
-//! Where the cluster is: flags, then variables, then the file that `quorate dev` wrote.
+//! Finds the cluster to talk to. Flags take precedence over environment variables, which take
+//! precedence over the context file that `quorate dev` writes.
 
 use std::fs;
 use std::io::Write as _;
@@ -7,20 +8,18 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 
-/// Names another context file.
+/// Overrides the path of the context file.
 const PATH_VARIABLE: &str = "QUORATE_CONTEXT";
 
-/// A cluster that a command can speak to.
+/// Connection settings for one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Context {
-    /// The HTTP doors of its nodes.
     pub(crate) urls: Vec<String>,
-    /// The token they want.
     pub(crate) token: Option<String>,
-    /// Whom commands asked before, and ask again where this one has ended.
+    /// The context that this one replaced. `quorate dev` restores it on exit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) before: Option<Box<Self>>,
 }
@@ -30,39 +29,40 @@ pub(crate) fn path() -> anyhow::Result<PathBuf> {
     if let Some(path) = std::env::var_os(PATH_VARIABLE).filter(|path| !path.is_empty()) {
         return Ok(path.into());
     }
-    let given = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    given("XDG_STATE_HOME")
-        .or_else(|| given("HOME").map(|home| home.join(".local/state")))
+    let env_path =
+        |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    env_path("XDG_STATE_HOME")
+        .or_else(|| env_path("HOME").map(|home| home.join(".local/state")))
         .map(|state| state.join("quorate/context.json"))
-        .with_context(|| format!("none of {PATH_VARIABLE}, XDG_STATE_HOME and HOME is set"))
+        .with_context(|| format!("no context path: set {PATH_VARIABLE}, XDG_STATE_HOME or HOME"))
 }
 
 impl Context {
-    /// Writes it where only this user can read it, whole or not at all.
+    /// Writes the file atomically, readable only by its owner.
     pub(crate) fn write(&self, path: &Path) -> anyhow::Result<()> {
-        let act = || format!("cannot write the context file {}", path.display());
-        let folder = path.parent().with_context(act)?;
-        fs::create_dir_all(folder).with_context(act)?;
-        // `tempfile` makes it 0600, as a token must be.
-        let mut file = tempfile::NamedTempFile::new_in(folder).with_context(act)?;
-        file.write_all(&serde_json::to_vec_pretty(self)?).with_context(act)?;
-        file.persist(path).with_context(act)?;
+        let describe = || format!("cannot write the context file {}", path.display());
+        let dir = path.parent().with_context(describe)?;
+        fs::create_dir_all(dir).with_context(describe)?;
+        // `tempfile` creates the file with mode 0600, which protects the token.
+        let mut file = tempfile::NamedTempFile::new_in(dir).with_context(describe)?;
+        file.write_all(&serde_json::to_vec_pretty(self)?).with_context(describe)?;
+        file.persist(path).with_context(describe)?;
         Ok(())
     }
 
-    /// Reads it; none where there is no such file.
+    /// Returns `None` if the file does not exist.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Option<Self>> {
         match fs::read(path) {
-            Ok(bytes) => serde_json::from_slice(&bytes)
-                .map(Some)
-                .with_context(|| format!("{} is not a context file", path.display())),
+            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| {
+                format!("invalid context file {}; fix or delete it", path.display())
+            }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         }
     }
 
-    /// What flags and variables say, completed from the file. The file's token goes to the file's
-    /// nodes alone: another URL must not be handed it.
+    /// Combines flags and variables with the context file. The file's token is used only for the
+    /// file's own URLs, so that it cannot leak to another server.
     pub(crate) fn resolve(
         urls: &[String],
         token: Option<&str>,
@@ -71,16 +71,17 @@ impl Context {
         let token = token.map(str::to_owned);
         if urls.is_empty() {
             let file = file.ok_or_else(|| {
-                ended(
+                fatal(
                     Exit::Usage,
-                    "no cluster is named: no --url, no QUORATE_URL and no context file",
-                    "quorate dev",
+                    "no cluster configured: --url, QUORATE_URL and the context file are all \
+                     missing",
+                    "pass --url and --token, or start a local cluster with `quorate dev`",
                 )
             })?;
             return Ok(Self { token: token.or(file.token), urls: file.urls, before: None });
         }
-        let ours = |file: &Self| urls.iter().all(|url| file.urls.contains(url));
-        let token = token.or_else(|| file.filter(ours).and_then(|file| file.token));
+        let is_same_cluster = |file: &Self| urls.iter().all(|url| file.urls.contains(url));
+        let token = token.or_else(|| file.filter(is_same_cluster).and_then(|file| file.token));
         Ok(Self { urls: urls.to_vec(), token, before: None })
     }
 }
@@ -98,28 +99,28 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_and_the_files_token_goes_to_its_own_nodes_only() {
-        let from_file = Context::resolve(&[], None, Some(file())).expect("the file will do");
+    fn flags_win_and_file_token_is_limited_to_file_urls() {
+        let from_file = Context::resolve(&[], None, Some(file())).expect("resolves");
         assert_eq!(from_file, file());
-        let given = Context::resolve(&[], Some("other"), Some(file())).expect("a token is given");
-        assert_eq!(given.token.as_deref(), Some("other"));
-        let same = Context::resolve(&file().urls, None, Some(file())).expect("the same node");
+        let explicit = Context::resolve(&[], Some("other"), Some(file())).expect("resolves");
+        assert_eq!(explicit.token.as_deref(), Some("other"));
+        let same = Context::resolve(&file().urls, None, Some(file())).expect("resolves");
         assert_eq!(same.token.as_deref(), Some("secret"));
-        let stranger = ["http://elsewhere:1".to_owned()];
-        let other = Context::resolve(&stranger, None, Some(file())).expect("a URL is given");
-        assert_eq!(other.token, None, "a stranger is not handed our token");
-        assert!(Context::resolve(&[], None, None).is_err(), "nothing names a cluster");
+        let foreign = ["http://elsewhere:1".to_owned()];
+        let other = Context::resolve(&foreign, None, Some(file())).expect("resolves");
+        assert_eq!(other.token, None, "the token must not go to another URL");
+        assert!(Context::resolve(&[], None, None).is_err(), "no cluster is configured");
     }
 
     #[test]
-    fn it_survives_the_disk_and_is_private() {
+    fn file_round_trips_and_is_private() {
         use std::os::unix::fs::PermissionsExt as _;
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("new/context.json");
-        assert_eq!(Context::read(&path).expect("absent is no error"), None);
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join("new/context.json");
+        assert_eq!(Context::read(&path).expect("a missing file is not an error"), None);
         file().write(&path).expect("written");
         assert_eq!(Context::read(&path).expect("read"), Some(file()));
-        let mode = std::fs::metadata(&path).expect("there").permissions().mode();
+        let mode = std::fs::metadata(&path).expect("file exists").permissions().mode();
         assert_eq!(mode & 0o077, 0, "only its owner may read a token");
     }
 }

@@ -1,4 +1,4 @@
-//! `quorate dev`: a local cluster that stays up until interrupted.
+//! `quorate dev`: runs a local cluster until interrupted, and points the context file at it.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpStream};
@@ -10,56 +10,53 @@ use quorate_types::limits::PREPARE_WITHIN;
 use serde::Serialize;
 
 use crate::context::{self, Context};
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::local::{Layout, LocalAgent, LocalCluster};
-use crate::output::{Output, remark};
-use crate::plugin::live::{self, Live};
+use crate::output::{Output, notice};
+use crate::plugin::live::{self, LivePlugin};
 use crate::run_args::DevArgs;
 use crate::signals::Signals;
 
-/// A fresh cluster elects and registers within a second. One that was there before may have to compile
-/// what is in its slots anew.
-const READY_WITHIN: Duration = Duration::from_secs(10 + PREPARE_WITHIN.as_secs());
-/// Nodes hand over and close their logs within this span.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// A door on this machine opens at once.
-const KNOCK_WITHIN: Duration = Duration::from_millis(200);
-/// How often the nodes are looked at while they stop.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// And while they are to run.
-const LOOK_AFTER_EVERY: Duration = Duration::from_secs(1);
+/// A new cluster is ready within a second. A restarted one may have to recompile its plugins.
+const READY_TIMEOUT: Duration = Duration::from_secs(10 + PREPARE_WITHIN.as_secs());
+/// Time for the nodes to transfer leadership and close their logs.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Connect timeout when probing a loopback port, which answers at once if it is open.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
+/// Interval between exit checks during shutdown.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval between exit checks while the cluster runs.
+const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The cluster, as a program reads it.
+/// Connection details, printed once the cluster is ready.
 #[derive(Serialize)]
-struct Up {
+struct ClusterInfo {
     urls: Vec<String>,
     token: String,
     data: PathBuf,
     context: PathBuf,
 }
 
-/// Runs it to its end, with a runtime of its own.
 pub(crate) fn run(args: &DevArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(stay(args, launch, output))
+    runtime.block_on(run_cluster(args, launch, output))
 }
 
-async fn stay(args: &DevArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
+async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
     if args.signed && !args.plugins.is_empty() {
-        let what = "`--plugin` puts what it builds to work unsigned, and a cluster with `--signed` takes nothing \
-                    unsigned";
-        return Err(ended(Exit::Usage, what, "quorate dev --plugin DIR"));
+        let message = "--plugin deploys unsigned builds, which --signed rejects";
+        return Err(fatal(Exit::Usage, message, "omit --signed: quorate dev --plugin DIR"));
     }
     args.data.as_deref().map_or(Ok(()), check_data)?;
-    let plugins = args.plugins.iter().map(|dir| Live::begin(dir));
-    let plugins: Vec<Live> = plugins.collect::<anyhow::Result<_>>()?;
+    let plugins = args.plugins.iter().map(|dir| LivePlugin::build(dir));
+    let plugins: Vec<LivePlugin> = plugins.collect::<anyhow::Result<_>>()?;
     let hosted = |node| {
         let own = plugins.iter().filter_map(move |plugin| plugin.agent(node, &args.http));
         agents(node).into_iter().chain(own).collect()
     };
-    let layout = Layout {
+    let spec = Layout {
         nodes: args.nodes,
         dir: args.data.clone(),
         shards: args.shards,
@@ -67,38 +64,38 @@ async fn stay(args: &DevArgs, launch: &Launch, output: Output) -> anyhow::Result
         agents: (1..=args.nodes).map(hosted).collect(),
         signed: args.signed,
     };
-    let mut cluster = LocalCluster::lay_out(&layout, launch.clone())?;
+    let mut cluster = LocalCluster::lay_out(&spec, launch.clone())?;
     cluster.start()?;
     let ready = tokio::select! {
-        ready = cluster.wait_all_ready(READY_WITHIN) => Some(ready?),
-        _word = signals.next() => None,
+        ready = cluster.wait_all_ready(READY_TIMEOUT) => Some(ready?),
+        _signal = signals.next() => None,
     };
     if ready.is_some() {
-        let named = Named::write(&cluster)?;
-        tell(&cluster, &named, output)?;
+        let guard = ContextGuard::write(&cluster)?;
+        print_info(&cluster, &guard, output)?;
         tokio::select! {
-            _word = signals.next() => {}
-            ended = write_on(plugins, &named.ours, output), if !args.plugins.is_empty() => ended?,
-            () = look_after(&mut cluster) => {}
+            _signal = signals.next() => {}
+            result = reload(plugins, &guard.current, output), if !args.plugins.is_empty() => result?,
+            () = monitor(&mut cluster) => {}
         }
     }
-    output.line("stopping")?;
+    output.info("stopping")?;
     stop(cluster, &mut signals).await;
     Ok(())
 }
 
-/// Says of each node that ends how to start it again, for ever.
-async fn look_after(cluster: &mut LocalCluster) {
-    let mut ended = BTreeSet::new();
+/// Reports each node that exits, with the command that restarts it. Never returns.
+async fn monitor(cluster: &mut LocalCluster) {
+    let mut reported = BTreeSet::new();
     loop {
-        tokio::time::sleep(LOOK_AFTER_EVERY).await;
-        for at in 0..cluster.urls().len() {
-            if let Some(status) = cluster.ended(at).filter(|_status| ended.insert(at)) {
-                let file = cluster.dir().join(format!("node-{}/node.toml", at + 1));
-                remark(&format!(
-                    "note: node {} has ended ({status}); in another terminal, until you interrupt it there, this \
-                     starts it again: quorate node run -f {}",
-                    at + 1,
+        tokio::time::sleep(MONITOR_INTERVAL).await;
+        for index in 0..cluster.urls().len() {
+            if let Some(status) = cluster.ended(index).filter(|_status| reported.insert(index)) {
+                let file = cluster.dir().join(format!("node-{}/node.toml", index + 1));
+                notice(&format!(
+                    "note: node {} exited ({status}); to restart it, run this in another \
+                     terminal: quorate node run -f {}",
+                    index + 1,
                     file.display()
                 ));
             }
@@ -106,13 +103,12 @@ async fn look_after(cluster: &mut LocalCluster) {
     }
 }
 
-/// Has the plugins work on the cluster while they are written.
-async fn write_on(plugins: Vec<Live>, cluster: &Context, output: Output) -> anyhow::Result<()> {
+async fn reload(plugins: Vec<LivePlugin>, cluster: &Context, output: Output) -> anyhow::Result<()> {
     let options = ClientOptions::new(cluster.urls.clone(), cluster.token.clone());
-    live::stay(plugins, &Client::new(options)?, cluster, output).await
+    live::watch(plugins, &Client::new(options)?, cluster, output).await
 }
 
-/// A folder that holds something else than a local cluster is left as it is.
+/// Rejects a non-empty directory that does not hold a local cluster.
 fn check_data(dir: &Path) -> anyhow::Result<()> {
     let Ok(mut entries) = std::fs::read_dir(dir) else { return Ok(()) };
     let is_foreign =
@@ -120,23 +116,24 @@ fn check_data(dir: &Path) -> anyhow::Result<()> {
     if !is_foreign || dir.join("token").exists() {
         return Ok(());
     }
-    let what = format!("{} holds something, and no cluster of `quorate dev`", dir.display());
-    Err(ended(Exit::Conflict, what, "name a new folder with --data; nothing was written"))
+    let message = format!("{} is not empty and holds no `quorate dev` cluster", dir.display());
+    let next = "pass a new or empty directory to --data; nothing was written";
+    Err(fatal(Exit::Conflict, message, next))
 }
 
-/// Whether it was a cluster on this machine that runs no more.
-fn is_gone(cluster: &Context) -> bool {
-    let door = |url: &String| url.strip_prefix("http://")?.parse::<SocketAddr>().ok();
-    let doors: Vec<SocketAddr> = cluster.urls.iter().filter_map(door).collect();
-    let is_here =
-        doors.len() == cluster.urls.len() && doors.iter().all(|door| door.ip().is_loopback());
-    is_here && doors.iter().all(|door| TcpStream::connect_timeout(door, KNOCK_WITHIN).is_err())
+/// Whether the context refers to a loopback cluster that is no longer running.
+fn is_stopped(cluster: &Context) -> bool {
+    let parse = |url: &String| url.strip_prefix("http://")?.parse::<SocketAddr>().ok();
+    let addrs: Vec<SocketAddr> = cluster.urls.iter().filter_map(parse).collect();
+    let is_local =
+        addrs.len() == cluster.urls.len() && addrs.iter().all(|addr| addr.ip().is_loopback());
+    is_local && addrs.iter().all(|addr| TcpStream::connect_timeout(addr, PROBE_TIMEOUT).is_err())
 }
 
-/// The newest of these clusters that may still run.
-fn alive(mut cluster: Option<Box<Context>>) -> Option<Context> {
+/// The newest context in the chain whose cluster may still be running.
+fn newest_running(mut cluster: Option<Box<Context>>) -> Option<Context> {
     while let Some(found) = cluster {
-        if !is_gone(&found) {
+        if !is_stopped(&found) {
             return Some(*found);
         }
         cluster = found.before;
@@ -144,78 +141,78 @@ fn alive(mut cluster: Option<Box<Context>>) -> Option<Context> {
     None
 }
 
-/// The cluster that other commands ask for as long as this lives; then it is the one before again.
-struct Named {
+/// Points the context file at this cluster, and restores the previous context on drop.
+struct ContextGuard {
     path: PathBuf,
-    ours: Context,
+    current: Context,
 }
 
-impl Named {
+impl ContextGuard {
     fn write(cluster: &LocalCluster) -> anyhow::Result<Self> {
         let path = context::path()?;
-        let before = alive(Context::read(&path).ok().flatten().map(Box::new)).map(Box::new);
+        let before =
+            newest_running(Context::read(&path).ok().flatten().map(Box::new)).map(Box::new);
         let (urls, token) = (cluster.urls(), Some(cluster.token().to_owned()));
-        let ours = Context { urls, token, before };
-        ours.write(&path)?;
-        Ok(Self { path, ours })
+        let current = Context { urls, token, before };
+        current.write(&path)?;
+        Ok(Self { path, current })
     }
 }
 
-impl Drop for Named {
+impl Drop for ContextGuard {
     fn drop(&mut self) {
-        // Another cluster may have been named since, and says itself when that is over.
-        if Context::read(&self.path).is_ok_and(|now| now.as_ref() == Some(&self.ours)) {
-            let done = match alive(self.ours.before.take()) {
+        // Another `quorate dev` may have replaced the context since; it does its own cleanup.
+        if Context::read(&self.path).is_ok_and(|now| now.as_ref() == Some(&self.current)) {
+            let result = match newest_running(self.current.before.take()) {
                 Some(before) => before.write(&self.path),
                 None => std::fs::remove_file(&self.path).map_err(Into::into),
             };
-            if let Err(error) = done {
-                remark(&format!("note: {} still names this cluster: {error}", self.path.display()));
+            if let Err(error) = result {
+                notice(&format!("note: cannot reset {}: {error}", self.path.display()));
             }
         }
     }
 }
 
-/// Says where the cluster is.
-fn tell(cluster: &LocalCluster, named: &Named, output: Output) -> anyhow::Result<()> {
-    let up = Up {
+fn print_info(cluster: &LocalCluster, guard: &ContextGuard, output: Output) -> anyhow::Result<()> {
+    let info = ClusterInfo {
         urls: cluster.urls(),
         token: cluster.token().to_owned(),
         data: cluster.dir().to_owned(),
-        context: named.path.clone(),
+        context: guard.path.clone(),
     };
-    if let Some(before) = &named.ours.before {
+    if let Some(before) = &guard.current.before {
         let before = before.urls.join(",");
-        remark(&format!("note: until this cluster ends, commands ask it, and not {before}"));
+        notice(&format!("note: commands now use this cluster instead of {before}, until it stops"));
     }
-    output.next(&up, |up| {
+    output.emit(&info, |info| {
         format!(
-            "{} nodes on this machine, data in {}\n\
+            "{} nodes running locally, data in {}\n\
              url    {}\n\
              token  {}\n\
-             Both are in {}, so that in another terminal\n\
+             Both are saved in {}. In another terminal, try:\n\
              \x20 quorate cluster status\n\
-             works as it is. Interrupt to stop.",
-            up.urls.len(),
-            up.data.display(),
-            up.urls.join(","),
-            up.token,
-            up.context.display(),
+             Press Ctrl-C to stop.",
+            info.urls.len(),
+            info.data.display(),
+            info.urls.join(","),
+            info.token,
+            info.context.display(),
         )
     })
 }
 
-/// Lets the nodes end in order; a second signal, or too long a wait, kills them.
+/// Shuts the nodes down gracefully. A second signal or a timeout kills them.
 async fn stop(mut cluster: LocalCluster, signals: &mut Signals) {
     cluster.ask_to_stop();
-    let deadline = Instant::now() + STOP_WITHIN;
+    let deadline = Instant::now() + STOP_TIMEOUT;
     while !cluster.has_ended() && Instant::now() < deadline {
         tokio::select! {
-            () = tokio::time::sleep(LOOK_EVERY) => {}
-            _word = signals.next() => break,
+            () = tokio::time::sleep(STOP_POLL_INTERVAL) => {}
+            _signal = signals.next() => break,
         }
     }
-    // Dropped, it kills what still runs and removes a temporary directory.
+    // Dropping the cluster kills the remaining nodes and removes a temporary directory.
     drop(cluster);
 }
 

@@ -1,4 +1,4 @@
-//! The eight exit codes, and how an error finds its own.
+//! Exit codes, and the mapping from an error to its exit code and suggested next step.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -6,23 +6,20 @@ use std::process::ExitCode;
 use quorate_client::ClientError;
 use quorate_types::problem::{Problem, ProblemKind};
 
-/// What a shell learns of the end.
+/// Non-zero exit codes. Scripts depend on the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {
-    /// It did not work.
     Failed = 1,
-    /// The command line is wrong.
     Usage = 2,
-    /// There is no such thing.
     NotFound = 3,
-    /// The state of things forbids it.
+    /// The request conflicts with the current state.
     Conflict = 4,
-    /// No token, or the wrong one.
+    /// The token is missing or wrong, or the cluster denied the request.
     Denied = 5,
-    /// No quorum, or no answer in time.
+    /// The cluster has no quorum, is unreachable, or timed out.
     NoQuorum = 6,
-    /// It worked, and what it checked is wrong.
+    /// A check ran and found a problem.
     CheckFailed = 7,
 }
 
@@ -32,72 +29,78 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// An end that a verb decides itself: the code, what happened, and what to type next.
+/// An error for which the command has chosen the exit code and the next step.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}")]
-pub(crate) struct Ended {
-    /// The code.
+#[error("{message}")]
+pub(crate) struct ExitError {
     pub(crate) exit: Exit,
-    /// What happened, and why.
-    pub(crate) what: String,
-    /// The next command to try; may be empty.
+    pub(crate) message: String,
+    /// Printed after `next:`. May be empty.
     pub(crate) next: String,
 }
 
-/// An error that ends in this code.
-pub(crate) fn ended(exit: Exit, what: impl Into<String>, next: impl Into<String>) -> anyhow::Error {
-    Ended { exit, what: what.into(), next: next.into() }.into()
+/// Creates an error that exits with `exit` and suggests `next`.
+pub(crate) fn fatal(
+    exit: Exit,
+    message: impl Into<String>,
+    next: impl Into<String>,
+) -> anyhow::Error {
+    ExitError { exit, message: message.into(), next: next.into() }.into()
 }
 
-/// A file that the command line names; `next` is what to try where it cannot be read.
+/// Reads a file named on the command line, and suggests `next` on failure.
 pub(crate) fn read(file: &Path, next: &str) -> anyhow::Result<Vec<u8>> {
     std::fs::read(file).map_err(|error| {
-        ended(Exit::NotFound, format!("cannot read {}: {error}", file.display()), next)
+        fatal(Exit::NotFound, format!("cannot read {}: {error}", file.display()), next)
     })
 }
 
-/// The code of an error, and what to try: the outermost link that knows.
-pub(crate) fn verdict(error: &anyhow::Error) -> (Exit, String) {
-    advise(error, "`quorate cluster status`")
+/// Returns the exit code and next step from the outermost cause that defines them.
+pub(crate) fn classify(error: &anyhow::Error) -> (Exit, String) {
+    classify_with(error, "`quorate cluster status`")
 }
 
-/// The same, where `look` are the commands that show more of what was asked for.
-pub(crate) fn advise(error: &anyhow::Error, look: &str) -> (Exit, String) {
-    for link in error.chain() {
-        if let Some(ended) = link.downcast_ref::<Ended>() {
-            return (ended.exit, ended.next.clone());
+/// Like [`classify`], but suggests `list_hint` after a not-found or conflict error.
+pub(crate) fn classify_with(error: &anyhow::Error, list_hint: &str) -> (Exit, String) {
+    for cause in error.chain() {
+        if let Some(fatal) = cause.downcast_ref::<ExitError>() {
+            return (fatal.exit, fatal.next.clone());
         }
-        if let Some(error) = link.downcast_ref::<ClientError>() {
-            return of_client(error, look);
+        if let Some(error) = cause.downcast_ref::<ClientError>() {
+            return classify_client_error(error, list_hint);
         }
-        if link.is::<crate::launch::BadFault>() {
+        if cause.is::<crate::launch::FaultArgError>() {
             return (Exit::Usage, String::new());
         }
     }
     (Exit::Failed, String::new())
 }
 
-const WHO_LEADS: &str = "see who leads: `quorate cluster status`; then send it again";
+const CHECK_LEADER: &str = "check for a leader with `quorate cluster status`, then retry";
+/// Advice that needs no answer from the cluster.
+pub(crate) const CHECK_NODES: &str = "check that a majority of the nodes is running and reachable, \
+    and read their logs; or retry with another --url or a longer --timeout";
 
-fn of_client(error: &ClientError, look: &str) -> (Exit, String) {
-    const START: &str = "start a cluster with `quorate dev`, or name one with --url or QUORATE_URL";
+fn classify_client_error(error: &ClientError, list_hint: &str) -> (Exit, String) {
+    const CHECK_URL: &str = "check that the node is running at --url or QUORATE_URL, or start a local cluster with \
+     `quorate dev`";
     match error {
-        ClientError::Refused(problem) => (of_kind(problem.kind), hint(problem, look)),
+        ClientError::Refused(problem) => (exit_for(problem.kind), hint(problem, list_hint)),
         ClientError::Unreachable { .. } | ClientError::Broken { .. } => {
-            (Exit::NoQuorum, START.to_owned())
+            (Exit::NoQuorum, CHECK_URL.to_owned())
         }
-        ClientError::Timeout { .. } => (Exit::NoQuorum, WHO_LEADS.to_owned()),
-        ClientError::Address(_) => (Exit::Usage, START.to_owned()),
+        ClientError::Timeout { .. } => (Exit::NoQuorum, CHECK_NODES.to_owned()),
+        ClientError::Address(_) => (Exit::Usage, CHECK_URL.to_owned()),
         ClientError::Gap { .. } => {
-            (Exit::NoQuorum, "read what you missed with --after REVISION".to_owned())
+            (Exit::NoQuorum, "resume with --after and the last revision printed".to_owned())
         }
         ClientError::Garbled { .. } | ClientError::Setup(_) => {
-            (Exit::Failed, "check that the URL is that of a quorate node".to_owned())
+            (Exit::Failed, "check that --url points at a Quorate node's API".to_owned())
         }
     }
 }
 
-const fn of_kind(kind: ProblemKind) -> Exit {
+const fn exit_for(kind: ProblemKind) -> Exit {
     match kind {
         ProblemKind::Invalid
         | ProblemKind::Across
@@ -111,34 +114,36 @@ const fn of_kind(kind: ProblemKind) -> Exit {
     }
 }
 
-/// The node speaks of routes; at a shell a command is worth more, where there is one.
-fn hint(Problem { kind, detail, next, .. }: &Problem, look: &str) -> String {
-    // The node knows the names it would have taken.
+/// Chooses the next step for a server error. The server's own hints name HTTP routes, so a CLI
+/// command replaces them where one exists.
+fn hint(Problem { kind, detail, next, .. }: &Problem, list_hint: &str) -> String {
+    // The server has listed the valid names.
     if next.contains("known are: ") {
         return next.clone();
     }
-    // What was wrong often has its own way out, and what the node adds is for programs.
-    let is_stranger = detail.contains("does not trust");
-    let advises = detail.contains("quorate ") || detail.contains("`--");
-    if !is_stranger && advises {
+    // The detail may already name a command or flag, which makes a second hint redundant.
+    let is_untrusted = detail.contains("does not trust");
+    let has_advice = detail.contains("quorate ") || detail.contains("`--");
+    if !is_untrusted && has_advice {
         return String::new();
     }
     match kind {
         ProblemKind::Unauthorized => {
-            "pass the cluster's token with --token or QUORATE_TOKEN: `quorate dev` printed it, and a node \
-             file says where it lies"
+            "pass the token with --token or QUORATE_TOKEN; `quorate dev` prints it, and \
+             `api.token_file` in a node's config names its file"
         }
-        ProblemKind::NotFound => return format!("see what there is: {look}"),
-        ProblemKind::Conflict => return format!("see how things stand: {look}"),
-        ProblemKind::Unavailable => WHO_LEADS,
+        ProblemKind::NotFound => return format!("list what exists with {list_hint}"),
+        ProblemKind::Conflict => return format!("check the current state with {list_hint}"),
+        ProblemKind::Unavailable => CHECK_LEADER,
         ProblemKind::Timeout => {
-            "see who leads and who works: `quorate cluster status`, `quorate agent ls`; send it again"
+            "check `quorate cluster status` for a leader and `quorate agent ls` for a free \
+             agent, then retry"
         }
-        ProblemKind::Agent => "see who can do it: `quorate agent ls`",
-        ProblemKind::Denied if !is_stranger => "",
+        ProblemKind::Agent => "list the agents and their capabilities with `quorate agent ls`",
+        ProblemKind::Denied if !is_untrusted => "",
         ProblemKind::Denied => {
-            "see whom the cluster trusts, and with what: `quorate plugin publishers`; trust another \
-             with `quorate plugin trust KEY --name WHO`"
+            "list trusted publishers and their grants with `quorate plugin publishers`; add \
+             one with `quorate plugin trust KEY --name NAME`"
         }
         ProblemKind::Invalid
         | ProblemKind::TooLarge
@@ -165,14 +170,14 @@ mod tests {
     use anyhow::Context as _;
 
     #[test]
-    fn an_error_keeps_its_code_under_more_context() {
-        let gone = Problem::new(ProblemKind::NotFound, "t1 does not exist", "");
-        let error = Err::<(), _>(ClientError::Refused(Box::new(gone)))
+    fn exit_code_survives_added_context() {
+        let missing = Problem::new(ProblemKind::NotFound, "t1 does not exist", "");
+        let error = Err::<(), _>(ClientError::Refused(Box::new(missing)))
             .context("cannot read the task")
-            .expect_err("refused");
-        assert_eq!(verdict(&error).0, Exit::NotFound);
-        let checked = ended(Exit::CheckFailed, "2 lost", "quorate events");
-        assert_eq!(verdict(&checked), (Exit::CheckFailed, "quorate events".to_owned()));
-        assert_eq!(verdict(&anyhow::anyhow!("disk")).0, Exit::Failed);
+            .expect_err("is an error");
+        assert_eq!(classify(&error).0, Exit::NotFound);
+        let checked = fatal(Exit::CheckFailed, "2 lost", "quorate events");
+        assert_eq!(classify(&checked), (Exit::CheckFailed, "quorate events".to_owned()));
+        assert_eq!(classify(&anyhow::anyhow!("disk")).0, Exit::Failed);
     }
 }

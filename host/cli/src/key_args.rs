@@ -1,4 +1,4 @@
-//! The command line of keys, locks and elections.
+//! Arguments of `quorate kv`, `quorate lock` and `quorate elect`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,150 +7,145 @@ use clap::{Args, Subcommand};
 use quorate_client::Hold;
 use quorate_types::kv::{Expect, LeaseId, Revision};
 
-/// What can be done with keys.
 #[derive(Debug, Subcommand)]
-pub(crate) enum KvVerb {
-    /// Print what a key holds.
+pub(crate) enum KvCommand {
+    /// Print the value of a key.
     #[command(after_help = "\
 Examples:
   quorate kv get app/config
   quorate kv get app/config -o json")]
     Get {
-        /// The key.
+        /// Key to read.
         key: String,
-        /// Accept what the answering node has applied, without asking the leader.
+        /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
     },
-    /// Give a key a value.
+    /// Set the value of a key.
     #[command(after_help = "\
 Examples:
   quorate kv put app/config hello
   quorate kv put app/config --file config.toml --if-version 3
   quorate kv put app/once x --if-absent")]
     Put {
-        /// The key.
+        /// Key to write.
         key: String,
-        /// The value, as text.
+        /// Value, as text.
         #[arg(group = "content", required_unless_present = "file")]
         value: Option<String>,
-        /// The value, from a file, `-` for standard input; at most 64 KiB.
+        /// Read the value from a file (`-` for stdin). At most 64 KiB.
         #[arg(short, long, group = "content", value_name = "FILE")]
         file: Option<PathBuf>,
-        /// The key goes when this lease ends.
+        /// Attach the key to this lease. The key is deleted when the lease ends.
         #[arg(long)]
         lease: Option<LeaseId>,
         #[command(flatten)]
-        only_if: OnlyIf,
+        precondition: Precondition,
     },
-    /// Take a key away, or every key under a prefix.
-    #[command(
-        visible_alias = "delete",
-        after_help = "\
+    /// Delete a key, or all keys with a prefix.
+    #[command(visible_alias = "delete")]
+    #[command(after_help = "\
 Examples:
   quorate kv del app/config --if-version 3
-  quorate kv del app/ --prefix"
-    )]
+  quorate kv del app/ --prefix")]
     Del {
-        /// The key, or the prefix.
+        /// Key or prefix to delete.
         key: String,
-        /// Every key under it; it names its first segment whole.
+        /// Delete all keys with this prefix. It must include the whole partition key, as in `app/`.
         #[arg(long, conflicts_with_all = ["if_absent", "if_version", "if_modified"])]
         prefix: bool,
         #[command(flatten)]
-        only_if: OnlyIf,
+        precondition: Precondition,
     },
-    /// List keys under a prefix, which names its first segment whole: `app/`.
-    #[command(
-        visible_alias = "list",
-        after_help = "\
+    /// List the keys with a prefix.
+    #[command(visible_alias = "list")]
+    #[command(after_help = "\
 Examples:
   quorate kv ls app/
-  quorate kv ls app/con --limit 500 -o jsonl"
-    )]
+  quorate kv ls app/con --limit 500 -o jsonl")]
     Ls {
-        /// The prefix.
+        /// Key prefix. It must include the whole partition key, as in `app/`.
         prefix: String,
-        /// At most this many.
+        /// Maximum number of keys to list.
         #[arg(short, long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
         limit: u32,
-        /// Go on after a page; the page before ends with its cursor.
+        /// Continue from the cursor printed after the previous page.
         #[arg(long)]
         cursor: Option<String>,
-        /// Accept what the answering node has applied, without asking the leader.
+        /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
     },
-    /// Follow a key, or every key under a prefix, until interrupted.
+    /// Watch a key or prefix for changes until interrupted.
     #[command(after_help = "\
 Examples:
   quorate kv watch app/config
   quorate kv watch app/ --prefix -o jsonl")]
     Watch {
-        /// The key, or the prefix.
+        /// Key or prefix to watch.
         key: String,
-        /// Every key under it.
+        /// Watch all keys with this prefix.
         #[arg(long)]
         prefix: bool,
-        /// Go on after this revision; from now on by default.
+        /// Resume after this revision. By default, only new changes are shown.
         #[arg(long, value_name = "REVISION")]
         after: Option<Revision>,
     },
-    /// Do several things as one, where conditions hold.
+    /// Run a transaction: check conditions, then apply one branch atomically.
     #[command(after_help = "\
 Example:
   echo '{\"compare\": [{\"key\": \"app/a\", \"is\": \"absent\"}],
          \"then\": [{\"put\": {\"key\": \"app/a\", \"value\": {\"text\": \"x\"}}}],
          \"else\": [{\"get\": {\"key\": \"app/a\"}}]}' | quorate kv txn -")]
     Txn {
-        /// The transaction as JSON, as POST /v1/kv:txn takes it; `-` for standard input.
+        /// JSON file in the format of POST /v1/kv:txn (`-` for stdin).
         file: PathBuf,
     },
-    /// Do several things in one request, each by itself; exits as the first that is refused.
+    /// Run independent operations in one request. The first failure sets the exit code.
     #[command(after_help = "\
 Example:
   echo '{\"ops\": [{\"put\": {\"key\": \"app/a\", \"value\": {\"text\": \"x\"}}},
                  {\"delete\": {\"key\": \"app/b\"}}]}' | quorate kv batch -")]
     Batch {
-        /// What to do as JSON, as POST /v1/kv:batch takes it; `-` for standard input.
+        /// JSON file in the format of POST /v1/kv:batch (`-` for stdin).
         file: PathBuf,
     },
-    /// Leases: keys that hang on one end with it.
+    /// Manage leases. A key that is attached to a lease is deleted when the lease ends.
     #[command(subcommand)]
-    Lease(LeaseVerb),
+    Lease(LeaseCommand),
 }
 
-/// What can be done with leases.
 #[derive(Debug, Subcommand)]
-pub(crate) enum LeaseVerb {
-    /// Grant a lease for keys under one first segment, and print its id.
+pub(crate) enum LeaseCommand {
+    /// Grant a lease for one partition key, and print its id.
     #[command(after_help = "\
 Examples:
   quorate kv lease grant app --ttl 60
   quorate kv put app/host-1 up --lease \"$(quorate kv lease grant app)\"")]
     Grant {
-        /// The first segment, `app` for `app/host-1`.
-        segment: String,
-        /// Seconds that it outlives the last sign of life.
+        /// Partition key: the first segment of the lease's keys, such as `app` for `app/host-1`.
+        partition_key: String,
+        /// Lease TTL. The lease expires this long after the last keepalive.
         #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600), value_name = "SECONDS")]
         ttl: u64,
     },
-    /// Give signs of life for a lease until interrupted.
+    /// Send keepalives for a lease until interrupted.
+    #[command(alias = "keep")]
     #[command(after_help = "\
 Examples:
-  quorate kv lease keep l0000000000000001
-  quorate kv lease keep l0000000000000001 --once")]
-    Keep {
-        /// The lease.
+  quorate kv lease keep-alive l0000000000000001
+  quorate kv lease keep-alive l0000000000000001 --once")]
+    KeepAlive {
+        /// Lease id.
         lease: LeaseId,
-        /// Give one.
+        /// Send one keepalive and exit.
         #[arg(long)]
         once: bool,
     },
-    /// End a lease, and with it the keys, locks and leaderships that hang on it.
+    /// Revoke a lease, which deletes its keys and releases its locks and elections.
     #[command(after_help = "Example:\n  quorate kv lease revoke l0000000000000001")]
     Revoke {
-        /// The lease.
+        /// Lease id.
         lease: LeaseId,
     },
     /// List leases.
@@ -158,23 +153,22 @@ Examples:
     Ls,
 }
 
-/// What must be true of the key.
+/// Precondition of a write.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
-pub(crate) struct OnlyIf {
-    /// Only if there is no such key.
+pub(crate) struct Precondition {
+    /// Only if the key does not exist.
     #[arg(long)]
     pub(crate) if_absent: bool,
-    /// Only if it has this version.
+    /// Only if the key has this version.
     #[arg(long, value_name = "VERSION")]
     pub(crate) if_version: Option<u64>,
-    /// Only if it was changed last at this revision.
+    /// Only if the key was last modified at this revision.
     #[arg(long, value_name = "REVISION")]
     pub(crate) if_modified: Option<Revision>,
 }
 
-impl OnlyIf {
-    /// As a condition.
+impl Precondition {
     pub(crate) fn expect(&self) -> Option<Expect> {
         let absent = self.if_absent.then_some(Expect::Absent);
         let version = self.if_version.map(Expect::Version);
@@ -182,11 +176,9 @@ impl OnlyIf {
     }
 }
 
-/// A lock and what to do under it.
 #[derive(Debug, Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    after_help = "\
+#[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "\
 Examples:
   quorate lock app/deploy -- ./deploy.sh
   quorate lock app/deploy --ttl 30 -- sh -c 'echo $QUORATE_FENCING_TOKEN'
@@ -194,55 +186,52 @@ Examples:
   quorate lock observe app/deploy
   quorate lock ls
 
-The command runs while the lock is held and is killed when it is lost; its exit code is this
-one's. QUORATE_FENCING_TOKEN grows with every holder: what the command writes to should refuse a
-smaller one than it has seen."
-)]
+The command runs while the lock is held, and is killed if the lock is lost. `quorate lock` exits
+with the command's exit code. QUORATE_FENCING_TOKEN increases with each holder, so a resource that
+the command writes to should reject a token lower than the highest it has seen.")]
 pub(crate) struct LockArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<LockVerb>,
-    /// The lock, a key such as `app/deploy`.
+    pub(crate) subcommand: Option<LockCommand>,
+    /// Lock name: a key such as `app/deploy`.
     #[arg(required = true)]
     pub(crate) name: Option<String>,
     #[command(flatten)]
-    pub(crate) term: Term,
-    /// What to run.
+    pub(crate) lease: HoldArgs,
+    /// Command to run while holding the lock.
     #[arg(last = true, required = true)]
     pub(crate) command: Vec<String>,
 }
 
-/// What can be asked of locks.
 #[derive(Debug, Subcommand)]
-pub(crate) enum LockVerb {
-    /// Show who holds a lock, and each that follows, until interrupted.
+pub(crate) enum LockCommand {
+    /// Print the current holder of a lock, and each change, until interrupted.
     #[command(after_help = "Example:\n  quorate lock observe app/deploy")]
     Observe {
-        /// The lock.
+        /// Lock name.
         name: String,
     },
-    /// List locks that are held, with who waits.
+    /// List held locks and their number of waiters.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate lock ls")]
     Ls,
 }
 
-/// How long a lease outlives its holder's silence.
+/// Lease options shared by locks and elections.
 #[derive(Debug, Args)]
-pub(crate) struct Term {
-    /// Seconds that it outlives the silence of its holder's machine. A holder that ends gives it up
-    /// at once.
+pub(crate) struct HoldArgs {
+    /// Lease TTL. The lock or leadership is released this long after the last keepalive, or at once
+    /// if this process exits.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600), value_name = "SECONDS")]
     pub(crate) ttl: u64,
-    /// Keep it when the connection to a node ends, as when that node is restarted. A holder that is
-    /// killed then blocks others until the seconds of --ttl are over.
+    /// Keep the lease when the connection closes, for example during a node restart. A killed
+    /// holder then blocks others until --ttl expires.
     #[arg(long)]
     pub(crate) outlive_connection: bool,
-    /// Give up after so many seconds; without it, it is waited for without an end.
+    /// Give up after this many seconds. By default, wait indefinitely.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "SECONDS")]
     pub(crate) wait: Option<u64>,
 }
 
-impl Term {
-    /// As the client takes it.
+impl HoldArgs {
     pub(crate) fn hold(&self) -> Hold {
         let ttl = Duration::from_secs(self.ttl);
         let hold = if self.outlive_connection { Hold::beyond_connection(ttl) } else { ttl.into() };
@@ -250,44 +239,40 @@ impl Term {
     }
 }
 
-/// An election.
 #[derive(Debug, Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    after_help = "\
+#[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "\
 Examples:
   quorate elect app/leader --value host-1
   quorate elect app/leader --value host-1 -- ./serve.sh
   quorate elect observe app/leader -o jsonl
 
-Without a command it leads until it is interrupted."
-)]
+Without a command, the winner remains leader until it is interrupted.")]
 pub(crate) struct ElectArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<ElectVerb>,
-    /// The election, a key such as `app/leader`.
+    pub(crate) subcommand: Option<ElectCommand>,
+    /// Election name: a key such as `app/leader`.
     #[arg(required = true)]
     pub(crate) name: Option<String>,
-    /// What observers see while this one leads.
+    /// Value to publish to observers while leader, such as an address.
     #[arg(long, default_value = "")]
     pub(crate) value: String,
     #[command(flatten)]
-    pub(crate) term: Term,
-    /// What to run while it leads.
+    pub(crate) lease: HoldArgs,
+    /// Command to run while leader.
     #[arg(last = true)]
     pub(crate) command: Vec<String>,
 }
 
-/// What can be asked of elections.
 #[derive(Debug, Subcommand)]
-pub(crate) enum ElectVerb {
-    /// Show who leads, and each that follows, until interrupted.
+pub(crate) enum ElectCommand {
+    /// Print the current leader, and each change, until interrupted.
     #[command(after_help = "Example:\n  quorate elect observe app/leader")]
     Observe {
-        /// The election.
+        /// Election name.
         name: String,
     },
-    /// List elections that somebody leads, with who waits.
+    /// List elections that have a leader, and their number of waiting candidates.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate elect ls")]
     Ls,
 }

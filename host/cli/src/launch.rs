@@ -1,4 +1,5 @@
-//! How this process was started, so that a node which it starts is the same program.
+//! Records how this process was started, so that its child nodes run the same binary with the same
+//! injected faults.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -9,53 +10,54 @@ use quorate_node::CompilerProgram;
 use quorate_sim::{UnknownFault, plant};
 use quorate_types::{Character, Faults};
 
-/// The flag that `quorate-faulty` takes before all others.
+/// The flag that must come first on the `quorate-faulty` command line.
 const FAULT_FLAG: &str = "--fault";
 
-/// The program that runs, with the faults it was given.
+/// A binary to run nodes with, and the faults to inject into them.
 #[derive(Clone, Debug, Default)]
 pub struct Launch {
-    /// This very program where none is named.
-    program: Option<PathBuf>,
+    /// `None` means the current executable.
+    binary: Option<PathBuf>,
     faults: Faults,
     flags: Vec<OsString>,
 }
 
-/// What `--fault` does not understand.
+/// An invalid `--fault` argument.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadFault {
-    /// It is not there, and goes before all else.
+pub enum FaultArgError {
+    /// The command line does not start with `--fault NAME`.
     #[error(
-        "quorate-faulty begins with `--fault NAME`, for instance `--fault drop-completion=N`, N \
-         from 1; got `{0}`"
+        "quorate-faulty requires `--fault NAME` first, such as `--fault drop-completion=N` \
+         with N >= 1; got `{0}`"
     )]
     Missing(String),
-    /// There is no such fault.
+    /// The fault name is unknown.
     #[error(
-        "quorate-faulty cannot be `{0}`; besides, it takes `feature-level=N`, `forge`, and how a member of a \
-         council lies: {names}",
+        "unknown fault `{0}`; besides the simulator's faults, quorate-faulty accepts \
+         `feature-level=N`, `forge` and these Byzantine behaviours: {names}",
         names = Character::ALL.map(Character::name).join(", ")
     )]
     Unknown(String, #[source] UnknownFault),
 }
 
 impl Launch {
-    /// As `quorate`.
+    /// Runs the current executable without faults.
     pub fn plain() -> Self {
         Self::default()
     }
 
-    /// As another program: a test starts nodes that are not itself.
-    pub fn of(program: impl Into<PathBuf>) -> Self {
-        Self { program: Some(program.into()), ..Self::default() }
+    /// Runs another binary. Tests use this because their own executable is not a node.
+    // RENAME: with_binary
+    pub fn of(binary: impl Into<PathBuf>) -> Self {
+        Self { binary: Some(binary.into()), ..Self::default() }
     }
 
-    /// As `quorate-faulty`, by its first two arguments: the faults that the simulator plants.
-    pub fn faulty(flag: Option<OsString>, fault: Option<OsString>) -> Result<Self, BadFault> {
+    /// Parses the first two arguments of `quorate-faulty`. The simulator's fault names are valid.
+    pub fn faulty(flag: Option<OsString>, fault: Option<OsString>) -> Result<Self, FaultArgError> {
         let (flag, fault) = (flag.unwrap_or_default(), fault.unwrap_or_default());
         let text = fault.to_string_lossy().into_owned();
         if flag != FAULT_FLAG || text.is_empty() {
-            return Err(BadFault::Missing(format!("{} {text}", flag.to_string_lossy())));
+            return Err(FaultArgError::Missing(format!("{} {text}", flag.to_string_lossy())));
         }
         let mut faults = Faults::none();
         let level = text.strip_prefix("feature-level=").and_then(|level| level.parse().ok());
@@ -66,34 +68,35 @@ impl Launch {
         } else if level.is_some_and(|level: u32| level > 0) {
             faults.feature_level_known = level;
         } else {
-            plant(&mut faults, &text).map_err(|unknown| BadFault::Unknown(text, unknown))?;
+            plant(&mut faults, &text).map_err(|unknown| FaultArgError::Unknown(text, unknown))?;
         }
-        Ok(Self { program: None, faults, flags: vec![flag, fault] })
+        Ok(Self { binary: None, faults, flags: vec![flag, fault] })
     }
 
-    /// The faults that a node of this process has.
+    /// The faults to inject into a node that runs in this process.
     pub fn faults(&self) -> &Faults {
         &self.faults
     }
 
-    /// What a node compiles components with: this very program, with a verb of its own.
+    /// The subprocess in which a node compiles components: this binary's `node compile`.
     pub fn compiler(&self) -> io::Result<CompilerProgram> {
-        let again = self.again()?;
-        let arguments = again.get_args().map(OsStr::to_owned);
+        let command = self.command()?;
+        let arguments = command.get_args().map(OsStr::to_owned);
         let arguments = arguments.chain(["node", "compile"].map(OsString::from)).collect();
         // An upgrade replaces the file of a running node. Linux can still start the old binary.
-        let is_linux_self = cfg!(target_os = "linux") && self.program.is_none();
-        let path = if is_linux_self { "/proc/self/exe".into() } else { again.get_program().into() };
+        let is_linux_self = cfg!(target_os = "linux") && self.binary.is_none();
+        let path =
+            if is_linux_self { "/proc/self/exe".into() } else { command.get_program().into() };
         Ok(CompilerProgram { path, arguments })
     }
 
-    /// This very program again, with the same faults; the caller adds a verb.
-    pub fn again(&self) -> io::Result<Command> {
-        let program = match &self.program {
-            Some(program) => program.clone(),
+    /// A command that runs the binary with the same faults. The caller adds the subcommand.
+    pub fn command(&self) -> io::Result<Command> {
+        let binary = match &self.binary {
+            Some(binary) => binary.clone(),
             None => std::env::current_exe()?,
         };
-        let mut command = Command::new(program);
+        let mut command = Command::new(binary);
         command.args(&self.flags);
         Ok(command)
     }
@@ -104,28 +107,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_passed_on_to_the_processes_it_starts() {
+    fn fault_is_passed_to_child_processes() {
         let launch = Launch::faulty(Some("--fault".into()), Some("drop-completion=40".into()))
             .expect("a known fault");
         assert_eq!(launch.faults().completion_dropped, Some(40));
-        let again = launch.again().expect("this test has a path");
-        assert_eq!(again.get_args().collect::<Vec<_>>(), ["--fault", "drop-completion=40"]);
-        assert_eq!(Launch::plain().again().expect("a path").get_args().count(), 0);
+        let command = launch.command().expect("the test binary has a path");
+        assert_eq!(command.get_args().collect::<Vec<_>>(), ["--fault", "drop-completion=40"]);
+        assert_eq!(Launch::plain().command().expect("a path").get_args().count(), 0);
     }
 
     #[test]
-    fn other_faults_are_refused_by_name() {
-        let refused = |flag: &str, fault: &str| {
-            Launch::faulty(Some(flag.into()), Some(fault.into())).err().map(|bad| bad.to_string())
+    fn invalid_faults_are_named_in_the_error() {
+        let rejection = |flag: &str, fault: &str| {
+            Launch::faulty(Some(flag.into()), Some(fault.into())).err().map(|err| err.to_string())
         };
         for fault in ["lose-all=1", "drop-completion=0", "feature-level=0", "unsynced"] {
-            let said = refused("--fault", fault).expect("refused");
-            assert!(said.contains(fault), "{said}");
+            let message = rejection("--fault", fault).expect("rejected");
+            assert!(message.contains(fault), "{message}");
         }
-        let said = refused("dev", "drop-completion=1").expect("refused");
-        assert!(said.ends_with("got `dev drop-completion=1`"), "{said}");
+        let message = rejection("dev", "drop-completion=1").expect("rejected");
+        assert!(message.ends_with("got `dev drop-completion=1`"), "{message}");
         for known in ["unconfirmed-read", "withholder"] {
-            assert_eq!(refused("--fault", known), None);
+            assert_eq!(rejection("--fault", known), None);
         }
     }
 }

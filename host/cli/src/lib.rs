@@ -1,9 +1,9 @@
-//! The command line. Two binaries share it: `quorate`, which has no faults, and
-//! `quorate-faulty`, which is given one by its first argument.
+//! The `quorate` command line. Two binaries share it: `quorate`, and `quorate-faulty`, which
+//! injects the fault named by its first arguments.
 //!
-//! A verb asks a node over HTTP, shows the answer through `output`, and ends in
-//! one of eight exit codes. An error is printed once, with its causes and the next
-//! command to try; nothing reports success before the effect is committed.
+//! `args` defines the commands and `commands` runs them. Most send a request to a node, print the
+//! response through `output`, and return one of eight exit codes. An error is printed once, with
+//! its causes and a next step. No command reports success before its effect is committed.
 
 #![forbid(unsafe_code)]
 
@@ -30,10 +30,10 @@ mod sim_args;
 mod sim_policy;
 mod verbs;
 
-pub use launch::{BadFault, Launch};
-pub use program::{complain, main};
+pub use launch::{FaultArgError, Launch};
+pub use program::{main, report_error};
 
-/// Memory for both binaries: an eighth of a node's time under writes of 256 B went
-/// into the allocator of the C library.
+/// The allocator of both binaries. Under 256 B writes, a node spent an eighth of its time in the C
+/// library's allocator.
 #[global_allocator]
-static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,9 +1,8 @@
-//! A cluster on this machine: real node processes on loopback, each with its own
-//! key, data directory and node file. `dev`, `demo` and the tests of real processes
-//! stand on it.
+//! A cluster of real node processes on loopback, each with its own key, data directory and config
+//! file. `dev`, `demo`, the process tests and the benchmarks use it.
 //!
-//! A node process is tied to this one by its standard input: when this process
-//! ends, however it ends, the pipe closes and the node stops by itself.
+//! Each node's standard input is a pipe from this process. However this process exits, the pipe
+//! closes and the node shuts down.
 
 use std::fs::{self, File, TryLockError};
 use std::io::Write as _;
@@ -23,239 +22,244 @@ use quorate_types::quorum::check_voters;
 use crate::launch::Launch;
 use crate::{ports, seats};
 
-/// An agent to be hosted.
+/// An agent for a node to host.
 #[derive(Clone, Debug)]
 pub struct LocalAgent {
-    /// Its name.
+    /// The agent's name.
     pub name: String,
-    /// A built-in plugin or a path.
+    /// A built-in plugin's name, or a component's path.
     pub plugin: String,
-    /// Its slots.
+    /// The agent's concurrency.
     pub slots: u32,
-    /// Hosts of the web that it may speak to.
+    /// Hosts to which the agent may send HTTP requests.
     pub http: Vec<String>,
 }
 
-/// What a local cluster is made of.
+/// The shape of a local cluster.
 #[derive(Clone, Debug)]
+// RENAME: LocalClusterSpec
 pub struct Layout {
-    /// How many nodes. Where so many cannot begin a cluster, the last ones join it without a vote.
+    /// Number of nodes. If this is not a valid voter count, the last nodes join as learners.
     pub nodes: u8,
-    /// How many shards share the tasks and keys.
+    /// Number of shards.
     pub shards: u16,
-    /// Where they keep their data; a temporary directory, removed at the end, by default.
+    /// Root directory. Defaults to a temporary directory that is removed on drop.
     pub dir: Option<PathBuf>,
-    /// The first node's HTTP port; the others' follow. Free ones by default.
+    /// API port of the first node; the others count up from it. Defaults to free ports.
     pub first_api_port: Option<u16>,
-    /// Agents, by node.
+    /// The agents of each node, by node index.
     pub agents: Vec<Vec<LocalAgent>>,
-    /// Whether its nodes take only plugins that somebody has signed whom the cluster trusts.
+    /// Whether nodes require plugins to be signed by a trusted publisher.
     pub signed: bool,
 }
 
-/// A node process, or the place of one.
+/// One node's files, and its process while it runs.
 #[derive(Debug)]
-struct Place {
+struct NodeProcess {
     file: PathBuf,
     log: PathBuf,
     api: SocketAddr,
-    /// As what it is to be admitted by those who began the cluster.
-    joins: Option<NewMember>,
-    /// Whether it lies to the council.
-    lies: bool,
+    /// The membership request to send, if the node joins after bootstrap.
+    join: Option<NewMember>,
+    byzantine: bool,
     child: Option<Child>,
 }
 
-/// A cluster. Dropping it kills what still runs and removes a temporary directory.
+/// A local cluster. Dropping it kills its nodes and removes a temporary directory.
 #[derive(Debug)]
 pub struct LocalCluster {
     launch: Launch,
     token: String,
-    places: Vec<Place>,
+    nodes: Vec<NodeProcess>,
     dir: PathBuf,
-    /// Held from the first start of a node on.
-    in_use: Option<File>,
+    /// The directory lock, held from the first node start.
+    dir_lock: Option<File>,
     _temporary: Option<tempfile::TempDir>,
 }
 
 impl LocalCluster {
-    /// Writes keys and node files, where there are none yet. Starts nothing.
-    pub fn lay_out(layout: &Layout, launch: Launch) -> anyhow::Result<Self> {
-        let temporary = match &layout.dir {
+    /// Writes any missing keys and config files. Does not start the nodes.
+    // RENAME: create
+    pub fn lay_out(spec: &Layout, launch: Launch) -> anyhow::Result<Self> {
+        let temporary = match &spec.dir {
             Some(_given) => None,
             None => Some(tempfile::Builder::new().prefix("quorate-").tempdir()?),
         };
-        let dir = match (&layout.dir, &temporary) {
+        let dir = match (&spec.dir, &temporary) {
             (Some(dir), _) => dir.clone(),
             (None, Some(temporary)) => temporary.path().to_owned(),
-            (None, None) => unreachable!("one of them is there"),
+            (None, None) => unreachable!("a temporary directory exists unless one was given"),
         };
-        fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
-        let token = key(&dir.join("token"))?;
-        let members = members(layout, &dir)?;
-        let council = seats::lay_out(&dir, members.iter().map(|member| member.id))?;
-        let mut places = Vec::new();
-        for (at, member) in members.iter().enumerate() {
-            let agents = layout.agents.get(at).map_or(&[][..], Vec::as_slice);
-            let folder = dir.join(format!("node-{}", member.id));
-            let file = folder.join("node.toml");
+        fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let token = read_or_create_key(&dir.join("token"))?;
+        let members = members(spec, &dir)?;
+        let council = seats::create(&dir, members.iter().map(|member| member.id))?;
+        let mut nodes = Vec::new();
+        for (index, member) in members.iter().enumerate() {
+            let agents = spec.agents.get(index).map_or(&[][..], Vec::as_slice);
+            let node_dir = dir.join(format!("node-{}", member.id));
+            let file = node_dir.join("node.toml");
             if file.exists() {
-                host_more(&file, agents)?;
+                add_agents(&file, agents)?;
             } else {
-                fs::write(&file, node_file(member, layout, &members, agents, council))?;
+                fs::write(&file, config_text(member, spec, &members, agents, council))?;
             }
-            let log = folder.join("log.jsonl");
-            let (api, joins) = (member.api, member.joins());
-            places.push(Place { file, log, api, joins, lies: false, child: None });
+            let log = node_dir.join("log.jsonl");
+            let (api, join) = (member.api, member.join());
+            nodes.push(NodeProcess { file, log, api, join, byzantine: false, child: None });
         }
-        Ok(Self { launch, token, places, dir, in_use: None, _temporary: temporary })
+        Ok(Self { launch, token, nodes, dir, dir_lock: None, _temporary: temporary })
     }
 
-    /// Starts every node that does not run.
+    /// Starts all nodes.
     pub fn start(&mut self) -> anyhow::Result<()> {
-        (0..self.places.len()).try_for_each(|at| self.start_node(at))
+        (0..self.nodes.len()).try_for_each(|index| self.start_node(index))
     }
 
-    /// Has one node lie to the council, once it is started.
-    pub fn have_lie(&mut self, at: usize) {
-        self.places[at].lies = true;
+    /// Makes a node Byzantine from its next start.
+    // RENAME: set_byzantine
+    pub fn have_lie(&mut self, index: usize) {
+        self.nodes[index].byzantine = true;
     }
 
-    /// Starts one node, by its place from 0.
-    pub fn start_node(&mut self, at: usize) -> anyhow::Result<()> {
-        self.hold()?;
-        let mut command = self.launch.again()?;
-        let place = &mut self.places[at];
-        let log = fs::OpenOptions::new().create(true).append(true).open(&place.log)?;
+    /// Starts the node with this zero-based index.
+    pub fn start_node(&mut self, index: usize) -> anyhow::Result<()> {
+        self.lock_dir()?;
+        let mut command = self.launch.command()?;
+        let node = &mut self.nodes[index];
+        let log = fs::OpenOptions::new().create(true).append(true).open(&node.log)?;
         command
             .args(["node", "run", "--tied", "-f"])
-            .arg(&place.file)
-            .args(place.lies.then_some("--lies"))
+            .arg(&node.file)
+            .args(node.byzantine.then_some("--byzantine"))
             .env_remove("QUORATE_URL")
             .env_remove("QUORATE_TOKEN")
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(log)
-            // An interrupt at the terminal is for this process, which then stops its nodes.
+            // Ctrl-C must reach only this process, which then stops its nodes.
             .process_group(0);
         let child = command.spawn().context("cannot start a node process")?;
-        place.child = Some(child);
+        node.child = Some(child);
         Ok(())
     }
 
-    /// Keeps a second cluster out of the directory: its nodes would fail, while those of this one answer
-    /// for them.
-    fn hold(&mut self) -> anyhow::Result<()> {
-        if self.in_use.is_none() {
-            self.in_use = Some(lock(&self.dir)?);
+    /// Locks the directory. A second cluster's nodes would fail to start, and this cluster's nodes
+    /// would answer their readiness checks.
+    fn lock_dir(&mut self) -> anyhow::Result<()> {
+        if self.dir_lock.is_none() {
+            self.dir_lock = Some(lock(&self.dir)?);
         }
         Ok(())
     }
 
-    /// Kills one node (SIGKILL) and waits until it is gone. Gives the moment of the kill.
-    pub fn kill_node(&mut self, at: usize) -> anyhow::Result<Instant> {
-        let mut child = self.places[at].child.take().context("the node does not run")?;
+    /// Sends SIGKILL to a node and waits for it to exit. Returns the time of the kill.
+    pub fn kill_node(&mut self, index: usize) -> anyhow::Result<Instant> {
+        let mut child = self.nodes[index].child.take().context("the node is not running")?;
         let killed = Instant::now();
         child.kill()?;
         child.wait()?;
         Ok(killed)
     }
 
-    /// Asks every node to stop, and does not wait.
+    /// Requests a graceful shutdown of every node, without waiting.
+    // RENAME: request_stop
     pub fn ask_to_stop(&mut self) {
-        for place in &mut self.places {
-            if let Some(child) = &mut place.child {
-                // The tie: a node stops in order when its standard input closes.
+        for node in &mut self.nodes {
+            if let Some(child) = &mut node.child {
+                // A node shuts down gracefully when its standard input closes.
                 drop(child.stdin.take());
             }
         }
     }
 
-    /// Whether no node runs any more.
+    /// Whether every node has exited.
+    // RENAME: all_exited
     pub fn has_ended(&mut self) -> bool {
-        let mut children = self.places.iter_mut().filter_map(|place| place.child.as_mut());
+        let mut children = self.nodes.iter_mut().filter_map(|node| node.child.as_mut());
         children.all(|child| !matches!(child.try_wait(), Ok(None)))
     }
 
-    /// How one node's process ended; none while it runs.
-    pub fn ended(&mut self, at: usize) -> Option<ExitStatus> {
-        self.places[at].child.as_mut()?.try_wait().ok()?
+    /// A node's exit status, or `None` while it runs.
+    // RENAME: exit_status
+    pub fn ended(&mut self, index: usize) -> Option<ExitStatus> {
+        self.nodes[index].child.as_mut()?.try_wait().ok()?
     }
 
-    /// Asks every node to stop, and waits; what does not stop in time is killed.
-    pub fn stop(&mut self, within: Duration) {
+    /// Shuts every node down, and kills those that are still running after `timeout`.
+    pub fn stop(&mut self, timeout: Duration) {
         self.ask_to_stop();
-        let deadline = Instant::now() + within;
-        for place in &mut self.places {
-            let Some(mut child) = place.child.take() else { continue };
+        let deadline = Instant::now() + timeout;
+        for node in &mut self.nodes {
+            let Some(mut child) = node.child.take() else { continue };
             while Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
                 std::thread::sleep(Duration::from_millis(10));
             }
-            end(&mut child);
+            kill(&mut child);
         }
     }
 
     /// The process id of a running node.
-    pub fn pid(&self, at: usize) -> Option<u32> {
-        self.places[at].child.as_ref().map(Child::id)
+    pub fn pid(&self, index: usize) -> Option<u32> {
+        self.nodes[index].child.as_ref().map(Child::id)
     }
 
-    /// The HTTP doors, by place.
+    /// The API URLs, by node index.
     pub fn urls(&self) -> Vec<String> {
-        self.places.iter().map(|place| format!("http://{}", place.api)).collect()
+        self.nodes.iter().map(|node| format!("http://{}", node.api)).collect()
     }
 
-    /// The token of its doors.
+    /// The API token.
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// Where everything lies.
+    /// The cluster's root directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Where a node writes its log lines.
-    pub fn log_file(&self, at: usize) -> &Path {
-        &self.places[at].log
+    /// The path of a node's log.
+    pub fn log_file(&self, index: usize) -> &Path {
+        &self.nodes[index].log
     }
 
-    /// Waits until one node serves: it knows a leader and has caught up. A node that
-    /// ended instead is an error with the end of its log.
-    pub async fn wait_ready(&mut self, at: usize, within: Duration) -> anyhow::Result<()> {
-        let urls = [self.urls()[at].clone()];
+    /// Waits until a node knows a leader and has caught up. If the node exits instead, the error
+    /// quotes the end of its log.
+    pub async fn wait_ready(&mut self, index: usize, timeout: Duration) -> anyhow::Result<()> {
+        let urls = [self.urls()[index].clone()];
         let client = Client::new(ClientOptions::new(urls, Some(self.token.clone())))?;
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         loop {
             if client.ready().await.is_ok() {
                 return Ok(());
             }
-            if let Some(child) = &mut self.places[at].child
+            if let Some(child) = &mut self.nodes[index].child
                 && let Some(status) = child.try_wait()?
             {
-                let said = last_lines(&self.places[at].log);
-                anyhow::bail!("node {} ended with {status}:\n{said}", at + 1);
+                let log_tail = last_lines(&self.nodes[index].log);
+                anyhow::bail!("node {} exited with {status}:\n{log_tail}", index + 1);
             }
             ensure!(
                 Instant::now() < deadline,
                 "node {} was not ready within {} s; its log is {}",
-                at + 1,
-                within.as_secs(),
-                self.places[at].log.display()
+                index + 1,
+                timeout.as_secs(),
+                self.nodes[index].log.display()
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Waits until every node serves, and admits those that join.
-    pub async fn wait_all_ready(&mut self, within: Duration) -> anyhow::Result<()> {
-        for at in 0..self.places.len() {
-            if let Some(new) = self.places[at].joins.clone() {
-                let urls = self.urls()[..at].to_vec();
+    /// Waits until every node is ready, and adds the late nodes as members.
+    pub async fn wait_all_ready(&mut self, timeout: Duration) -> anyhow::Result<()> {
+        for index in 0..self.nodes.len() {
+            if let Some(new) = self.nodes[index].join.clone() {
+                let urls = self.urls()[..index].to_vec();
                 let client = Client::new(ClientOptions::new(urls, Some(self.token.clone())))?;
                 client.add_member(&new).await?;
             }
-            self.wait_ready(at, within).await?;
+            self.wait_ready(index, timeout).await?;
         }
         Ok(())
     }
@@ -263,9 +267,9 @@ impl LocalCluster {
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        for place in &mut self.places {
-            if let Some(mut child) = place.child.take() {
-                end(&mut child);
+        for node in &mut self.nodes {
+            if let Some(mut child) = node.child.take() {
+                kill(&mut child);
             }
         }
     }
@@ -276,7 +280,7 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
-            anyhow::bail!("{} is in use: end the cluster there, or name another", dir.display())
+            anyhow::bail!("{} is in use; stop its cluster or use another --data", dir.display())
         }
         Err(TryLockError::Error(error)) => {
             Err(error).with_context(|| format!("cannot lock {}", dir.display()))
@@ -284,8 +288,8 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
     }
 }
 
-fn end(child: &mut Child) {
-    // Both fail only where the process is gone already, which is what is wanted.
+fn kill(child: &mut Child) {
+    // Both calls fail only if the process has already exited.
     child.kill().ok();
     child.wait().ok();
 }
@@ -296,17 +300,17 @@ fn last_lines(log: &Path) -> String {
     lines[lines.len().saturating_sub(5)..].join("\n")
 }
 
-struct Member {
+struct MemberPlan {
     id: u64,
     peer: String,
     listen: SocketAddr,
     api: SocketAddr,
-    /// Whether it joins those who began the cluster.
+    /// Whether the node joins after bootstrap.
     is_late: bool,
 }
 
-impl Member {
-    fn joins(&self) -> Option<NewMember> {
+impl MemberPlan {
+    fn join(&self) -> Option<NewMember> {
         let Self { id, peer, listen, .. } = self;
         self.is_late.then(|| NewMember {
             id: NodeId(*id),
@@ -317,75 +321,77 @@ impl Member {
     }
 }
 
-/// How many of so many nodes can begin a cluster together, all of them voters.
-fn founders(nodes: u8) -> u8 {
-    let can_begin = |count: &u8| check_voters(usize::from(*count)).is_ok();
-    (1..=nodes).rfind(can_begin).unwrap_or(1)
+/// The largest valid number of initial voters that is at most `nodes`.
+fn initial_voters(nodes: u8) -> u8 {
+    let is_valid = |count: &u8| check_voters(usize::from(*count)).is_ok();
+    (1..=nodes).rfind(is_valid).unwrap_or(1)
 }
 
-fn members(layout: &Layout, dir: &Path) -> anyhow::Result<Vec<Member>> {
+fn members(spec: &Layout, dir: &Path) -> anyhow::Result<Vec<MemberPlan>> {
     let mut members = Vec::new();
-    let founders = founders(layout.nodes);
-    let there = (1..).take_while(|id| dir.join(format!("node-{id}/node.toml")).exists()).count();
-    for at in 0..layout.nodes {
-        let id = u64::from(at) + 1;
-        let is_late = at >= founders;
-        let folder = dir.join(format!("node-{id}"));
-        fs::create_dir_all(&folder)?;
-        let key = key(&folder.join("key"))?;
-        let peer = quorate_node::peer_id_of(&key).context("the key file holds no key")?;
-        let file = folder.join("node.toml");
+    let initial_voters = initial_voters(spec.nodes);
+    let existing = (1..).take_while(|id| dir.join(format!("node-{id}/node.toml")).exists()).count();
+    for index in 0..spec.nodes {
+        let id = u64::from(index) + 1;
+        let is_late = index >= initial_voters;
+        let node_dir = dir.join(format!("node-{id}"));
+        fs::create_dir_all(&node_dir)?;
+        let secret = read_or_create_key(&node_dir.join("key"))?;
+        let peer = quorate_node::peer_id_of(&secret).context("invalid node key file")?;
+        let file = node_dir.join("node.toml");
         let (listen, api) = if file.exists() {
             let config = quorate_node::NodeConfig::read(&file)?;
             ensure!(
-                config.members.len() == usize::from(founders) + usize::from(is_late)
-                    && there == usize::from(layout.nodes),
-                "{} has a cluster of {there} nodes: give --nodes {there}, or another --data",
+                config.members.len() == usize::from(initial_voters) + usize::from(is_late)
+                    && existing == usize::from(spec.nodes),
+                "{} holds a cluster of {existing} nodes; pass --nodes {existing} or another --data",
                 dir.display()
             );
             let shards = config.cluster.shards;
             ensure!(
-                shards == layout.shards,
-                "{} has a cluster of {shards} shards: give --shards {shards}, or another --data",
+                shards == spec.shards,
+                "{} holds a cluster of {shards} shards; pass --shards {shards} or another \
+                 --data",
                 dir.display()
             );
             ensure!(
-                !(layout.signed && config.plugins.unsigned),
-                "{} lets its node run what nobody has signed: say `unsigned = false` there, or give \
-                 another --data",
+                !(spec.signed && config.plugins.unsigned),
+                "{} allows unsigned plugins; set `unsigned = false` there, or pass another \
+                 --data",
                 file.display()
             );
             (config.node.listen, config.api.listen)
         } else {
-            let api = match layout.first_api_port {
-                Some(first) => ports::exactly(first.saturating_add(u16::from(at)))?,
+            let api = match spec.first_api_port {
+                Some(first) => ports::exactly(first.saturating_add(u16::from(index)))?,
                 None => ports::free()?,
             };
             (ports::free()?, api)
         };
-        members.push(Member { id, peer, listen, api, is_late });
+        members.push(MemberPlan { id, peer, listen, api, is_late });
     }
     Ok(members)
 }
 
-fn node_file(
-    node: &Member,
-    layout: &Layout,
-    members: &[Member],
+fn config_text(
+    node: &MemberPlan,
+    spec: &Layout,
+    members: &[MemberPlan],
     agents: &[LocalAgent],
     council: bool,
 ) -> String {
-    let Member { id, listen, api, is_late, .. } = node;
-    let (shards, unsigned) = (layout.shards, !layout.signed);
+    let MemberPlan { id, listen, api, is_late, .. } = node;
+    let (shards, unsigned) = (spec.shards, !spec.signed);
+    // `join` is the spelling that released binaries read too, as the upgrade test requires.
     let mut text = format!(
-        "# Written by quorate; edit at will.\n\
+        "# Generated by quorate. Your edits are kept.\n\
          [cluster]\nid = \"local\"\nshards = {shards}\n\n\
          [node]\nid = {id}\njoins = {is_late}\ndata_dir = \"data\"\nkey_file = \"key\"\nlisten = \"{listen}\"\n\n\
          [api]\nlisten = \"{api}\"\ntoken_file = \"../token\"\n\n\
          [plugins]\nunsigned = {unsigned}\n\n"
     );
     let known = members.iter().filter(|member| !member.is_late || member.id == *id);
-    for Member { id, peer, listen, .. } in known {
+    for MemberPlan { id, peer, listen, .. } in known {
         text += &format!(
             "[[member]]\nid = {id}\nname = \"node-{id}\"\npeer = \"{peer}\"\naddress = \"{listen}\"\n\n"
         );
@@ -393,38 +399,38 @@ fn node_file(
     if council {
         text += &format!("[council]\ndir = \"{}\"\n\n", seats::DIR);
     }
-    agents.iter().map(section).for_each(|section| text += &section);
+    agents.iter().map(agent_section).for_each(|agent_section| text += &agent_section);
     text
 }
 
-fn section(LocalAgent { name, plugin, slots, http }: &LocalAgent) -> String {
+fn agent_section(LocalAgent { name, plugin, slots, http }: &LocalAgent) -> String {
     format!(
         "[[agent]]\nname = \"{name}\"\nplugin = \"{plugin}\"\nslots = {slots}\nhttp = {http:?}\n\n"
     )
 }
 
-/// Adds the agents that a node file does not have. What it has stays as somebody may have edited it, and
-/// must let them do what is asked.
-fn host_more(file: &Path, agents: &[LocalAgent]) -> anyhow::Result<()> {
+/// Appends the agents that a config file lacks. Existing entries may have been edited, so they are
+/// kept, but they must allow what is requested.
+fn add_agents(file: &Path, agents: &[LocalAgent]) -> anyhow::Result<()> {
     let config = quorate_node::NodeConfig::read(file)?;
     let mut more = String::new();
     for agent in agents {
-        let Some(there) = config.agents.iter().find(|there| there.name == agent.name) else {
-            more += &section(agent);
+        let Some(entry) = config.agents.iter().find(|other| other.name == agent.name) else {
+            more += &agent_section(agent);
             continue;
         };
-        let denied = agent.http.iter().find(|host| !there.http.contains(host));
+        let denied = agent.http.iter().find(|host| !entry.http.contains(host));
         ensure!(
-            there.plugin == agent.plugin,
-            "agent `{}` is {} in {}, and {} is meant: change its `plugin` there",
+            entry.plugin == agent.plugin,
+            "agent `{}` uses plugin {} in {}, not {}; change its `plugin` there",
             agent.name,
-            there.plugin,
+            entry.plugin,
             file.display(),
             agent.plugin
         );
         ensure!(
             denied.is_none(),
-            "agent `{}` may not speak to {}: add it to its `http` in {}",
+            "agent `{}` has no HTTP access to {}; add the host to its `http` list in {}",
             agent.name,
             denied.map_or("", String::as_str),
             file.display()
@@ -437,10 +443,10 @@ fn host_more(file: &Path, agents: &[LocalAgent]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The secret in a file that only this user can read: a new one where there is none.
-pub(crate) fn key(file: &Path) -> anyhow::Result<String> {
+/// Reads a secret from a file, first generating it with mode 0600 if the file is missing.
+pub(crate) fn read_or_create_key(file: &Path) -> anyhow::Result<String> {
     if !file.exists() {
-        make_folder_of(file)?;
+        create_parent_dir(file)?;
         let mut options = fs::OpenOptions::new();
         let mut open = options.write(true).create_new(true).mode(0o600).open(file)?;
         open.write_all(quorate_node::new_key().as_bytes())?;
@@ -448,17 +454,16 @@ pub(crate) fn key(file: &Path) -> anyhow::Result<String> {
     Ok(fs::read_to_string(file)?)
 }
 
-/// Makes the folder that a file is to be in.
-pub(crate) fn make_folder_of(file: &Path) -> anyhow::Result<()> {
-    let Some(folder) = file.parent() else { return Ok(()) };
-    fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))
+pub(crate) fn create_parent_dir(file: &Path) -> anyhow::Result<()> {
+    let Some(node_dir) = file.parent() else { return Ok(()) };
+    fs::create_dir_all(node_dir).with_context(|| format!("cannot create {}", node_dir.display()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn layout(dir: &Path, nodes: u8, http: &[&str]) -> Layout {
+    fn spec(dir: &Path, nodes: u8, http: &[&str]) -> Layout {
         let agent = |name: &str, http: &[&str]| LocalAgent {
             name: name.to_owned(),
             plugin: "code-indexer".to_owned(),
@@ -480,47 +485,46 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_there_hosts_what_is_new_and_keeps_what_was_edited() {
+    fn existing_directory_gains_agents_and_keeps_edits() {
         let dir = tempfile::tempdir().expect("a directory");
-        let lay_out = |nodes, http: &[&str]| {
-            let layout = layout(dir.path(), nodes, http);
-            LocalCluster::lay_out(&layout, Launch::of("quorate")).map(drop)
+        let create = |nodes, http: &[&str]| {
+            let spec = spec(dir.path(), nodes, http);
+            LocalCluster::lay_out(&spec, Launch::of("quorate")).map(drop)
         };
-        lay_out(1, &[]).expect("laid out");
+        create(1, &[]).expect("created");
         let file = dir.path().join("node-1/node.toml");
         let edited =
-            fs::read_to_string(&file).expect("it is there").replace("slots = 4", "slots = 9");
+            fs::read_to_string(&file).expect("config exists").replace("slots = 4", "slots = 9");
         fs::write(&file, edited).expect("edited");
-        lay_out(1, &["example.org"]).expect("laid out");
-        lay_out(1, &["example.org"]).expect("a second time changes nothing");
-        let config = quorate_node::NodeConfig::read(&file).expect("a node file");
+        create(1, &["example.org"]).expect("created");
+        create(1, &["example.org"]).expect("a second time changes nothing");
+        let config = quorate_node::NodeConfig::read(&file).expect("valid config");
         let agents: Vec<_> =
             config.agents.iter().map(|agent| (agent.name.as_str(), agent.slots)).collect();
         assert_eq!(agents, [("first", 9), ("mine", 4)]);
-        let refused =
-            lay_out(1, &["example.net"]).expect_err("its file does not let it").to_string();
-        assert!(refused.contains("`mine` may not speak to example.net"), "{refused}");
-        let refused = lay_out(3, &[]).expect_err("it is another cluster").to_string();
-        assert!(refused.contains("give --nodes 1"), "{refused}");
+        let error = create(1, &["example.net"]).expect_err("the host is not allowed").to_string();
+        assert!(error.contains("`mine` has no HTTP access to example.net"), "{error}");
+        let error = create(3, &[]).expect_err("the node count differs").to_string();
+        assert!(error.contains("pass --nodes 1"), "{error}");
     }
 
     #[test]
-    fn a_directory_has_one_cluster_at_a_time_and_keeps_its_shards() {
+    fn directory_is_exclusive_and_rejects_changed_settings() {
         let dir = tempfile::tempdir().expect("a directory");
-        let first = layout(dir.path(), 1, &[]);
+        let first = spec(dir.path(), 1, &[]);
         let [mut running, mut other] = [(); 2]
-            .map(|()| LocalCluster::lay_out(&first, Launch::of("quorate")).expect("laid out"));
-        running.hold().expect("nobody is there");
-        let refused = other.hold().expect_err("it is in use").to_string();
-        assert!(refused.contains("is in use"), "{refused}");
+            .map(|()| LocalCluster::lay_out(&first, Launch::of("quorate")).expect("created"));
+        running.lock_dir().expect("unlocked");
+        let error = other.lock_dir().expect_err("locked").to_string();
+        assert!(error.contains("is in use"), "{error}");
         drop(running);
         let more = Layout { shards: 2, ..first };
-        let refused = LocalCluster::lay_out(&more, Launch::of("quorate"));
-        let refused = refused.expect_err("it has one shard").to_string();
-        assert!(refused.contains("give --shards 1"), "{refused}");
+        let error = LocalCluster::lay_out(&more, Launch::of("quorate"));
+        let error = error.expect_err("the shard count differs").to_string();
+        assert!(error.contains("pass --shards 1"), "{error}");
         let strict = Layout { signed: true, shards: 1, ..more };
-        let refused = LocalCluster::lay_out(&strict, Launch::of("quorate"));
-        let refused = refused.expect_err("it takes anything").to_string();
-        assert!(refused.contains("say `unsigned = false` there"), "{refused}");
+        let error = LocalCluster::lay_out(&strict, Launch::of("quorate"));
+        let error = error.expect_err("unsigned plugins are allowed").to_string();
+        assert!(error.contains("set `unsigned = false` there"), "{error}");
     }
 }

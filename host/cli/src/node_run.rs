@@ -1,4 +1,4 @@
-//! `quorate node run`: one node until it is told to stop, or its log fails.
+//! `quorate node run`: runs a node and its API server until a shutdown request or a fatal error.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -15,84 +15,80 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::output::Output;
 use crate::run_args::NodeRunArgs;
 use crate::signals::Signals;
 
-/// How often the node is asked whether it has failed.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// Interval between checks for a fatal node error.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What is told once the node takes requests.
+/// Printed once the node accepts requests.
 #[derive(Serialize)]
 struct Serving {
     node: NodeId,
     api: String,
 }
 
-/// Lets this process have as many files open as it may, each connection being one: what a shell
-/// allows at first is often 1,024. How many that are.
+/// Raises the soft limit on open files, often 1,024, to the hard limit, because each connection
+/// needs one. Returns the resulting limit.
 fn raise_open_files() -> usize {
     let limits = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limits.maximum, ..limits };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::debug!(%error, "the limit of open files stays as it was");
+        tracing::debug!(%error, "cannot raise the open file limit");
     }
     let open = getrlimit(Resource::Nofile).current;
     open.and_then(|open| usize::try_from(open).ok()).unwrap_or(usize::MAX)
 }
 
-/// Runs it to its end, with a runtime of its own.
 pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let ended = runtime.block_on(run_node(args, launch, output));
-    // Whoever was told twice to stop does not wait for a stuck disk.
+    let result = runtime.block_on(run_node(args, launch, output));
+    // After a second signal, do not wait for a stuck disk.
     runtime.shutdown_background();
-    ended
+    result
 }
 
 async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
     if launch.faults().needs_simulator() {
-        let what =
-            "this fault is one of the simulated disk or network; a real node would not have it";
+        let message = "this fault needs the simulated disk or network and cannot be injected into a \
+             real node";
         let next = "quorate sim run --seeds 1..1000 --fault NAME";
-        return Err(ended(Exit::Usage, what, next));
+        return Err(fatal(Exit::Usage, message, next));
     }
-    let mut words = Words { signals: Signals::listen()?, tie: tie(args.tied)? };
+    let mut shutdown = Shutdown { signals: Signals::listen()?, parent: watch_parent(args.tied)? };
     let config = NodeConfig::read(&args.file)?;
     config.check_founders(&args.file)?;
     let token = quorate_node::read_token(&config.api.token_file)?;
     let listen = config.api.listen;
     let listener = TcpListener::bind(listen).await.with_context(|| {
-        format!(
-            "api.listen {listen} cannot be used; choose another port in {}",
-            args.file.display()
-        )
+        format!("cannot bind api.listen {listen}; choose another port in {}", args.file.display())
     })?;
-    let compiler = Some(launch.compiler().context("this program cannot be started again")?);
+    let compiler = Some(launch.compiler().context("cannot locate the quorate binary")?);
     let mut faults = launch.faults().clone();
-    if args.lies {
+    if args.byzantine {
         faults.character.get_or_insert(Character::Equivocator);
     }
-    faults.forges |= args.lies;
+    faults.forges |= args.byzantine;
     let node = tokio::select! {
         started = Node::start(&config, &faults, compiler) => started?,
-        why = words.next() => {
-            tracing::info!(why, "node stops before it has started");
+        reason = shutdown.next() => {
+            tracing::info!(reason, "node stopped during startup");
             return Ok(());
         }
     };
     tracing::info!(node = %config.id(), api = %listen, "node started");
-    let door = Door::open(listener, &node, &token);
+    let server = ApiServer::open(listener, &node, &token);
     let serving = Serving { node: config.id(), api: format!("http://{}", listen) };
-    output.next(&serving, |serving| format!("{} serves {}", serving.node, serving.api))?;
+    output.emit(&serving, |serving| format!("{} is serving on {}", serving.node, serving.api))?;
 
-    let why = until_stopped(&node, &mut words).await;
-    tracing::info!(why, "node stops");
+    let reason = until_stopped(&node, &mut shutdown).await;
+    tracing::info!(reason, "node is shutting down");
     let failure = node.failure();
     let stop = async {
-        let closed = door.close().await;
+        let closed = server.close().await;
         (closed, node.stop().await)
     };
     let last_failure = tokio::select! {
@@ -100,98 +96,96 @@ async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
             closed?;
             failure
         }
-        why = words.next() => {
-            tracing::warn!(why, "node stops at once; requests under way are cut off");
-            let what = "told twice to stop: ended without waiting for what was under way";
-            return Err(ended(Exit::Failed, what, ""));
+        reason = shutdown.next() => {
+            tracing::warn!(reason, "forced shutdown; aborting in-flight requests");
+            let message = "forced shutdown: a second stop request aborted the requests in flight";
+            return Err(fatal(Exit::Failed, message, ""));
         }
     };
     match failure.or(last_failure) {
-        Some(failure) => anyhow::bail!("the node cannot go on: {failure}"),
+        Some(failure) => anyhow::bail!("node failed: {failure}"),
         None => Ok(()),
     }
 }
 
-/// The HTTP door while it is open.
-struct Door {
+struct ApiServer {
     close: oneshot::Sender<()>,
     served: JoinHandle<Result<(), ServeError>>,
 }
 
-impl Door {
+impl ApiServer {
     fn open(listener: TcpListener, node: &Node, token: &str) -> Self {
         let mut options = ApiOptions::new(token);
         options.builtins = builtin_policies();
-        // The other half is for the log, for blobs and for peers.
+        // The other half is reserved for the log, blobs and peers.
         options.connections_max = options.connections_max.min(raise_open_files() / 2);
         let (close, closing) = oneshot::channel();
-        let over = Box::pin(async {
-            // A dropped sender says the same as a sent word.
+        let stopped = Box::pin(async {
+            // Dropping the sender is the shutdown signal.
             closing.await.ok();
         });
-        let served = tokio::spawn(serve(listener, node.door(), options, over));
+        let served = tokio::spawn(serve(listener, node.door(), options, stopped));
         Self { close, served }
     }
 
     async fn close(self) -> anyhow::Result<()> {
         drop(self.close);
-        Ok(self.served.await.context("the HTTP door broke")??)
+        Ok(self.served.await.context("the API server task failed")??)
     }
 }
 
-/// Everything that asks this process to end.
-struct Words {
+/// The sources of shutdown requests.
+struct Shutdown {
     signals: Signals,
-    tie: Tie,
+    parent: ParentWatch,
 }
 
-impl Words {
+impl Shutdown {
     async fn next(&mut self) -> &'static str {
         tokio::select! {
-            word = self.signals.next() => word.told(),
-            () = self.tie.cut() => "the process that started it is gone",
+            signal = self.signals.next() => signal.describe(),
+            () = self.parent.closed() => "parent process exited",
         }
     }
 }
 
-/// Waits for a word, or for a failure.
-async fn until_stopped(node: &Node, words: &mut Words) -> &'static str {
-    let mut check = tokio::time::interval(CHECK_EVERY);
+async fn until_stopped(node: &Node, shutdown: &mut Shutdown) -> &'static str {
+    let mut check = tokio::time::interval(CHECK_INTERVAL);
     loop {
         tokio::select! {
-            word = words.next() => return word,
+            reason = shutdown.next() => return reason,
             _tick = check.tick() => {
                 if node.failure().is_some() {
-                    return "it cannot go on";
+                    return "fatal error";
                 }
             }
         }
     }
 }
 
-/// Standard input, where this process ends with the one that holds its other end.
-struct Tie(Option<oneshot::Receiver<()>>);
+/// Detects the parent's exit through the end of standard input.
+struct ParentWatch(Option<oneshot::Receiver<()>>);
 
-fn tie(tied: bool) -> anyhow::Result<Tie> {
+fn watch_parent(tied: bool) -> anyhow::Result<ParentWatch> {
     if !tied {
-        return Ok(Tie(None));
+        return Ok(ParentWatch(None));
     }
-    let (tell, told) = oneshot::channel::<()>();
+    let (sender, receiver) = oneshot::channel::<()>();
     std::thread::Builder::new().name("quorate-tie".to_owned()).spawn(move || {
-        let mut nothing = [0; 64];
-        while std::io::stdin().read(&mut nothing).is_ok_and(|read| read > 0) {}
-        drop(tell);
+        let mut buffer = [0; 64];
+        while std::io::stdin().read(&mut buffer).is_ok_and(|read| read > 0) {}
+        drop(sender);
     })?;
-    Ok(Tie(Some(told)))
+    Ok(ParentWatch(Some(receiver)))
 }
 
-impl Tie {
-    /// Returns once, when standard input closes; never, where this process is not tied to anyone.
-    async fn cut(&mut self) {
+impl ParentWatch {
+    /// Completes once, when standard input closes. Never completes without `--tied`.
+    async fn closed(&mut self) {
         match &mut self.0 {
-            Some(told) => {
-                // The sender goes without a word.
-                told.await.ok();
+            Some(receiver) => {
+                // The reader thread drops the sender at end of input.
+                receiver.await.ok();
                 self.0 = None;
             }
             None => std::future::pending().await,

@@ -1,30 +1,29 @@
-//! All that a command prints. Answers go to standard output, as a table for people
-//! or as JSON for programs; remarks and errors go to standard error.
+//! Command output. Results go to standard output as a table or as JSON; notices and errors go to
+//! standard error.
 
 use std::io::{self, Write as _};
 
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// How answers are shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Columns, for people.
+    /// Aligned columns.
     #[default]
     Table,
     /// One JSON document.
     Json,
-    /// One JSON document a line, one line an item.
+    /// One JSON document per line, and one line per item.
     Jsonl,
 }
 
-/// Where answers go.
+/// Prints results in the selected format.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Output {
     format: Format,
 }
 
-/// Rows under a heading, or fields of one thing; nothing but text.
+/// A text table: either rows under headers, or the fields of one item.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
@@ -32,32 +31,29 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// With these column heads.
-    pub(crate) fn with_heads(heads: &[&str]) -> Self {
-        Self { rows: vec![heads.iter().map(ToString::to_string).collect()], notes: Vec::new() }
+    pub(crate) fn new(headers: &[&str]) -> Self {
+        Self { rows: vec![headers.iter().map(ToString::to_string).collect()], notes: Vec::new() }
     }
 
-    /// Without heads: the first column names, the second tells.
-    pub(crate) fn of_fields() -> Self {
+    /// A table without headers, for name and value pairs.
+    pub(crate) fn fields() -> Self {
         Self::default()
     }
 
-    /// One more row.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().collect());
     }
 
-    /// One more field.
     pub(crate) fn field(&mut self, name: &str, value: impl ToString) {
         self.row([name.to_owned(), value.to_string()]);
     }
 
-    /// A line beneath the rows.
+    /// Adds a line below the rows.
     pub(crate) fn note(&mut self, text: String) {
         self.notes.push(text);
     }
 
-    /// The columns, aligned; the last one is not padded; then the notes.
+    /// Renders the aligned rows, without trailing padding, and then the notes.
     fn lines(&self) -> Vec<String> {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width = |column| {
@@ -74,18 +70,17 @@ impl Table {
 }
 
 impl Output {
-    /// In this format.
     pub(crate) const fn new(format: Format) -> Self {
         Self { format }
     }
 
-    /// Whether a program reads, so that remarks meant for people are left out.
+    /// Whether the format is machine-readable.
     pub(crate) fn is_json(self) -> bool {
         self.format != Format::Table
     }
 
-    /// One thing.
-    pub(crate) fn one<T: Serialize>(
+    /// Prints one item.
+    pub(crate) fn item<T: Serialize>(
         self,
         value: &T,
         table: impl FnOnce(&T) -> Table,
@@ -97,36 +92,36 @@ impl Output {
         }
     }
 
-    /// Several things, of which `whole` is the document: in JSON lines, each is one.
-    pub(crate) fn many<W: Serialize, T: Serialize>(
+    /// Prints a list: `document` as JSON, or `items` as a table or as JSON lines.
+    pub(crate) fn list<W: Serialize, T: Serialize>(
         self,
-        whole: &W,
+        document: &W,
         items: &[T],
         table: impl FnOnce(&[T]) -> Table,
     ) -> anyhow::Result<()> {
         match self.format {
             Format::Table => self.table(&table(items)),
-            Format::Json => line(&serde_json::to_string_pretty(whole)?),
+            Format::Json => line(&serde_json::to_string_pretty(document)?),
             Format::Jsonl => items.iter().try_for_each(|item| line(&serde_json::to_string(item)?)),
         }
     }
 
-    /// The next of a stream: in both JSON formats one document a line.
-    pub(crate) fn next<T: Serialize>(
+    /// Prints one line of a stream. Both JSON formats use one document per line.
+    pub(crate) fn emit<T: Serialize>(
         self,
         item: &T,
-        words: impl FnOnce(&T) -> String,
+        render: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
         match self.format {
-            Format::Table => line(&words(item)),
+            Format::Table => line(&render(item)),
             Format::Json | Format::Jsonl => line(&serde_json::to_string(item)?),
         }
     }
 
-    /// A line for people: on standard error where a program reads standard output.
-    pub(crate) fn line(self, text: &str) -> anyhow::Result<()> {
+    /// Prints a status line. With JSON output it goes to standard error.
+    pub(crate) fn info(self, text: &str) -> anyhow::Result<()> {
         if self.is_json() {
-            remark(text);
+            notice(text);
             return Ok(());
         }
         line(text)
@@ -137,31 +132,30 @@ impl Output {
     }
 }
 
-/// A line of text on standard output. A reader that has gone ends the program without noise.
 fn line(text: &str) -> anyhow::Result<()> {
     raw(format!("{text}\n").as_bytes())
 }
 
-/// Bytes as they are, e.g. the reply to a call.
+/// Writes bytes to standard output unchanged. Exits quietly if the reader has closed the pipe.
 pub(crate) fn raw(bytes: &[u8]) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-            // What `head` and `grep -q` do; the shell reports their end, not ours.
+            // `head` and `grep -q` close the pipe early, which is not a failure of this command.
             std::process::exit(0)
         }
-        done => Ok(done?),
+        result => Ok(result?),
     }
 }
 
-/// Several in one cell: `1,3,5`.
-pub(crate) fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
+/// Joins items for one cell: `1,3,5`.
+pub(crate) fn comma_list(items: impl IntoIterator<Item = impl ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }
 
-/// A remark for people, on standard error.
-pub(crate) fn remark(text: &str) {
-    // Whoever has closed standard error wants no remarks.
+/// Prints a line to standard error.
+pub(crate) fn notice(text: &str) {
+    // A closed standard error is not worth failing for.
     writeln!(std::io::stderr(), "{text}").ok();
 }
 
@@ -170,8 +164,8 @@ mod tests {
     use super::Table;
 
     #[test]
-    fn columns_are_as_wide_as_their_widest_cell() {
-        let mut table = Table::with_heads(&["ID", "STATE", "QUEUE"]);
+    fn columns_fit_widest_cell() {
+        let mut table = Table::new(&["ID", "STATE", "QUEUE"]);
         table.row(["t1".to_owned(), "completed".to_owned(), "default".to_owned()]);
         table.row(["größer".to_owned(), "queued".to_owned(), String::new()]);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The command line of policies.
+//! Arguments of `quorate policy`, and the rollout plan that they describe.
 
 use std::num::ParseIntError;
 
@@ -6,139 +6,137 @@ use clap::{Args, Subcommand};
 use quorate_types::Digest;
 use quorate_types::rollout::{Limits, Plan, Stage, WHOLE_PPM, parse_share};
 
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 
-/// What can be done with policies.
 #[derive(Debug, Subcommand)]
-pub(crate) enum PolicyVerb {
-    /// List slots and what is in them, or on its way there.
+pub(crate) enum PolicyCommand {
+    /// List slots with their active policy and any rollout in progress.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate policy ls -o json")]
     Ls {
-        /// Accept what the answering node has applied, without asking the leader.
+        /// Read the node's local state without contacting the leader. May be out of date.
         #[arg(long)]
         stale: bool,
     },
-    /// Put a policy in a slot, at once or by stages; it goes back by itself where it does worse.
+    /// Apply a policy, at once or in stages. A policy that performs worse is rolled back.
     #[command(after_help = "\
 Examples:
   quorate policy apply load-aware --slot balancer
   quorate policy apply peak-ewma --config '{\"choices\": 3}'
   quorate policy apply ./mine.wasm --shadow 60s --canary 5%,25%,100% --rollback-if 'error>0.5%,p99>+20%' --wait")]
     Apply(ApplyArgs),
-    /// What befell a slot.
+    /// Show a slot's rollout history.
     #[command(after_help = "Example:\n  quorate policy history")]
     History(SlotArgs),
-    /// How calls go by the policy in a slot, and by the one on trial or the one before.
+    /// Compare call statistics of the active policy with the candidate or the previous version.
     #[command(after_help = "Example:\n  quorate policy diff")]
     Diff(SlotArgs),
-    /// Show whom nodes chose for their latest calls and tasks, and what they knew of each endpoint.
+    /// Show each node's latest routing decisions and the agent load behind them.
     #[command(after_help = "\
 Examples:
   quorate policy explain
   quorate policy explain --last 100 -o jsonl")]
     Explain {
-        /// As many of each node.
+        /// Number of decisions to show per node.
         #[arg(short, long, default_value_t = 3)]
         last: u32,
     },
-    /// Ask another policy again what nodes decided in the last minutes, and compare.
+    /// Replay recent routing decisions against another policy and compare the choices.
     #[command(after_help = "\
 Examples:
   quorate policy replay ./mine.wasm
   quorate policy replay least-used --since 2m")]
     Replay {
-        /// A component file, a policy that ships with the node, or a plugin that the cluster holds.
+        /// Component file, built-in policy, or plugin stored in the cluster.
         #[arg(value_name = "FILE|NAME|NAME@VERSION", required_unless_present = "candidate")]
         policy: Option<String>,
-        /// The same, said by name.
+        /// The policy to replay, as a flag instead of an argument.
         #[arg(long, value_name = "FILE|NAME", conflicts_with = "policy")]
         candidate: Option<String>,
-        /// Decisions since so long ago; nodes keep ten minutes.
-        #[arg(long, value_parser = span_ms, default_value = "10m", value_name = "SPAN")]
+        /// How far back to replay. Nodes keep ten minutes of decisions.
+        #[arg(long, value_parser = parse_millis, default_value = "10m", value_name = "DURATION")]
         since: u64,
     },
-    /// Put what is on trial into its slot now, whatever stages are left; or end the watch over what
-    /// is there.
+    /// Activate the candidate now, skipping its remaining stages, or end the soak period.
     #[command(after_help = "Example:\n  quorate policy promote")]
     Promote(SlotArgs),
-    /// Take back what is on trial; or what is in the slot, where the last one returns that was watched
-    /// to its end: a version that was still being watched when another came is passed over.
+    /// Withdraw the candidate, or roll back the active policy.
+    ///
+    /// A rollback restores the last version that finished its soak period. Versions that were
+    /// replaced while still soaking are skipped.
     #[command(after_help = "Example:\n  quorate policy rollback")]
     Rollback(SlotArgs),
 }
 
-/// A slot.
 #[derive(Debug, Args)]
 pub(crate) struct SlotArgs {
-    /// The slot.
+    /// Policy slot.
     #[arg(short, long, default_value = "balancer")]
     pub(crate) slot: String,
 }
 
-/// A policy and its slot.
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
-    /// A component file, the name of a policy that ships with the node, or that of a plugin that the
-    /// cluster holds.
+    /// Component file, built-in policy, or plugin stored in the cluster.
     #[arg(value_name = "FILE|NAME|NAME@VERSION", required_unless_present = "digest")]
     pub(crate) policy: Option<String>,
-    /// A component that the cluster holds as a blob.
+    /// Digest of a component that is already stored as a blob.
     #[arg(long, conflicts_with = "policy", requires = "name")]
     pub(crate) digest: Option<Digest>,
-    /// The slot.
+    /// Policy slot.
     #[arg(short, long, default_value = "balancer")]
     pub(crate) slot: String,
-    /// What to call it; a file's stem by default.
+    /// Policy name. Defaults to the file name without its extension.
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// What it is opened with, as its own document says.
+    /// Policy configuration. The policy's documentation lists its settings.
     #[arg(long, value_name = "JSON", default_value = "")]
     pub(crate) config: String,
-    /// Apply although a live member is not ready, which runs the native fallback and says so; or
-    /// although the component was taken back too often.
+    /// Apply even if a live member is not ready (it then uses the native fallback and reports
+    /// that), or if the component has been rolled back too often.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Apply although it carries a language's engine, as Python does, and takes some hundred times as
-    /// long for each answer: while it computes its node does nothing else, and may lose the leadership.
+    /// Allow a component that embeds an interpreter, such as Python. Each decision then takes
+    /// hundreds of times longer and blocks the node, which may lose leadership.
     #[arg(long)]
     pub(crate) allow_slow: bool,
     #[command(flatten)]
-    pub(crate) way: WayArgs,
-    /// Return when it has soaked, or with exit code 7 when it was taken back.
+    pub(crate) rollout: RolloutArgs,
+    /// Wait until the soak period ends. Exits 7 if the policy is rolled back.
     #[arg(long)]
     pub(crate) wait: bool,
 }
 
-/// How a policy comes into its slot.
+/// The stages and limits of a rollout.
 #[derive(Debug, Args)]
-pub(crate) struct WayArgs {
-    /// For so long it only says what it would choose.
-    #[arg(long, value_parser = span_ms, value_name = "SPAN")]
+pub(crate) struct RolloutArgs {
+    /// Run in shadow mode for this long first: choices are recorded but not used.
+    #[arg(long, value_parser = parse_millis, value_name = "DURATION")]
     shadow: Option<u64>,
-    /// Then it decides for these shares of the calls, one after the other.
+    /// Canary stages: the share of calls that the new policy routes in each.
     #[arg(long, value_delimiter = ',', value_parser = parse_share, value_name = "5%,25%,…")]
     canary: Vec<u32>,
-    /// Each of them for so long.
-    #[arg(long, value_parser = span_ms, default_value = "60s", value_name = "SPAN")]
+    /// Duration of each canary stage.
+    #[arg(long, value_parser = parse_millis, default_value = "60s", value_name = "DURATION")]
     step: u64,
-    /// In the slot it is watched for so long, and until it was asked for a choice.
-    #[arg(long, value_parser = span_ms, default_value = "60s", value_name = "SPAN")]
+    /// Monitor the activated policy for this long, and until it has made at least one choice.
+    #[arg(long, value_parser = parse_millis, default_value = "60s", value_name = "DURATION")]
     soak: u64,
-    /// Beyond any of these it is taken back: error>0.5%, p99>+20%, traps>2; or none.
+    /// Rollback thresholds, such as error>0.5%,p99>+20%,traps>2, or `none`.
     #[arg(long, default_value_t = Plan::default().limits, value_name = "LIMITS")]
     rollback_if: Limits,
 }
 
-impl WayArgs {
-    /// The plan, where shares grow.
+impl RolloutArgs {
+    /// Builds the plan. Fails if a canary share is lower than the one before it.
     pub(crate) fn plan(&self) -> anyhow::Result<Plan> {
         if !self.canary.is_sorted() {
-            let what = "a new version gets more calls from stage to stage, never fewer";
-            return Err(ended(Exit::Usage, what, "--canary 5%,25%,100%"));
+            let message = "canary shares must not decrease from one stage to the next";
+            let next = "list them in ascending order: --canary 5%,25%,100%";
+            return Err(fatal(Exit::Usage, message, next));
         }
         let shadow = self.shadow.filter(|span_ms| *span_ms > 0);
         let shadow = shadow.map(|span_ms| Stage { share_ppm: 0, span_ms });
-        // All calls and no way back to compare with: that is the slot itself.
+        // A 100% stage has no baseline to compare with, so it is the same as activation.
         let shares = self.canary.iter().filter(|share| **share < WHOLE_PPM);
         let canary = shares.map(|share_ppm| Stage { share_ppm: *share_ppm, span_ms: self.step });
         let stages = shadow.into_iter().chain(canary).collect();
@@ -146,21 +144,20 @@ impl WayArgs {
     }
 }
 
-/// Why a text is no span.
 #[derive(Debug, thiserror::Error)]
-#[error("say it like 500ms, 60s, 5m or 2h")]
-pub(crate) struct BadSpan(#[source] Option<ParseIntError>);
+#[error("expected a duration such as 500ms, 60s, 5m or 2h")]
+pub(crate) struct DurationError(#[source] Option<ParseIntError>);
 
-fn span_ms(text: &str) -> Result<u64, BadSpan> {
+fn parse_millis(text: &str) -> Result<u64, DurationError> {
     let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
     let found = units.into_iter().find_map(|(unit, ms)| Some((text.strip_suffix(unit)?, ms)));
     let (number, ms) = match found {
         Some(found) => found,
         None if text == "0" => ("0", 1),
-        None => return Err(BadSpan(None)),
+        None => return Err(DurationError(None)),
     };
-    let number: u64 = number.parse().map_err(|error| BadSpan(Some(error)))?;
-    number.checked_mul(ms).ok_or(BadSpan(None))
+    let number: u64 = number.parse().map_err(|error| DurationError(Some(error)))?;
+    number.checked_mul(ms).ok_or(DurationError(None))
 }
 
 #[cfg(test)]
@@ -172,37 +169,37 @@ mod tests {
     use crate::args::{Cli, Command};
 
     fn plan(flags: &str) -> Plan {
-        let words = format!("quorate policy apply mine {flags}");
-        let cli = Cli::try_parse_from(words.split(' ').filter(|word| !word.is_empty()));
-        let Command::Policy(PolicyVerb::Apply(args)) = cli.expect("flags").command else {
-            panic!("it applies")
+        let line = format!("quorate policy apply mine {flags}");
+        let cli = Cli::try_parse_from(line.split(' ').filter(|word| !word.is_empty()));
+        let Command::Policy(PolicyCommand::Apply(args)) = cli.expect("flags").command else {
+            panic!("expected `policy apply`")
         };
-        args.way.plan().expect("shares that grow")
+        args.rollout.plan().expect("ascending shares")
     }
 
     #[test]
-    fn a_way_is_said_in_flags() {
-        assert_eq!(plan(""), Plan::default(), "at once, as over HTTP");
-        let way = plan(
+    fn flags_build_rollout_plan() {
+        assert_eq!(plan(""), Plan::default(), "the default matches the HTTP API's");
+        let rollout = plan(
             "--shadow 60s --canary 5%,25%,100% --step 2m --soak 1h --rollback-if p99>+20%,traps>0",
         );
-        let stages = way.stages.iter();
+        let stages = rollout.stages.iter();
         let stages: Vec<_> = stages
             .map(|stage| format!("{} {}", share_text(stage.share_ppm), stage.span_ms))
             .collect();
         assert_eq!(stages, ["0% 60000", "5% 120000", "25% 120000"]);
         assert_eq!(
-            (way.soak_ms, way.limits.to_string()),
+            (rollout.soak_ms, rollout.limits.to_string()),
             (3_600_000, "p99>+20%,traps>0".to_owned())
         );
         assert_eq!(plan("--shadow 0 --canary 100% --soak 0").stages, []);
     }
 
     #[test]
-    fn a_span_has_its_unit() {
-        assert_eq!(span_ms("500ms").expect("half a second"), 500);
+    fn duration_requires_unit() {
+        assert_eq!(parse_millis("500ms").expect("half a second"), 500);
         for text in ["60", "s", "-1s", "1d", "99999999999999999999h"] {
-            assert!(span_ms(text).is_err(), "{text}");
+            assert!(parse_millis(text).is_err(), "{text}");
         }
     }
 }

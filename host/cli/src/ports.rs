@@ -1,4 +1,4 @@
-//! Ports on this machine for nodes that come and go.
+//! Allocates loopback ports that stay usable while a local node restarts.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -8,19 +8,18 @@ use anyhow::{Context as _, ensure};
 use quorate_types::Digest;
 use quorate_types::rng::Rng;
 
-/// Below the range from which the system gives ports to outgoing connections, so that none of those takes a
-/// node's while it is down.
+/// Below the ephemeral range, so that an outgoing connection cannot take a stopped node's port.
 const RANGE: std::ops::Range<u16> = 20_000..32_000;
 
-/// What this process has given: whoever has one may be down, and has it still.
-static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+/// Ports already handed out. A stopped node still owns its port.
+static RESERVED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
-/// A port on loopback that nobody listens on, and that this process gives once.
+/// Returns an unused loopback address. Each port is returned at most once per process.
 ///
 /// # Errors
-/// There is none.
+/// Fails if 1,000 random ports are all taken.
 pub fn free() -> anyhow::Result<SocketAddr> {
-    // Two processes that ask at one moment begin at different ports.
+    // A random seed makes concurrent processes try different ports.
     let seed = Digest::of(quorate_node::new_key().as_bytes());
     let mut rng = Rng::new(seed.0.first_chunk().copied().map_or(0, u64::from_le_bytes));
     for _ in 0..1000 {
@@ -30,16 +29,16 @@ pub fn free() -> anyhow::Result<SocketAddr> {
             return Ok(address);
         }
     }
-    anyhow::bail!("no free port was found between {} and {}", RANGE.start, RANGE.end)
+    anyhow::bail!("no free port between {} and {}", RANGE.start, RANGE.end)
 }
 
-/// This one, unless somebody listens there or it was given before.
+/// Reserves `port`, unless it is in use or was handed out before.
 pub(crate) fn exactly(port: u16) -> anyhow::Result<SocketAddr> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let is_new = GIVEN.lock().unwrap_or_else(PoisonError::into_inner).insert(port);
-    ensure!(is_new, "port {port} is wanted twice");
+    let is_new = RESERVED.lock().unwrap_or_else(PoisonError::into_inner).insert(port);
+    ensure!(is_new, "port {port} was requested twice");
     TcpListener::bind(address).with_context(|| {
-        format!("port {port} is taken; name another with --port, or leave it out")
+        format!("port {port} is in use; choose another with --port, or omit the flag")
     })?;
     Ok(address)
 }

@@ -1,4 +1,4 @@
-//! From arguments to an exit code.
+//! The entry point: parses arguments, sets up logging, runs the command and reports its error.
 
 use std::ffi::OsString;
 use std::io::IsTerminal as _;
@@ -8,67 +8,69 @@ use clap::Parser as _;
 use tracing_subscriber::EnvFilter;
 
 use crate::args::{Cli, Command};
-use crate::cluster_args::ClusterVerb;
-use crate::exit::{Exit, advise, ended, verdict};
+use crate::cluster_args::ClusterCommand;
+use crate::exit::{CHECK_NODES, Exit, classify, classify_with, fatal};
 use crate::launch::Launch;
-use crate::output::{Output, remark};
-use crate::run_args::NodeVerb;
+use crate::output::{Output, notice};
+use crate::run_args::NodeCommand;
 use crate::{demo, dev, node_run, plugin, sim, verbs};
 
-/// What a node tells of its life by default; its libraries speak up only in trouble. A member that is
-/// down is news once, and openraft would have a leader say so at each heartbeat, 26 lines a second.
+/// A node's default log filter; libraries log only problems. Otherwise an openraft leader would
+/// report an unreachable member at every heartbeat, 26 lines a second.
 const NODE_LOG: &str = "info,openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
     openraft::engine::handler::replication_handler=error,libp2p=warn,libp2p_swarm=warn";
-/// Filters what is logged, as `tracing` understands it. What a node leaves out by default it still does,
-/// unless this names it: `info` is no wish for all that libraries say.
+/// Holds a `tracing` filter. The defaults for libraries still apply unless the filter names them,
+/// so that `info` does not enable every library's output.
 const LOG_VARIABLE: &str = "QUORATE_LOG";
 
-/// The program: parses `arguments` (without the program's name), does what they say, prints an
-/// error once. `launch` is how a node that it starts must be started.
+/// Runs the command in `arguments`, which exclude the binary's name, and prints any error once.
+/// Child nodes are started as `launch` specifies.
 pub fn main(launch: &Launch, arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(std::iter::once("quorate".into()).chain(arguments)) {
         Ok(cli) => cli,
         // Prints help to standard output with code 0, a usage error to standard error with 2.
         Err(error) => error.exit(),
     };
-    let look = cli.command.look();
-    match run(cli, launch) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => tell(&error, advise(&error, look)),
-    }
+    let list_hint = cli.command.list_hint();
+    let is_status = matches!(cli.command, Command::Cluster(ClusterCommand::Status));
+    let Err(error) = run(cli, launch) else { return ExitCode::SUCCESS };
+    let (exit, next) = classify_with(&error, list_hint);
+    // A failed `cluster status` must not suggest itself.
+    let is_circular = is_status && next.contains("`quorate cluster status`");
+    print_error(&error, (exit, if is_circular { CHECK_NODES.to_owned() } else { next }))
 }
 
-/// Prints an error with its causes and the next command to try; gives its exit code.
-pub fn complain(error: &anyhow::Error) -> ExitCode {
-    tell(error, verdict(error))
+/// Prints an error with its causes and next step, and returns its exit code.
+pub fn report_error(error: &anyhow::Error) -> ExitCode {
+    print_error(error, classify(error))
 }
 
-fn tell(error: &anyhow::Error, (exit, next): (Exit, String)) -> ExitCode {
-    remark(&format!("error: {error:#}"));
+fn print_error(error: &anyhow::Error, (exit, next): (Exit, String)) -> ExitCode {
+    notice(&format!("error: {error:#}"));
     if !next.is_empty() {
-        remark(&format!("next: {next}"));
+        notice(&format!("next: {next}"));
     }
     exit.into()
 }
 
 fn run(cli: Cli, launch: &Launch) -> anyhow::Result<()> {
     let output = Output::new(cli.global.output);
-    trace(&cli)?;
+    init_logging(&cli)?;
     match &cli.command {
-        Command::Node(NodeVerb::Run(args)) => node_run::run(args, launch, output),
-        Command::Node(NodeVerb::Key { file }) => verbs::key(file, output),
-        Command::Node(NodeVerb::Compile { order }) => {
+        Command::Node(NodeCommand::Run(args)) => node_run::run(args, launch, output),
+        Command::Node(NodeCommand::Key { file }) => verbs::key(file, output),
+        Command::Node(NodeCommand::Compile { order }) => {
             quorate_node::compile_order(order).map_err(anyhow::Error::msg)
         }
-        Command::Node(NodeVerb::Answer { config }) => plugin::answer(config, launch),
+        Command::Node(NodeCommand::Answer { config }) => plugin::answer(config, launch),
         Command::Dev(args) => dev::run(args, launch, output),
         Command::Demo(args) => demo::run(args, launch, output),
-        Command::Sim(verb) => sim::run(verb, launch, output),
-        Command::Plugin(verb) => plugin::run(verb, &cli.global, launch, output),
-        Command::Storage(verb) => verbs::storage::run(verb, output),
-        Command::Cluster(ClusterVerb::Restore(args)) => verbs::anew::restore(args, output),
-        Command::Cluster(ClusterVerb::Recover(args)) => verbs::anew::recover(args, output),
-        Command::Bft(verb) => verb.run_alone(output).unwrap_or_else(|| verbs::run(&cli, output)),
+        Command::Sim(cmd) => sim::run(cmd, launch, output),
+        Command::Plugin(cmd) => plugin::run(cmd, &cli.global, launch, output),
+        Command::Storage(cmd) => verbs::storage::run(cmd, output),
+        Command::Cluster(ClusterCommand::Restore(args)) => verbs::anew::restore(args, output),
+        Command::Cluster(ClusterCommand::Recover(args)) => verbs::anew::recover(args, output),
+        Command::Bft(cmd) => cmd.run_offline(output).unwrap_or_else(|| verbs::run(&cli, output)),
         Command::Task(_)
         | Command::Call(_)
         | Command::Kv(_)
@@ -84,26 +86,28 @@ fn run(cli: Cli, launch: &Launch) -> anyhow::Result<()> {
     }
 }
 
-/// Events of this process go to standard error. A node tells of its life, a verb of trouble only.
-fn trace(cli: &Cli) -> anyhow::Result<()> {
+/// Sends logs to standard error. Nodes log at `info`, other commands at `warn`.
+fn init_logging(cli: &Cli) -> anyhow::Result<()> {
     let directives = std::env::var(LOG_VARIABLE).unwrap_or_default();
-    // A default that names a library would win over these.
-    let is_hushed = directives.split(',').any(|directive| matches!(directive, "off" | "error"));
-    let tells = matches!(cli.command, Command::Node(_)) && !is_hushed;
-    let default = if tells { NODE_LOG } else { "warn" };
+    // The per-library defaults would override a global `off` or `error`.
+    let is_quiet = directives.split(',').any(|directive| matches!(directive, "off" | "error"));
+    let is_verbose = matches!(cli.command, Command::Node(_)) && !is_quiet;
+    let default = if is_verbose { NODE_LOG } else { "warn" };
     let filter = EnvFilter::try_new(format!("{default},{directives}")).map_err(|error| {
-        let what = format!("{LOG_VARIABLE}=`{directives}` is no filter: {error}");
-        ended(Exit::Usage, what, format!("{LOG_VARIABLE}=quorate_raft=debug,info"))
+        let message = format!("invalid log filter {LOG_VARIABLE}=`{directives}`: {error}");
+        let next =
+            format!("unset it, or use a filter such as {LOG_VARIABLE}=quorate_raft=debug,info");
+        fatal(Exit::Usage, message, next)
     })?;
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    // It would say on standard error that it cannot write there, and panic: whoever had something to tell
-    // would fall because the disk that keeps the lines is full.
-    let lines = lines.log_internal_errors(false);
-    // People read a terminal; whatever keeps the lines reads JSON.
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // The subscriber would report a failed write on standard error too, and panic. A full log disk
+    // must not crash the thread that logs.
+    let subscriber = subscriber.log_internal_errors(false);
+    // Text for a terminal, JSON for a log collector.
     if std::io::stderr().is_terminal() {
-        lines.init();
+        subscriber.init();
     } else {
-        lines.json().init();
+        subscriber.json().init();
     }
     Ok(())
 }

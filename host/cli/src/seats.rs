@@ -1,4 +1,4 @@
-//! The council of a local cluster: as many nodes as one has are one.
+//! Council keys and genesis for a local cluster. A cluster of 4, 7 or 10 nodes forms a council.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,27 +8,27 @@ use quorate_bft::{Genesis, SIZES};
 use quorate_proof::council::{Signer, VoteKey};
 use quorate_types::Digest;
 
-use crate::local::key;
+use crate::local::read_or_create_key;
 
-/// Of a node's folder, that of its seat.
+/// The council's subdirectory in each node's directory.
 pub(crate) const DIR: &str = "council";
 
-/// Gives each of these nodes a key, and all of them the same genesis, where there is none yet. Whether they
-/// are a council.
-pub(crate) fn lay_out(dir: &Path, nodes: impl Iterator<Item = u64>) -> anyhow::Result<bool> {
-    let folders: Vec<PathBuf> = nodes.map(|id| dir.join(format!("node-{id}")).join(DIR)).collect();
-    if !SIZES.contains(&folders.len()) {
+/// Writes any missing vote keys and genesis files. Returns whether the nodes form a council.
+pub(crate) fn create(dir: &Path, nodes: impl Iterator<Item = u64>) -> anyhow::Result<bool> {
+    let council_dirs: Vec<PathBuf> =
+        nodes.map(|id| dir.join(format!("node-{id}")).join(DIR)).collect();
+    if !SIZES.contains(&council_dirs.len()) {
         return Ok(false);
     }
     let mut members = Vec::new();
-    for folder in &folders {
-        fs::create_dir_all(folder)?;
-        members.push(seat(&folder.join(quorate_node::council::KEY))?);
+    for council_dir in &council_dirs {
+        fs::create_dir_all(council_dir)?;
+        members.push(vote_key(&council_dir.join(quorate_node::council::KEY))?);
     }
-    let operators = vec![seat(&dir.join("operator"))?];
+    let operators = vec![vote_key(&dir.join("operator"))?];
     let genesis = toml::to_string(&Genesis { cluster: "local".to_owned(), members, operators })?;
-    for folder in folders {
-        let file = folder.join(quorate_node::council::GENESIS);
+    for council_dir in council_dirs {
+        let file = council_dir.join(quorate_node::council::GENESIS);
         if !file.exists() {
             fs::write(file, &genesis)?;
         }
@@ -36,18 +36,18 @@ pub(crate) fn lay_out(dir: &Path, nodes: impl Iterator<Item = u64>) -> anyhow::R
     Ok(true)
 }
 
-/// The vote key of a key file, which is made where there is none.
-pub(crate) fn seat(file: &Path) -> anyhow::Result<VoteKey> {
+/// Returns the public vote key of a key file, creating the file if it is missing.
+pub(crate) fn vote_key(file: &Path) -> anyhow::Result<VoteKey> {
     Ok(Signer::from_seed(seed(file)?).key())
 }
 
-/// What a key file holds, which is made where there is none.
+/// Returns the secret seed in a key file, creating the file if it is missing.
 pub(crate) fn seed(file: &Path) -> anyhow::Result<[u8; 32]> {
-    let text =
-        key(file).with_context(|| format!("the key file {} cannot be used", file.display()))?;
+    let text = read_or_create_key(file)
+        .with_context(|| format!("cannot read or create the key file {}", file.display()))?;
     let seed: Digest = text
         .trim()
         .parse()
-        .with_context(|| format!("{} holds no key: 64 hexadecimal digits", file.display()))?;
+        .with_context(|| format!("invalid key file {}: expected 64 hex digits", file.display()))?;
     Ok(seed.0)
 }

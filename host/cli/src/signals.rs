@@ -1,21 +1,19 @@
-//! The words that end a program: an interrupt at the terminal, or SIGTERM. The first
-//! asks for an orderly end, the second ends at once.
+//! SIGINT and SIGTERM handling. Callers shut down gracefully on the first signal, and at once on
+//! the second.
 
 use anyhow::Context as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// What asked a program to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Word {
+pub(crate) enum StopSignal {
     /// SIGINT.
     Interrupt,
     /// SIGTERM.
     Terminate,
 }
 
-impl Word {
-    /// What happened, for people.
-    pub(crate) const fn told(self) -> &'static str {
+impl StopSignal {
+    pub(crate) const fn describe(self) -> &'static str {
         match self {
             Self::Interrupt => "interrupted",
             Self::Terminate => "terminated",
@@ -23,7 +21,7 @@ impl Word {
     }
 }
 
-/// Both, from the moment that this is made.
+/// Listens for both signals.
 #[derive(Debug)]
 pub(crate) struct Signals {
     interrupt: Signal,
@@ -31,7 +29,7 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Listens; until then a signal ends the process as the system does.
+    /// Installs the handlers. Until then, either signal terminates the process.
     pub(crate) fn listen() -> anyhow::Result<Self> {
         let listen = |kind| signal(kind).context("cannot listen for signals");
         Ok(Self {
@@ -40,11 +38,10 @@ impl Signals {
         })
     }
 
-    /// Waits for the next one.
-    pub(crate) async fn next(&mut self) -> Word {
+    pub(crate) async fn next(&mut self) -> StopSignal {
         tokio::select! {
-            _word = self.interrupt.recv() => Word::Interrupt,
-            _word = self.terminate.recv() => Word::Terminate,
+            _signal = self.interrupt.recv() => StopSignal::Interrupt,
+            _signal = self.terminate.recv() => StopSignal::Terminate,
         }
     }
 }

@@ -1,7 +1,6 @@
-//! `quorate sim`: seeds by the thousand in this process, and one of them again.
+//! `quorate sim`: runs batches of simulator seeds in this process, or replays one seed.
 //!
-//! A fault that is planted here is in simulated nodes only; no real node of
-//! `quorate` can be given one.
+//! Injected bugs affect only simulated nodes. The `quorate` binary cannot give one to a real node.
 
 use std::time::Duration;
 
@@ -12,28 +11,28 @@ use quorate_sim::{
 use quorate_types::Faults;
 use serde::Serialize;
 
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
-use crate::output::{Output, remark};
-use crate::sim_args::{SimPlanArgs, SimPlantedArgs, SimReplayArgs, SimRunArgs, SimVerb};
+use crate::output::{Output, notice};
+use crate::sim_args::{SimBugsArgs, SimCommand, SimPlanArgs, SimReplayArgs, SimRunArgs};
 use crate::sim_policy;
 
-/// Seeds that run at a time; each is one thread.
+/// Seeds that run in parallel, one per thread.
 const THREADS: usize = 2;
-/// A failing seed's schedule is brought down for as long as this.
-const SHRINK_WITHIN: Duration = Duration::from_secs(60);
+/// Time limit for shrinking the fault schedule of a failing seed.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a batch came to, as `-o json` has it.
+/// JSON output of `sim run`.
 #[derive(Debug, Serialize)]
-struct Ran {
-    /// Of this program.
+struct RunReport {
+    /// The commit that this binary was built from.
     commit: &'static str,
     seeds: u64,
     repeated: u64,
     cluster_hours: f64,
     faults: u64,
     #[serde(flatten)]
-    done: Done,
+    counts: Counts,
     violations: Vec<Violation>,
 }
 
@@ -44,10 +43,10 @@ struct Violation {
     replay: String,
 }
 
-/// What one seed came to.
+/// JSON output of `sim replay`.
 #[derive(Debug, Serialize)]
-struct Replayed {
-    /// Of this program.
+struct ReplayReport {
+    /// The commit that this binary was built from.
     commit: &'static str,
     seed: u64,
     simulated_seconds: f64,
@@ -55,23 +54,23 @@ struct Replayed {
     events: u64,
     faults: u64,
     #[serde(flatten)]
-    done: Done,
+    counts: Counts,
     complaints: Vec<String>,
     trace: Vec<String>,
-    /// Where it failed: the few of its faults that do the same.
-    shrunk: Option<Fewer>,
+    /// For a failing seed, a smaller set of faults that causes the same failure.
+    shrunk: Option<Schedule>,
 }
 
-/// What a schedule was brought down to.
+/// A shrunk fault schedule. `law` is the violated invariant and `kept` the remaining faults.
 #[derive(Debug, Serialize)]
-struct Fewer {
+struct Schedule {
     law: String,
     of: usize,
     kept: Vec<String>,
     replay: String,
 }
 
-impl From<Shrunk> for Fewer {
+impl From<Shrunk> for Schedule {
     fn from(shrunk: Shrunk) -> Self {
         let kept = shrunk.kept.into_iter().map(|(number, fault)| format!("{number}: {fault}"));
         Self {
@@ -83,48 +82,47 @@ impl From<Shrunk> for Fewer {
     }
 }
 
-impl std::fmt::Display for Fewer {
+impl std::fmt::Display for Schedule {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { law, of, kept, replay } = self;
-        write!(f, "{law} is broken as well by {} of its {of} faults:", kept.len())?;
+        write!(f, "{law} is also violated with only {} of the {of} faults:", kept.len())?;
         kept.iter().try_for_each(|fault| write!(f, "\n  {fault}"))?;
         write!(f, "\n  {replay}")
     }
 }
 
-/// What was done and acknowledged, by its name in snake_case.
+/// Counts of acknowledged operations, keyed by snake_case name.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct Done(std::collections::BTreeMap<String, u64>);
+struct Counts(std::collections::BTreeMap<String, u64>);
 
-impl From<Tally> for Done {
+impl From<Tally> for Counts {
     fn from(tally: Tally) -> Self {
         let counts = tally.counts();
         Self(counts.into_iter().map(|(name, count)| (name.replace(' ', "_"), count)).collect())
     }
 }
 
-/// Runs it to its end, with runtimes of its own.
-pub(crate) fn run(verb: &SimVerb, launch: &Launch, output: Output) -> anyhow::Result<()> {
-    match verb {
-        SimVerb::Run(args) => many(args, &plan(&args.plan, launch.faults())?, output),
-        SimVerb::Planted(args) => hunt(args, output),
-        SimVerb::Policy(args) => sim_policy::run(args, output),
-        SimVerb::Replay(args) => again(args, &plan(&args.plan, launch.faults())?, output),
+pub(crate) fn run(cmd: &SimCommand, launch: &Launch, output: Output) -> anyhow::Result<()> {
+    match cmd {
+        SimCommand::Run(args) => run_batch(args, &plan(&args.plan, launch.faults())?, output),
+        SimCommand::InjectedBugs(args) => find_bugs(args, output),
+        SimCommand::Policy(args) => sim_policy::run(args, output),
+        SimCommand::Replay(args) => replay_seed(args, &plan(&args.plan, launch.faults())?, output),
     }
 }
 
 fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
-    let whole = Plan::default();
+    let defaults = Plan::default();
     let mut faults = faults.clone();
     for name in &args.faults {
         plant(&mut faults, name)
-            .map_err(|error| ended(Exit::Usage, error.to_string(), "quorate sim run --help"))?;
+            .map_err(|error| fatal(Exit::Usage, error.to_string(), "quorate sim run --help"))?;
     }
     Ok(Plan {
         faults,
         rate: args.rate,
-        seconds: args.seconds.unwrap_or(whole.seconds),
+        seconds: args.seconds.unwrap_or(defaults.seconds),
         nodes: args.nodes,
         shards: args.shards,
         profile: args.profile,
@@ -133,63 +131,63 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
     })
 }
 
-fn many(args: &SimRunArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
+fn run_batch(args: &SimRunArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
     let wall = args.minutes.map(|minutes| Duration::from_secs(60 * minutes));
     let budget = Budget { wall, threads: THREADS };
     let summary = run_many(args.seeds.0.clone(), plan, budget, |_| false);
-    summary.failed.iter().for_each(|failure| remark(&failure.to_string()));
-    output.next(&ran(&summary), |_| summary.to_string())?;
+    summary.failed.iter().for_each(|failure| notice(&failure.to_string()));
+    output.emit(&run_report(&summary), |_| summary.to_string())?;
     if summary.seeds == 0 {
-        let next = "give more than one seed: quorate sim run --seeds 1..1000";
-        return Err(ended(Exit::Usage, "no seed was run", next));
+        let next = "pass a larger range: quorate sim run --seeds 1..1000";
+        return Err(fatal(Exit::Usage, "no seeds were run", next));
     }
     match summary.failed.first() {
         None => Ok(()),
         Some(first) => {
-            let what = format!("{} of {} seeds failed", summary.failed.len(), summary.seeds);
-            Err(ended(Exit::CheckFailed, what, first.command.clone()))
+            let message = format!("{} of {} seeds failed", summary.failed.len(), summary.seeds);
+            Err(fatal(Exit::CheckFailed, message, first.command.clone()))
         }
     }
 }
 
-fn ran(summary: &Summary) -> Ran {
+fn run_report(summary: &Summary) -> RunReport {
     let violations = summary.failed.iter().map(|failure| Violation {
         seed: failure.seed,
         complaints: failure.complaints.iter().map(ToString::to_string).collect(),
         replay: failure.command.clone(),
     });
-    Ran {
+    RunReport {
         commit: COMMIT,
         seeds: summary.seeds,
         repeated: summary.repeated,
         cluster_hours: summary.simulated.as_secs_f64() / 3600.0,
         faults: summary.faults,
-        done: summary.tally.into(),
+        counts: summary.tally.into(),
         violations: violations.collect(),
     }
 }
 
-/// A bug and where it was found.
+/// The result of searching for one injected bug.
 #[derive(Debug, Serialize)]
-struct Hunted {
+struct BugReport {
     bug: &'static str,
     law: Option<String>,
     seeds: Option<u64>,
     replay: Option<String>,
 }
 
-fn hunt(args: &SimPlantedArgs, output: Output) -> anyhow::Result<()> {
+fn find_bugs(args: &SimBugsArgs, output: Output) -> anyhow::Result<()> {
     let is_known = |name: &&String| BUGS.iter().any(|bug| bug.name == name.as_str());
     if let Some(unknown) = args.names.iter().find(|name| !is_known(name)) {
         let known: Vec<_> = BUGS.iter().map(|bug| bug.name).collect();
-        let what = format!("there is no bug `{unknown}`; there are {}", known.join(", "));
-        return Err(ended(Exit::Usage, what, "quorate sim planted --help"));
+        let message = format!("unknown bug `{unknown}`; valid names: {}", known.join(", "));
+        return Err(fatal(Exit::Usage, message, "quorate sim injected-bugs --help"));
     }
-    let is_asked =
+    let is_selected =
         |bug: &&Bug| args.names.is_empty() || args.names.iter().any(|name| name == bug.name);
     let (mut missed, mut recorded) = (Vec::new(), String::new());
     for bug in &BUGS {
-        if !is_asked(&bug) {
+        if !is_selected(&bug) {
             recorded.extend(bug.seed().map(|seed| format!("{} {seed}\n", bug.name)));
             continue;
         }
@@ -199,61 +197,66 @@ fn hunt(args: &SimPlantedArgs, output: Output) -> anyhow::Result<()> {
         if found.is_none() {
             missed.push(bug.name);
         }
-        let hunted = Hunted {
+        let report = BugReport {
             bug: bug.name,
             law: found.as_ref().map(|found| found.law.to_string()),
             seeds: found.as_ref().map(|found| found.seed),
             replay: found.map(|found| found.command),
         };
-        output.next(&hunted, |hunted| match (&hunted.law, hunted.seeds, &hunted.replay) {
+        output.emit(&report, |report| match (&report.law, report.seeds, &report.replay) {
             (Some(law), Some(seeds), Some(replay)) => {
-                format!("{:<26} {law:<22} found in seed {seeds:>4}  {replay}", hunted.bug)
+                format!("{:<26} {law:<22} found in seed {seeds:>4}  {replay}", report.bug)
             }
-            (_, _, _) => format!("{:<26} not found in {} seeds", hunted.bug, args.seeds),
+            (_, _, _) => format!("{:<26} not found in {} seeds", report.bug, args.seeds),
         })?;
     }
     if let Some(file) = &args.record {
         std::fs::write(file, recorded).map_err(|error| {
-            let what = format!("`{}` cannot be written: {error}", file.display());
-            ended(Exit::Failed, what, "quorate sim planted --record FILE")
+            let message = format!("cannot write {}: {error}", file.display());
+            fatal(Exit::Failed, message, "pass a writable path to --record")
         })?;
     }
     if missed.is_empty() {
         return Ok(());
     }
-    let what = format!("not found in {} seeds: {}", args.seeds, missed.join(", "));
-    Err(ended(Exit::CheckFailed, what, "quorate sim planted --seeds 10000"))
+    let message = format!("not found in {} seeds: {}", args.seeds, missed.join(", "));
+    Err(fatal(Exit::CheckFailed, message, "search further with a higher --seeds"))
 }
 
-fn again(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
+fn replay_seed(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
     let (mut outcome, trace) = replay(args.seed, plan);
-    // What fails may be that it does not repeat.
+    // The failure may be nondeterminism, which only a second run reveals.
     outcome.compare(&run_seed(args.seed, plan));
     let Outcome { seed, hash, events, lasted, faults, tally, complaints } = outcome;
     let complaints: Vec<String> = complaints.iter().map(ToString::to_string).collect();
     let lasted = lasted.as_secs_f64();
-    let what = complaints.join("; ");
-    let whole = plan.only.is_none() && !what.is_empty();
-    let shrunk = if whole { shrink(seed, plan, SHRINK_WITHIN).map(Fewer::from) } else { None };
-    let replayed = Replayed {
+    let failure = complaints.join("; ");
+    let shrinks = plan.only.is_none() && !failure.is_empty();
+    let shrunk =
+        if shrinks { shrink(seed, plan, SHRINK_TIMEOUT).map(Schedule::from) } else { None };
+    let report = ReplayReport {
         commit: COMMIT,
         seed,
         simulated_seconds: lasted,
         trace_hash: format!("{hash:016x}"),
         events,
         faults,
-        done: tally.into(),
+        counts: tally.into(),
         complaints,
         trace,
         shrunk,
     };
-    output.next(&replayed, |replayed| {
-        let shrunk = replayed.shrunk.as_ref().map_or(String::new(), |fewer| format!("\n{fewer}"));
+    output.emit(&report, |report| {
+        let shrunk =
+            report.shrunk.as_ref().map_or(String::new(), |schedule| format!("\n{schedule}"));
         format!(
             "{}\nseed {seed}: {lasted:.3} simulated seconds, {faults} faults, {events} events, \
              {tally}, trace {hash:016x}{shrunk}",
-            replayed.trace.join("\n")
+            report.trace.join("\n")
         )
     })?;
-    if what.is_empty() { Ok(()) } else { Err(ended(Exit::CheckFailed, what, plan.command(seed))) }
+    if failure.is_empty() {
+        return Ok(());
+    }
+    Err(fatal(Exit::CheckFailed, failure, plan.command(seed)))
 }

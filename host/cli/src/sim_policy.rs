@@ -1,4 +1,4 @@
-//! `quorate sim policy`: a balancing policy beside all built-in ones, before it goes live.
+//! `quorate sim policy`: compares a balancing policy with the built-in ones in simulation.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,31 +9,31 @@ use quorate_node::{Class, PolicyHost, PolicyLimits};
 use quorate_scenario::figures::{latency, share};
 use quorate_scenario::{Chart, Comparison, Entrant, Figures, Scenario, Setup, Standing};
 
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table};
 use crate::sim_args::SimPolicyArgs;
 
-/// Policies that run at a time; each is one thread.
+/// Policies that run in parallel, one per thread.
 const THREADS: usize = 2;
-/// Runs all of them, as a name among the scenarios.
+/// The scenario name that selects every scenario.
 const ALL: &str = "all";
 
-/// Compares policies in one scenario after the other, each shown as it ends.
+/// Runs the scenarios in turn and prints each comparison as it finishes.
 pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
     let scenarios = scenarios(&args.scenario)?;
-    let mut entrants: Vec<Entrant> = Entrant::built_in().collect();
+    let mut candidates: Vec<Entrant> = Entrant::built_in().collect();
     if let Some(path) = &args.component {
-        entrants.insert(0, candidate(path)?);
+        candidates.insert(0, candidate(path)?);
     }
     let mut compared = Vec::new();
     for scenario in scenarios {
         let setup = Setup { scenario, endpoints: args.endpoints, load_ppm: args.load.0 };
-        let comparison = compare(&entrants, &setup, args.seeds)?;
-        output.one(&comparison, table)?;
+        let comparison = compare(&candidates, &setup, args.seeds)?;
+        output.item(&comparison, table)?;
         compared.push(comparison);
     }
     match &args.chart {
-        Some(file) => write(file, &Chart(&compared)),
+        Some(file) => write_chart(file, &Chart(&compared)),
         None => Ok(()),
     }
 }
@@ -44,52 +44,51 @@ fn scenarios(name: &str) -> anyhow::Result<Vec<Scenario>> {
     }
     let unknown = || {
         let known = Scenario::ALL.map(Scenario::name).join(", ");
-        let what = format!("there is no scenario `{name}`; there are {known}, and {ALL}");
-        ended(Exit::Usage, what, "quorate sim policy --scenario all")
+        let message = format!("unknown scenario `{name}`; valid names: {known}, {ALL}");
+        fatal(Exit::Usage, message, "quorate sim policy --scenario all")
     };
     Ok(vec![Scenario::from_name(name).ok_or_else(unknown)?])
 }
 
-/// The largest components take a busy machine so long.
-const COMPILE_WITHIN: Duration = Duration::from_secs(300);
+/// Long enough for the largest components on a busy machine.
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The component of this file. It is named as that, ending included, so that it is told from a built-in
-/// policy of its name.
+/// Loads a component file. Its name keeps the extension, to distinguish it from a built-in policy.
 pub(crate) fn candidate(path: &Path) -> anyhow::Result<Entrant> {
     let bytes = crate::plugin::read(path)?;
     let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy().into_owned();
     entrant(&bytes, name)
 }
 
-/// A component, checked and compiled as a node would.
+/// Validates and compiles a component as a node would.
 pub(crate) fn entrant(bytes: &[u8], name: String) -> anyhow::Result<Entrant> {
-    let refused = |why: String| {
-        let what = format!("{name} is no balancing policy that a node would run: {why}");
-        ended(Exit::Failed, what, "see how one is written: plugins/README.md")
+    let invalid = |reason: String| {
+        let message = format!("{name} is not a valid balancing policy: {reason}");
+        fatal(Exit::Failed, message, "see docs/plugins.md for how to write one")
     };
-    let class = Class::of_policy(bytes).map_err(|error| refused(error.to_string()))?;
+    let class = Class::of_policy(bytes).map_err(|error| invalid(error.to_string()))?;
     let mut limits = PolicyLimits { net: None, ..PolicyLimits::of(class) };
-    // Nobody waits for this process but who has started it.
-    limits.shape.compile_time_max = COMPILE_WITHIN;
+    // A slow compilation delays only the user here, not a cluster.
+    limits.shape.compile_time_max = COMPILE_TIMEOUT;
     let host = PolicyHost::new(limits, None);
-    let host = host.map_err(|error| refused(error.to_string()))?;
-    let component = host.admit(bytes).map_err(|error| refused(error.to_string()))?;
+    let host = host.map_err(|error| invalid(error.to_string()))?;
+    let component = host.admit(bytes).map_err(|error| invalid(error.to_string()))?;
     Ok(Entrant::candidate(name, move |seed| match component.open(&[], seed) {
         Ok(policy) => Ok(Box::new(policy)),
         Err(error) => Err(error.to_string()),
     }))
 }
 
-/// Whoever is free takes the next policy.
-fn compare(entrants: &[Entrant], setup: &Setup, seeds: u64) -> anyhow::Result<Comparison> {
-    let (next, standings) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+/// Runs every policy on a pool of threads that each take the next one when idle.
+fn compare(candidates: &[Entrant], setup: &Setup, seeds: u64) -> anyhow::Result<Comparison> {
+    let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let work = || {
-        while let Some(entrant) = entrants.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let standing = entrant.run(setup, seeds).map_err(|error| {
-                let what = format!("{} in {}: {error}", entrant.name(), setup.scenario.name());
-                ended(Exit::CheckFailed, what, "see what every balancer answers: plugins/README.md")
+        while let Some(entrant) = candidates.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let result = entrant.run(setup, seeds).map_err(|error| {
+                let message = format!("{} in {}: {error}", entrant.name(), setup.scenario.name());
+                fatal(Exit::CheckFailed, message, "see docs/plugins.md for the balancer contract")
             });
-            standings.lock().unwrap_or_else(PoisonError::into_inner).push(standing);
+            results.lock().unwrap_or_else(PoisonError::into_inner).push(result);
         }
     };
     std::thread::scope(|scope| {
@@ -97,24 +96,24 @@ fn compare(entrants: &[Entrant], setup: &Setup, seeds: u64) -> anyhow::Result<Co
             scope.spawn(work);
         }
     });
-    let standings = standings.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let standings = standings.into_iter().collect::<anyhow::Result<_>>()?;
-    Ok(Comparison::new(setup, seeds, standings))
+    let results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let results = results.into_iter().collect::<anyhow::Result<_>>()?;
+    Ok(Comparison::new(setup, seeds, results))
 }
 
 fn table(comparison: &Comparison) -> Table {
     let scenario = comparison.scenario;
-    let astray = match scenario {
-        Scenario::SlowNode => "TO THE SLOW ONE",
-        Scenario::FailingNode => "TO THE FAILING ONE",
+    let last_header = match scenario {
+        Scenario::SlowNode => "TO SLOW NODE",
+        Scenario::FailingNode => "TO FAILING NODE",
         Scenario::Homogeneous
         | Scenario::Heterogeneous
         | Scenario::Bursty
         | Scenario::HeavyTail
         | Scenario::StaleReadings => "",
     };
-    let heads = ["SCENARIO", "POLICY", "P50", "P90", "P99", "P99 OF SEEDS", "ERRORS", "FAIRNESS"];
-    let mut table = Table::with_heads(&[&heads[..], &[astray]].concat());
+    let headers = ["SCENARIO", "POLICY", "P50", "P90", "P99", "P99 RANGE", "ERRORS", "FAIRNESS"];
+    let mut table = Table::new(&[&headers[..], &[last_header]].concat());
     for Standing { policy, figures, .. } in &comparison.policies {
         let Figures { p50_us, p90_us, p99_us, errors_ppm, fairness_ppm, .. } = figures;
         table.row([
@@ -126,17 +125,17 @@ fn table(comparison: &Comparison) -> Table {
             format!("{} - {}", latency(p99_us.low), latency(p99_us.high)),
             share(errors_ppm.median),
             format!("{:.3}", fairness_ppm.median as f64 / 1e6),
-            figures.astray_ppm.map_or_else(String::new, |astray| share(astray.median)),
+            figures.astray_ppm.map_or_else(String::new, |ppm| share(ppm.median)),
         ]);
     }
-    // The empty line parts it from the next scenario.
-    table.note(format!("{}; latency is that of answers\n", comparison.terms()));
+    // The blank line separates this scenario from the next.
+    table.note(format!("{}; latency counts successful replies only\n", comparison.terms()));
     table
 }
 
-fn write(file: &Path, chart: &Chart<'_>) -> anyhow::Result<()> {
+fn write_chart(file: &Path, chart: &Chart<'_>) -> anyhow::Result<()> {
     std::fs::write(file, chart.to_string()).map_err(|error| {
-        let what = format!("`{}` cannot be written: {error}", file.display());
-        ended(Exit::Failed, what, "quorate sim policy --chart FILE.svg")
+        let message = format!("cannot write {}: {error}", file.display());
+        fatal(Exit::Failed, message, "pass a writable path to --chart")
     })
 }

@@ -1,5 +1,5 @@
-//! `quorate-faulty --fault NAME=N …`: the same program with a bug that the demo
-//! must notice. Never shipped, never asked for by an environment variable.
+//! `quorate-faulty --fault NAME=N …`: the CLI with an injected bug, for tests that prove the checks
+//! notice it. This binary is never shipped, and no environment variable enables a fault.
 
 use std::process::ExitCode;
 
@@ -10,6 +10,6 @@ fn main() -> ExitCode {
     let (flag, fault) = (arguments.next(), arguments.next());
     match Launch::faulty(flag, fault) {
         Ok(launch) => quorate_cli::main(&launch, arguments),
-        Err(bad) => quorate_cli::complain(&bad.into()),
+        Err(error) => quorate_cli::report_error(&error.into()),
     }
 }

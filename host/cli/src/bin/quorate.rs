@@ -1,4 +1,4 @@
-//! `quorate`: the one binary, without faults.
+//! The `quorate` binary. It cannot inject faults into a real node.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Calls: some all the time, through kill and swap, and the thousand at the end.
+//! The demo's calls: a continuous background load during the faults, and the final 1,000 queries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,82 +9,80 @@ use quorate_types::Digest;
 use tokio::task::JoinSet;
 
 use super::oracle;
-use super::stage::Stage;
+use super::stage::Demo;
 
-/// Callers at once.
+/// Number of concurrent callers.
 pub(crate) const CALLERS: usize = 40;
-/// Completions that make the first, small index.
+/// Completed tasks that make up the small warm-up index.
 pub(crate) const WARM_TASKS: usize = 60;
 const WARM_QUERIES: usize = 200;
 
-/// Words with what must be found for each.
+/// Search words with their expected hits.
 #[derive(Debug)]
-pub(crate) struct Questions {
+pub(crate) struct Queries {
     pub(crate) shards: Vec<Digest>,
     pub(crate) words: Vec<Vec<u8>>,
     pub(crate) expected: Vec<Vec<(u32, u64)>>,
 }
 
-/// Waits for the first completions and makes questions of them, so that there is something to call
-/// for while the rest is indexed.
-pub(crate) async fn warm(stage: &Stage, files: &[Bytes], seed: u64) -> anyhow::Result<Questions> {
-    stage.wait_heard(WARM_TASKS.min(files.len())).await?;
-    let results = stage.record().results();
-    let postings = stage.postings(results).await?;
-    let (shards, _stored) = stage.store_index(&postings, 2).await?;
-    // Ids stay as they are: a file that is not in the small index is an empty one here.
+/// Builds a small index from the first completions, so that calls can run during indexing.
+pub(crate) async fn warm(demo: &Demo, files: &[Bytes], seed: u64) -> anyhow::Result<Queries> {
+    demo.wait_completions(WARM_TASKS.min(files.len())).await?;
+    let results = demo.record().results();
+    let postings = demo.postings(results).await?;
+    let (shards, _stored) = demo.store_index(&postings, 2).await?;
+    // Files outside the small index become empty, which keeps the file ids stable.
     let mut known = vec![Bytes::new(); files.len()];
     for bytes in &postings {
         for file in PostingsReader::new(bytes)?.files() {
-            let at = usize::try_from(file.id)?;
-            known[at] = files[at].clone();
+            let index = usize::try_from(file.id)?;
+            known[index] = files[index].clone();
         }
     }
     let words = oracle::queries(&oracle::index(&known), WARM_QUERIES, seed);
     let expected = oracle::scan(&known, &words)?;
-    Ok(Questions { shards, words, expected })
+    Ok(Queries { shards, words, expected })
 }
 
-/// Calls until told to stop.
-pub(crate) async fn keep_calling(
-    stage: Arc<Stage>,
-    questions: Arc<Questions>,
+/// Runs queries in a loop until `stop` is set.
+pub(crate) async fn run_until_stopped(
+    demo: Arc<Demo>,
+    queries: Arc<Queries>,
     stop: Arc<AtomicBool>,
 ) -> anyhow::Result<()> {
     let mut callers = JoinSet::new();
     for first in 0..CALLERS {
-        let (stage, questions, stop) =
-            (Arc::clone(&stage), Arc::clone(&questions), Arc::clone(&stop));
+        let (demo, queries, stop) = (Arc::clone(&demo), Arc::clone(&queries), Arc::clone(&stop));
         callers.spawn(async move {
-            let mut at = first;
+            let mut index = first;
             while !stop.load(Ordering::Relaxed) {
-                let place = at % questions.words.len();
-                let (word, expected) = (&questions.words[place], &questions.expected[place]);
-                stage.search_and_compare(&questions.shards, word, expected).await;
-                at += CALLERS;
+                let position = index % queries.words.len();
+                let (word, expected) = (&queries.words[position], &queries.expected[position]);
+                demo.search_and_compare(&queries.shards, word, expected).await;
+                index += CALLERS;
             }
         });
     }
-    while let Some(ended) = callers.join_next().await {
-        ended?;
+    while let Some(joined) = callers.join_next().await {
+        joined?;
     }
     Ok(())
 }
 
-/// Asks every question once.
-pub(crate) async fn ask_all(stage: Arc<Stage>, questions: Arc<Questions>) -> anyhow::Result<()> {
+/// Runs each query once.
+pub(crate) async fn run_all(demo: Arc<Demo>, queries: Arc<Queries>) -> anyhow::Result<()> {
     let mut callers = JoinSet::new();
     for first in 0..CALLERS {
-        let (stage, questions) = (Arc::clone(&stage), Arc::clone(&questions));
+        let (demo, queries) = (Arc::clone(&demo), Arc::clone(&queries));
         callers.spawn(async move {
-            for at in (first..questions.words.len()).step_by(CALLERS) {
-                let (word, expected) = (&questions.words[at], &questions.expected[at]);
-                stage.search_and_compare(&questions.shards, word, expected).await;
+            for index in (first..queries.words.len()).step_by(CALLERS) {
+                let (word, expected) = (&queries.words[index], &queries.expected[index]);
+                demo.search_and_compare(&queries.shards, word, expected).await;
             }
         });
     }
-    while let Some(ended) = callers.join_next().await {
-        ended?;
+    while let Some(joined) = callers.join_next().await {
+        joined?;
     }
     Ok(())
 }

@@ -7,23 +7,21 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use quorate_types::rng::Rng;
 
-/// Fewer are done before a leader can be killed and a policy swapped amid them.
+/// With fewer files, indexing ends before the leader is killed and the policy swapped.
 pub(crate) const FILES_MIN: usize = 300;
-/// At most so many files.
 pub(crate) const FILES_MAX: usize = 4_000;
 /// Enough for the demo to run for a few seconds; about 25 MB.
 const GENERATED_FILES: usize = 2_000;
-/// At most so many bytes.
 const BYTES_MAX: usize = 100_000_000;
-/// A larger file is left out: one of them would be a tenth of the corpus.
+/// Larger files are skipped, because one would be a tenth of the corpus.
 const FILE_BYTES_MAX: u64 = 10_000_000;
 
 /// The files to index.
 #[derive(Debug)]
 pub(crate) struct Corpus {
-    /// Their contents. A file's id is its index.
+    /// File contents. A file's id is its index.
     pub(crate) files: Vec<Bytes>,
-    /// Where they came from, as a phrase for the user.
+    /// The source of the files, as a phrase for the user.
     pub(crate) origin: String,
 }
 
@@ -58,13 +56,13 @@ impl Corpus {
     fn sample(root: &Path, rust_only: bool, seed: u64) -> anyhow::Result<Self> {
         ensure!(
             root.is_dir(),
-            "the corpus {} is not a folder; name one with --corpus DIR",
+            "corpus {} is not a directory; pass one with --corpus DIR",
             root.display()
         );
         let mut paths = Vec::new();
         walk(root, rust_only, &mut paths)
             .with_context(|| format!("cannot read the corpus {}", root.display()))?;
-        // Folders list in no order of their own; the sample must depend on the seed alone.
+        // Directory order is unspecified, and the sample must depend only on the seed.
         paths.sort_unstable();
         shuffle(&mut paths, &mut Rng::new(seed));
         let mut files = Vec::new();
@@ -82,20 +80,20 @@ impl Corpus {
         }
         ensure!(
             !files.is_empty(),
-            "the corpus {} has no files; name a folder that has with --corpus DIR",
+            "corpus {} has no files; pass another directory with --corpus DIR",
             root.display()
         );
         ensure!(
             files.len() >= FILES_MIN,
-            "the corpus {} has {} files, and {FILES_MIN} are needed for work to be under way when \
-             the leader is killed and the policy swapped; name a larger folder with --corpus DIR",
+            "corpus {} has {} files, but the demo needs {FILES_MIN} to keep work in flight \
+             during its faults; pass a larger directory with --corpus DIR",
             root.display(),
             files.len()
         );
         Ok(Self { files, origin: format!("from {}", root.display()) })
     }
 
-    /// Bytes in all files.
+    /// Total size of the files.
     pub(crate) fn bytes(&self) -> usize {
         self.files.iter().map(Bytes::len).sum()
     }
@@ -110,13 +108,13 @@ fn cargo_sources() -> Option<PathBuf> {
 fn walk(dir: &Path, rust_only: bool, paths: &mut Vec<PathBuf>) -> std::io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        // A link is not followed: it may lead out of the corpus, or back into it.
+        // Symlinks are not followed: they may leave the corpus or form a loop.
         let kind = entry.file_type()?;
         let path = entry.path();
         if kind.is_dir() {
             walk(&path, rust_only, paths)?;
         } else if kind.is_file() {
-            let wanted = !rust_only || path.extension().is_some_and(|ending| ending == "rs");
+            let wanted = !rust_only || path.extension().is_some_and(|extension| extension == "rs");
             let size = entry.metadata()?.len();
             if wanted && size > 0 && size <= FILE_BYTES_MAX {
                 paths.push(path);
@@ -126,12 +124,12 @@ fn walk(dir: &Path, rust_only: bool, paths: &mut Vec<PathBuf>) -> std::io::Resul
     Ok(())
 }
 
-/// Fisher and Yates.
+/// Fisher-Yates shuffle.
 fn shuffle<T>(items: &mut [T], rng: &mut Rng) {
-    for at in (1..items.len()).rev() {
-        let bound = u64::try_from(at + 1).unwrap_or(u64::MAX);
-        let other = usize::try_from(rng.below(bound)).unwrap_or(at);
-        items.swap(at, other);
+    for index in (1..items.len()).rev() {
+        let bound = u64::try_from(index + 1).unwrap_or(u64::MAX);
+        let other = usize::try_from(rng.below(bound)).unwrap_or(index);
+        items.swap(index, other);
     }
 }
 
@@ -140,16 +138,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_corpus_and_none_at_all_are_named() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let said = Corpus::read(Some(dir.path()), 1).expect_err("empty").to_string();
-        assert!(said.contains("has no files"), "{said}");
+    fn empty_small_and_missing_corpora_are_rejected() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let message = Corpus::read(Some(dir.path()), 1).expect_err("empty").to_string();
+        assert!(message.contains("has no files"), "{message}");
         fs::write(dir.path().join("only.rs"), "one").expect("writable");
-        let said = Corpus::read(Some(dir.path()), 1).expect_err("small").to_string();
-        assert!(said.contains("has 1 files, and 300 are needed"), "{said}");
+        let message = Corpus::read(Some(dir.path()), 1).expect_err("small").to_string();
+        assert!(message.contains("has 1 files, but the demo needs 300"), "{message}");
         let missing = dir.path().join("missing");
-        let said = Corpus::read(Some(&missing), 1).expect_err("missing").to_string();
-        assert!(said.contains("is not a folder"), "{said}");
+        let message = Corpus::read(Some(&missing), 1).expect_err("missing").to_string();
+        assert!(message.contains("is not a directory"), "{message}");
     }
 
     #[test]
@@ -159,8 +157,8 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_draws_one_sample() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn sample_depends_only_on_the_seed() {
+        let dir = tempfile::tempdir().expect("temp dir");
         for name in 0..FILES_MIN {
             fs::write(dir.path().join(name.to_string()), name.to_string()).expect("writable");
         }

@@ -7,26 +7,26 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use code_index_format::{Input, encode_task};
 use quorate_types::{Digest, Payload, Retry, TaskSpec};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 
-use super::stage::Stage;
+use super::stage::Demo;
 use super::stages::Submission;
 
-/// Files in one submission.
+/// Files per submission.
 const BATCH: usize = 16;
-/// Batches under way at once.
+/// Batches in flight.
 const BATCHES: usize = 4;
 
-/// Acknowledged tasks that are not yet completed: enough that every slot is busy, and so small a
-/// part of all that submissions go on through the kill and the swap.
-fn ahead(total: usize) -> usize {
+/// Limit on acknowledged but incomplete tasks: enough to keep every agent busy, and small enough
+/// that submissions continue through the kill and the swap.
+fn backlog_max(total: usize) -> usize {
     (total / 8).clamp(96, 512)
 }
 
-/// Submits these files, ids from 0, as far as the gate is open; returns when all are acknowledged.
-pub(crate) async fn feed(stage: Arc<Stage>, files: Vec<Bytes>) -> anyhow::Result<()> {
-    let ahead = ahead(files.len());
-    let mut under_way = JoinSet::new();
+/// Submits the files, numbered from 0, as the gate allows. Returns once all are acknowledged.
+pub(crate) async fn feed(demo: Arc<Demo>, files: Vec<Bytes>) -> anyhow::Result<()> {
+    let backlog_max = backlog_max(files.len());
+    let mut in_flight = JoinSet::new();
     let mut batches = Vec::new();
     for (id, content) in (0_u32..).zip(files) {
         if id % u32::try_from(BATCH).unwrap_or(1) == 0 {
@@ -36,82 +36,81 @@ pub(crate) async fn feed(stage: Arc<Stage>, files: Vec<Bytes>) -> anyhow::Result
             batch.push((id, content));
         }
     }
-    let mut begun = 0;
+    let mut started = 0;
     for batch in batches {
-        begun += batch.len();
-        stage.pass_gate(begun).await?;
-        while under_way.len() >= BATCHES {
-            joined(under_way.join_next().await)?;
+        started += batch.len();
+        demo.pass_gate(started).await?;
+        while in_flight.len() >= BATCHES {
+            joined(in_flight.join_next().await)?;
         }
-        let submitted = stage.record().submitted();
-        stage.wait_heard(submitted.saturating_sub(ahead)).await?;
-        under_way.spawn(submit(Arc::clone(&stage), batch));
+        let submitted = demo.record().submitted();
+        demo.wait_completions(submitted.saturating_sub(backlog_max)).await?;
+        in_flight.spawn(submit(Arc::clone(&demo), batch));
     }
-    while !under_way.is_empty() {
-        joined(under_way.join_next().await)?;
+    while !in_flight.is_empty() {
+        joined(in_flight.join_next().await)?;
     }
     Ok(())
 }
 
-fn joined(ended: Option<Result<anyhow::Result<()>, tokio::task::JoinError>>) -> anyhow::Result<()> {
-    ended.unwrap_or(Ok(Ok(())))?
+fn joined(result: Option<Result<anyhow::Result<()>, JoinError>>) -> anyhow::Result<()> {
+    result.unwrap_or(Ok(Ok(())))?
 }
 
-async fn submit(stage: Arc<Stage>, batch: Vec<(u32, Bytes)>) -> anyhow::Result<()> {
+async fn submit(demo: Arc<Demo>, batch: Vec<(u32, Bytes)>) -> anyhow::Result<()> {
     let mut tasks = Vec::new();
     let mut uploads = JoinSet::new();
     for (id, content) in batch {
-        let stage = Arc::clone(&stage);
-        uploads.spawn(async move { upload(&stage, id, content).await });
+        let demo = Arc::clone(&demo);
+        uploads.spawn(async move { upload(&demo, id, content).await });
     }
     while let Some(upload) = uploads.join_next().await {
         tasks.push(upload??);
     }
-    submit_stored(&stage, &tasks).await
+    submit_stored(&demo, &tasks).await
 }
 
-/// A file in the cluster, whose task is not yet submitted.
+/// An uploaded file whose task has not been submitted yet.
 pub(crate) struct Stored {
     id: u32,
     digest: Digest,
-    begun: Instant,
+    started: Instant,
     stored: Instant,
 }
 
-/// Stores a file.
-pub(crate) async fn upload(stage: &Stage, id: u32, content: Bytes) -> anyhow::Result<Stored> {
-    let begun = Instant::now();
-    let put = stage.client.put_blob(content).await;
-    let digest = put.with_context(|| format!("file {id} cannot be uploaded"))?.sha256;
-    Ok(Stored { id, digest, begun, stored: Instant::now() })
+pub(crate) async fn upload(demo: &Demo, id: u32, content: Bytes) -> anyhow::Result<Stored> {
+    let started = Instant::now();
+    let put = demo.client.put_blob(content).await;
+    let digest = put.with_context(|| format!("cannot upload file {id}"))?.sha256;
+    Ok(Stored { id, digest, started, stored: Instant::now() })
 }
 
-/// Submits a task for each of these and writes down that the cluster has it.
-pub(crate) async fn submit_stored(stage: &Stage, files: &[Stored]) -> anyhow::Result<()> {
+/// Submits a task for each file and records the acknowledgements.
+pub(crate) async fn submit_stored(demo: &Demo, files: &[Stored]) -> anyhow::Result<()> {
     let sent = Instant::now();
-    let specs = files.iter().map(|file| spec(file, stage.liars)).collect();
-    let answers = stage.client.submit_many(specs).await.context("tasks cannot be submitted")?;
+    let specs = files.iter().map(|file| spec(file, demo.byzantine)).collect();
+    let responses = demo.client.submit_many(specs).await.context("cannot submit tasks")?;
     let acked = Instant::now();
-    let mut record = stage.record();
-    for (file, answer) in files.iter().zip(answers) {
-        let Stored { id, begun, stored, .. } = *file;
-        let submitted = answer.map_err(|problem| {
-            anyhow::anyhow!("the task of file {id} was refused: {}", problem.detail)
+    let mut record = demo.record();
+    for (file, response) in files.iter().zip(responses) {
+        let Stored { id, started, stored, .. } = *file;
+        let submitted = response.map_err(|problem| {
+            anyhow::anyhow!("the task for file {id} was rejected: {}", problem.detail)
         })?;
-        record.ack(submitted.id, id, Submission { begun, stored, sent, acked });
+        record.ack(submitted.id, id, Submission { started, stored, sent, acked });
     }
     Ok(())
 }
 
-fn spec(file: &Stored, liars: u8) -> TaskSpec {
+fn spec(file: &Stored, byzantine: u8) -> TaskSpec {
     let input = Input { id: file.id, digest: file.digest.0 };
     TaskSpec {
         capabilities: vec!["code-index".to_owned()],
         input: Payload::Inline(encode_task(&[input]).into()),
         idempotency_key: Some(format!("file-{}", file.id)),
         retry: Retry { attempts_max: 5, ..Retry::default() },
-        deterministic: liars > 0,
-        liars_max: liars,
+        deterministic: byzantine > 0,
+        liars_max: byzantine,
         ..TaskSpec::default()
     }
 }

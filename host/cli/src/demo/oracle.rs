@@ -1,5 +1,4 @@
-//! What the answers must be, found without the cluster and without the code that
-//! the agents run: one process, one pass.
+//! Computes the expected results in one process, without the cluster or the agents' code.
 //!
 //! A word is a maximal run of `A-Z a-z 0-9 _`, at most 64 bytes long.
 
@@ -12,14 +11,14 @@ use quorate_types::rng::Rng;
 
 const WORD_MAX: usize = 64;
 
-/// Word → (file, how often), by word and by file.
+/// Maps each word to its `(file, count)` pairs, ordered by file.
 pub(crate) type Index = BTreeMap<Vec<u8>, Vec<(u32, u64)>>;
 
 fn in_word(byte: u8) -> bool {
     matches!(byte, b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'_')
 }
 
-/// The index of these files, the plain way.
+/// Builds the reference index.
 pub(crate) fn index(files: &[Bytes]) -> Index {
     let mut index = Index::new();
     for (id, content) in (0_u32..).zip(files) {
@@ -54,7 +53,7 @@ pub(crate) fn digest(index: &Index) -> Digest {
     Digest::of(&bytes)
 }
 
-/// Words to ask for: `count`, most from the files, some that stand in none of them.
+/// Picks `count` query words: most from the index, and some that occur in no file.
 pub(crate) fn queries(index: &Index, count: usize, seed: u64) -> Vec<Vec<u8>> {
     let mut rng = Rng::new(seed);
     let known: Vec<&Vec<u8>> = index.keys().collect();
@@ -64,8 +63,8 @@ pub(crate) fn queries(index: &Index, count: usize, seed: u64) -> Vec<Vec<u8>> {
         if queries.len() == count {
             break;
         }
-        let drawn = known.get(usize::try_from(rng.below(bound)).unwrap_or(0));
-        match drawn {
+        let picked = known.get(usize::try_from(rng.below(bound)).unwrap_or(0));
+        match picked {
             Some(word) if at % 10 != 0 => queries.insert((*word).clone()),
             Some(_) | None => queries.insert(format!("absent_{:x}", rng.next_u64()).into_bytes()),
         };
@@ -73,8 +72,8 @@ pub(crate) fn queries(index: &Index, count: usize, seed: u64) -> Vec<Vec<u8>> {
     queries.into_iter().collect()
 }
 
-/// One scan of the files for all of these words at once (Aho and Corasick 1975): for each word the
-/// files that have it and how often, not by splitting but by looking at what stands around a match.
+/// Finds all words in one Aho-Corasick (1975) pass, and returns each word's `(file, count)` pairs.
+/// Unlike `index`, this checks the bytes around each match instead of splitting.
 pub(crate) fn scan(files: &[Bytes], words: &[Vec<u8>]) -> anyhow::Result<Vec<Vec<(u32, u64)>>> {
     let automaton = AhoCorasick::builder().match_kind(MatchKind::Standard).build(words)?;
     let mut found = vec![Vec::new(); words.len()];
@@ -99,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn index_and_scan_agree_on_what_a_word_is() {
+    fn index_and_scan_agree_on_word_boundaries() {
         let long = "x".repeat(65);
         let files =
             [Bytes::from(format!("let ab = ab2(ab); {long}")), Bytes::from_static(b"ab_ ab")];

@@ -1,6 +1,5 @@
-//! The demo's own record, kept outside the cluster: what was acknowledged, what the
-//! log said became of it, and the index that the results make. What is lost or
-//! applied twice is found here, never by the cluster's own counters.
+//! The demo's own history of acknowledgements, events and results. Lost and duplicated work is
+//! detected from this history, never from the cluster's counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -8,54 +7,51 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_types::{AgentId, EventKind, GroupId, NodeId, Payload, PolicyEpoch, TaskId, TaskState};
 
-use super::stages::{Stages, Submission};
+use super::stages::{PhaseTimes, Submission};
 
-/// What is known so far.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     /// Acknowledged tasks and the file each indexes.
     acked: BTreeMap<TaskId, u32>,
-    /// Completions as the log ordered them; results that came as blobs wait for their bytes.
+    /// Completions in log order. Blob results are fetched later.
     completions: Vec<(TaskId, Payload)>,
     completed: BTreeSet<TaskId>,
     dead: BTreeSet<TaskId>,
-    /// Who holds a lease now, and where agents live.
+    /// The current lease holders, and each agent's node.
     leased: BTreeMap<TaskId, AgentId>,
-    homes: BTreeMap<AgentId, NodeId>,
-    /// Leases taken back and given anew.
+    agent_nodes: BTreeMap<AgentId, NodeId>,
+    /// Leases that ended without a result, so that the task was queued again.
     pub(crate) requeued: u64,
     /// Assignments by policy epoch.
     pub(crate) decisions: BTreeMap<PolicyEpoch, u64>,
-    /// The epoch that each shard adopted last; one may still decide by the epoch before when another
-    /// has the new one.
+    /// The epoch that each shard adopted last. Shards adopt a new epoch at different times.
     adopted: BTreeMap<GroupId, PolicyEpoch>,
     pub(crate) policies: BTreeMap<PolicyEpoch, String>,
-    /// Assignments that carried an older epoch than the one adopted before them.
+    /// Assignments under an epoch older than their shard's adopted epoch.
     pub(crate) stale_decisions: u64,
-    /// From the kill to the acknowledgement of a submission that began right after it.
+    /// Time from the kill until a submission sent right after it was acknowledged.
     pub(crate) failover: Option<Duration>,
-    pub(crate) stages: Stages,
+    pub(crate) stages: PhaseTimes,
 }
 
 impl Record {
-    /// The cluster acknowledged the task of this file.
+    /// Records that the cluster acknowledged the task for `file`.
     pub(crate) fn ack(&mut self, task: TaskId, file: u32, submission: Submission) {
         self.acked.insert(task, file);
         self.stages.submitted(task, submission);
     }
 
-    /// An agent lives on this node.
-    pub(crate) fn lives(&mut self, agent: AgentId, node: NodeId) {
-        self.homes.insert(agent, node);
+    pub(crate) fn set_agent_node(&mut self, agent: AgentId, node: NodeId) {
+        self.agent_nodes.insert(agent, node);
     }
 
-    /// Leases that agents of this node hold, by the last event heard.
+    /// The number of leases held by this node's agents, as of the last event.
     pub(crate) fn leases_on(&self, node: NodeId) -> usize {
-        self.leased.values().filter(|agent| self.homes.get(agent) == Some(&node)).count()
+        self.leased.values().filter(|agent| self.agent_nodes.get(agent) == Some(&node)).count()
     }
 
-    /// The log says something.
-    pub(crate) fn hear(&mut self, event: &EventKind) {
+    /// Records a cluster event.
+    pub(crate) fn observe(&mut self, event: &EventKind) {
         match event {
             EventKind::Task { task, state, agent, attempt, policy_epoch, result, .. } => {
                 self.leased.remove(task);
@@ -83,7 +79,7 @@ impl Record {
                     self.adopted.insert(*group, *epoch);
                 }
             }
-            EventKind::AgentUp { agent, node, .. } => self.lives(*agent, *node),
+            EventKind::AgentUp { agent, node, .. } => self.set_agent_node(*agent, *node),
             EventKind::AgentDown { .. } => {}
         }
     }
@@ -96,39 +92,37 @@ impl Record {
         }
     }
 
-    /// Acknowledged so far.
     pub(crate) fn submitted(&self) -> usize {
         self.acked.len()
     }
 
-    /// Acknowledged and completed so far.
     pub(crate) fn completed(&self) -> usize {
         self.acked.keys().filter(|task| self.completed.contains(task)).count()
     }
 
-    /// Completions heard of, acknowledged or not.
-    pub(crate) fn heard(&self) -> usize {
+    /// The number of completions seen, whether or not their submission was acknowledged.
+    pub(crate) fn completed_seen(&self) -> usize {
         self.completed.len()
     }
 
-    /// Acknowledged tasks whose end was not heard of.
+    /// Acknowledged tasks that have not been seen to end.
     pub(crate) fn open(&self) -> Vec<TaskId> {
         let open = |task: &&TaskId| !self.completed.contains(task) && !self.dead.contains(task);
         self.acked.keys().filter(open).copied().collect()
     }
 
-    /// Files whose task was acknowledged and which are not among these, the files of the index.
+    /// The number of acknowledged files that are missing from `indexed`.
     pub(crate) fn lost(&self, indexed: &BTreeSet<u32>) -> u64 {
         let acked: BTreeSet<u32> = self.acked.values().copied().collect();
         u64::try_from(acked.difference(indexed).count()).unwrap_or(u64::MAX)
     }
 
-    /// The completions' results, as the log ordered them.
+    /// The results, in log order.
     pub(crate) fn results(&self) -> Vec<Payload> {
         self.completions.iter().map(|(_task, result)| result.clone()).collect()
     }
 
-    /// Decisions by policy version, for people.
+    /// Assignment counts keyed by `policy@epoch`.
     pub(crate) fn decisions_by_name(&self) -> BTreeMap<String, u64> {
         let name = |epoch: &PolicyEpoch| {
             let name = self.policies.get(epoch).map_or("peak-ewma", String::as_str);
@@ -138,7 +132,7 @@ impl Record {
     }
 }
 
-/// The files that these postings are of, and how often one came again beyond its first time.
+/// Returns the files in these postings, and the number of duplicates.
 pub(crate) fn indexed(postings: &[Bytes]) -> anyhow::Result<(BTreeSet<u32>, u64)> {
     let mut seen = BTreeSet::new();
     let mut twice = 0;

@@ -1,4 +1,4 @@
-//! What all parts of the demo share.
+//! State and operations shared by the demo's concurrent tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,171 +15,166 @@ use tokio::task::JoinSet;
 
 use super::record::Record;
 
-/// A call has this long, the failover of its node included.
-const CALL_WITHIN: Duration = Duration::from_secs(30);
-/// When no task ends for so long, what is open is lost. Twice a lease's term.
-pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(20);
-/// Results fetched at once.
-const FETCHED_AT_ONCE: usize = 16;
+/// Call deadline, long enough for a failover.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// If no task ends for this long, the open tasks count as lost. Twice the lease TTL.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Concurrent result downloads.
+const FETCH_CONCURRENCY: usize = 16;
 
-/// Calls, counted by who makes them.
+/// Client-side call counters.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
-    /// Begun.
+pub(crate) struct CallCounters {
+    /// Calls started.
     pub(crate) calls: AtomicU64,
-    /// Ended without an answer.
+    /// Calls that failed.
     pub(crate) failed: AtomicU64,
-    /// Under way.
     in_flight: watch::Sender<u64>,
-    /// Answers compared with the scan.
+    /// Replies compared with the scan.
     pub(crate) compared: AtomicU64,
-    /// Answers that differ.
+    /// Replies that differed from the scan.
     pub(crate) wrong: AtomicU64,
 }
 
-impl Tally {
-    /// Calls under way.
+impl CallCounters {
     pub(crate) fn in_flight(&self) -> u64 {
         *self.in_flight.borrow()
     }
 
-    /// Waits until so many calls are under way.
-    pub(crate) async fn until_in_flight(&self, wanted: u64) -> anyhow::Result<()> {
-        self.in_flight.subscribe().wait_for(|calls| *calls >= wanted).await?;
+    pub(crate) async fn until_in_flight(&self, count: u64) -> anyhow::Result<()> {
+        self.in_flight.subscribe().wait_for(|calls| *calls >= count).await?;
         Ok(())
     }
 }
 
-/// The demo's shared state.
-pub(crate) struct Stage {
+pub(crate) struct Demo {
     pub(crate) client: Client,
-    pub(crate) tally: Tally,
-    /// So many nodes that work may lie.
-    pub(crate) liars: u8,
+    pub(crate) counters: CallCounters,
+    /// The number of Byzantine nodes that each task tolerates.
+    pub(crate) byzantine: u8,
     record: Mutex<Record>,
-    /// Completions heard of.
-    heard: watch::Sender<usize>,
-    /// Events heard of.
-    stirred: watch::Sender<u64>,
-    /// How far the feed may go, as a number of files.
+    /// The number of completions seen.
+    completed_seen: watch::Sender<usize>,
+    /// The number of events seen.
+    events_seen: watch::Sender<u64>,
+    /// The number of files that the feed may submit.
     gate: watch::Sender<usize>,
-    note: Mutex<String>,
+    set_status: Mutex<String>,
 }
 
-impl Stage {
-    pub(crate) fn new(client: Client, liars: u8) -> Arc<Self> {
+impl Demo {
+    pub(crate) fn new(client: Client, byzantine: u8) -> Arc<Self> {
         Arc::new(Self {
             client,
-            liars,
-            tally: Tally::default(),
+            byzantine,
+            counters: CallCounters::default(),
             record: Mutex::default(),
-            heard: watch::Sender::new(0),
-            stirred: watch::Sender::new(0),
+            completed_seen: watch::Sender::new(0),
+            events_seen: watch::Sender::new(0),
             gate: watch::Sender::new(0),
-            note: Mutex::default(),
+            set_status: Mutex::default(),
         })
     }
 
-    /// The record.
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says what happens now, for the live view.
-    pub(crate) fn note(&self, text: impl Into<String>) {
-        *self.note.lock().unwrap_or_else(PoisonError::into_inner) = text.into();
+    /// Sets the status line of the live view.
+    pub(crate) fn set_status(&self, text: impl Into<String>) {
+        *self.set_status.lock().unwrap_or_else(PoisonError::into_inner) = text.into();
     }
 
-    /// What happens now.
-    pub(crate) fn noted(&self) -> String {
-        self.note.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn status(&self) -> String {
+        self.set_status.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Told at each completion.
+    /// Subscribes to the completion count.
     pub(crate) fn completions(&self) -> watch::Receiver<usize> {
-        self.heard.subscribe()
+        self.completed_seen.subscribe()
     }
 
-    /// Lets the feed go on to this number of files.
+    /// Allows the feed to submit up to this many files in total.
     pub(crate) fn open_gate(&self, files: usize) {
         self.gate.send_replace(files);
     }
 
-    /// Waits until the feed may submit so many files.
+    /// Waits until the feed may submit this many files.
     pub(crate) async fn pass_gate(&self, files: usize) -> anyhow::Result<()> {
         self.gate.subscribe().wait_for(|open| *open >= files).await?;
         Ok(())
     }
 
-    /// Writes down what the log says, until the stream ends.
+    /// Records events until the stream ends.
     pub(crate) async fn listen(self: Arc<Self>, mut events: EventStream) -> anyhow::Result<()> {
         while let Some(seen) = events.next().await {
-            let seen = seen.context("the event stream broke")?;
-            let heard = {
+            let seen = seen.context("the event stream failed")?;
+            let completed_seen = {
                 let mut record = self.record();
-                record.hear(&seen.kind);
-                record.heard()
+                record.observe(&seen.kind);
+                record.completed_seen()
             };
-            self.heard.send_if_modified(|last| std::mem::replace(last, heard) != heard);
-            self.stirred.send_modify(|count| *count += 1);
+            self.completed_seen
+                .send_if_modified(|last| std::mem::replace(last, completed_seen) != completed_seen);
+            self.events_seen.send_modify(|count| *count += 1);
         }
         Ok(())
     }
 
-    /// Waits until this holds; looked at after each event.
-    pub(crate) async fn until(&self, holds: impl Fn(&Self) -> bool) -> anyhow::Result<()> {
-        let mut stirred = self.stirred.subscribe();
-        while !holds(self) {
-            stirred.changed().await?;
+    /// Waits until `condition` holds. It is checked after each event.
+    pub(crate) async fn until(&self, condition: impl Fn(&Self) -> bool) -> anyhow::Result<()> {
+        let mut events_seen = self.events_seen.subscribe();
+        while !condition(self) {
+            events_seen.changed().await?;
         }
         Ok(())
     }
 
-    /// Waits until so many completions were heard of.
-    pub(crate) async fn wait_heard(&self, wanted: usize) -> anyhow::Result<()> {
+    /// Waits until this many completions have been seen.
+    pub(crate) async fn wait_completions(&self, count: usize) -> anyhow::Result<()> {
         let mut completions = self.completions();
-        while *completions.borrow_and_update() < wanted {
-            tokio::time::timeout(STALLED_AFTER, completions.changed()).await.with_context(
+        while *completions.borrow_and_update() < count {
+            tokio::time::timeout(STALL_TIMEOUT, completions.changed()).await.with_context(
                 || {
-                    let span = STALLED_AFTER.as_secs();
-                    format!("no task ended for {span} s while more were expected to")
+                    let seconds = STALL_TIMEOUT.as_secs();
+                    format!("stalled: no task completed for {seconds} s")
                 },
             )??;
         }
         Ok(())
     }
 
-    /// The postings in these results, in their order.
+    /// Fetches the postings in these results, preserving their order.
     pub(crate) async fn postings(&self, results: Vec<Payload>) -> anyhow::Result<Vec<Bytes>> {
         let mut fetched = BTreeMap::new();
-        let mut under_way = JoinSet::new();
-        for (at, result) in results.into_iter().enumerate() {
+        let mut in_flight = JoinSet::new();
+        for (index, result) in results.into_iter().enumerate() {
             match result {
-                // A completion without a result: what a lost completion looks like.
+                // A dropped completion shows up as an empty result.
                 Payload::Inline(bytes) if bytes.is_empty() => {}
-                Payload::Inline(bytes) => drop(fetched.insert(at, bytes)),
+                Payload::Inline(bytes) => drop(fetched.insert(index, bytes)),
                 Payload::Blob { digest, .. } => {
-                    if under_way.len() >= FETCHED_AT_ONCE {
-                        take(&mut under_way, &mut fetched).await?;
+                    if in_flight.len() >= FETCH_CONCURRENCY {
+                        join_one(&mut in_flight, &mut fetched).await?;
                     }
                     let client = self.client.clone();
-                    under_way.spawn(async move { (at, client.get_blob(digest).await) });
+                    in_flight.spawn(async move { (index, client.get_blob(digest).await) });
                 }
             }
         }
-        while !under_way.is_empty() {
-            take(&mut under_way, &mut fetched).await?;
+        while !in_flight.is_empty() {
+            join_one(&mut in_flight, &mut fetched).await?;
         }
         Ok(fetched.into_values().collect())
     }
 
-    /// Makes an index of these postings and stores its shards.
+    /// Merges the postings into an index and stores its shards as blobs.
     pub(crate) async fn store_index(
         &self,
         postings: &[Bytes],
         shards: u32,
     ) -> anyhow::Result<(Vec<Digest>, Vec<Bytes>)> {
-        let (shards, _files) = code_index_format::merge(without_repeats(postings)?, shards)?;
+        let (shards, _files) = code_index_format::merge(deduplicate(postings)?, shards)?;
         let mut digests = Vec::new();
         let mut stored = Vec::new();
         for shard in shards {
@@ -190,34 +185,34 @@ impl Stage {
         Ok((digests, stored))
     }
 
-    /// Asks a searcher for one word, and counts.
+    /// Calls a searcher for one word and updates the counters.
     pub(crate) async fn search(&self, shards: &[Digest], word: &[u8]) -> Option<Vec<(u32, u64)>> {
         let query = Query {
             shards: shards.iter().map(|digest| digest.0).collect(),
             words: vec![word.to_vec()],
         };
         let mut call = CallRequest::new("code-search", query.encode());
-        call.deadline = CALL_WITHIN;
+        call.deadline = CALL_TIMEOUT;
         call.idempotent = true;
-        self.tally.calls.fetch_add(1, Ordering::Relaxed);
-        self.tally.in_flight.send_modify(|calls| *calls += 1);
+        self.counters.calls.fetch_add(1, Ordering::Relaxed);
+        self.counters.in_flight.send_modify(|calls| *calls += 1);
         let reply = self.client.call(&call).await;
-        self.tally.in_flight.send_modify(|calls| *calls -= 1);
-        let answer = match reply {
+        self.counters.in_flight.send_modify(|calls| *calls -= 1);
+        let decoded = match reply {
             Ok(reply) => code_index_format::decode_answer(&reply.body).ok(),
             Err(error) => {
-                tracing::warn!(%error, "a call failed");
+                tracing::warn!(%error, "call failed");
                 None
             }
         };
-        let hits = answer.and_then(|mut answer| answer.pop());
+        let hits = decoded.and_then(|mut decoded| decoded.pop());
         if hits.is_none() {
-            self.tally.failed.fetch_add(1, Ordering::Relaxed);
+            self.counters.failed.fetch_add(1, Ordering::Relaxed);
         }
         hits.map(|hits| hits.iter().map(|hit| (hit.file, hit.count)).collect())
     }
 
-    /// Asks for one word and compares the answer.
+    /// Searches for one word and compares the reply with `expected`.
     pub(crate) async fn search_and_compare(
         &self,
         shards: &[Digest],
@@ -225,19 +220,19 @@ impl Stage {
         expected: &[(u32, u64)],
     ) {
         let Some(found) = self.search(shards, word).await else { return };
-        self.tally.compared.fetch_add(1, Ordering::Relaxed);
+        self.counters.compared.fetch_add(1, Ordering::Relaxed);
         if found != expected {
-            tracing::error!(word = %String::from_utf8_lossy(word), "an answer differs from the scan");
-            self.tally.wrong.fetch_add(1, Ordering::Relaxed);
+            tracing::error!(word = %String::from_utf8_lossy(word), "reply differs from the reference scan");
+            self.counters.wrong.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Asks the cluster itself about tasks whose end was not heard of: for people, when some are lost.
+    /// Logs the cluster's view of the first few lost tasks, to help diagnosis.
     pub(crate) async fn explain(&self, lost: &[TaskId]) {
-        for task in lost.iter().take(3) {
+        for task in lost.iter().join_one(3) {
             match self.client.task(*task, quorate_types::door::Consistency::Linearizable).await {
-                Ok(read) => tracing::error!(%task, state = %read.task.state, "a task is lost"),
-                Err(error) => tracing::error!(%task, %error, "a task is lost"),
+                Ok(read) => tracing::error!(%task, state = %read.task.state, "task lost"),
+                Err(error) => tracing::error!(%task, %error, "task lost"),
             }
         }
     }
@@ -245,21 +240,21 @@ impl Stage {
 
 type Fetched = (usize, Result<Bytes, quorate_client::ClientError>);
 
-async fn take(
-    under_way: &mut JoinSet<Fetched>,
+async fn join_one(
+    in_flight: &mut JoinSet<Fetched>,
     fetched: &mut BTreeMap<usize, Bytes>,
 ) -> anyhow::Result<()> {
-    if let Some(joined) = under_way.join_next().await {
-        let (at, bytes) = joined?;
-        fetched.insert(at, bytes.context("a result cannot be fetched")?);
+    if let Some(joined) = in_flight.join_next().await {
+        let (index, bytes) = joined?;
+        fetched.insert(index, bytes.context("cannot fetch a result")?);
     }
     Ok(())
 }
 
-/// The merge refuses a file that comes twice; it was counted, so go on with the first.
-fn without_repeats(postings: &[Bytes]) -> anyhow::Result<Vec<&[u8]>> {
+/// Drops duplicate postings, which the merge would reject. They have already been counted.
+fn deduplicate(postings: &[Bytes]) -> anyhow::Result<Vec<&[u8]>> {
     let mut seen = BTreeSet::new();
-    let mut once = Vec::new();
+    let mut unique = Vec::new();
     for bytes in postings {
         let ids: Vec<u32> = code_index_format::PostingsReader::new(bytes)?
             .files()
@@ -268,8 +263,8 @@ fn without_repeats(postings: &[Bytes]) -> anyhow::Result<Vec<&[u8]>> {
             .collect();
         if ids.iter().all(|id| !seen.contains(id)) {
             seen.extend(ids);
-            once.push(bytes.as_ref());
+            unique.push(bytes.as_ref());
         }
     }
-    Ok(once)
+    Ok(unique)
 }

@@ -1,5 +1,5 @@
-//! Where a task's time goes, from the upload of its file to the event of its end, by the demo's
-//! own clock. Stages follow one another, so that their sum is the task's whole time.
+//! Breaks task latency down by phase, from upload to completion, on the demo's clock. The phases
+//! are consecutive, so they add up to the total.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,39 +7,38 @@ use std::time::{Duration, Instant};
 use quorate_types::TaskId;
 use serde::Serialize;
 
-/// What the submitter knows of a task.
+/// Timestamps taken by the submitter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Submission {
-    /// Its file's upload began.
-    pub(crate) begun: Instant,
-    /// The file is stored.
+    /// The upload started.
+    pub(crate) started: Instant,
+    /// The upload finished.
     pub(crate) stored: Instant,
-    /// Its submission, which waits for the rest of its batch, began.
+    /// The batch was submitted.
     pub(crate) sent: Instant,
-    /// It was acknowledged.
+    /// The submission was acknowledged.
     pub(crate) acked: Instant,
 }
 
-/// One task's moments; events may be heard before the acknowledgement.
+/// One task's timestamps. Events may arrive before the acknowledgement.
 #[derive(Clone, Copy, Debug, Default)]
-struct Moments {
+struct Timestamps {
     submission: Option<Submission>,
     leased: Option<Instant>,
     ended: Option<Instant>,
 }
 
-/// All tasks' moments.
 #[derive(Debug, Default)]
-pub(crate) struct Stages(BTreeMap<TaskId, Moments>);
+pub(crate) struct PhaseTimes(BTreeMap<TaskId, Timestamps>);
 
-/// Mean time of a task and the share of each stage in it, 0 to 1.
+/// Mean task latency, and each phase's share of it from 0 to 1.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Shares {
-    /// Seconds from the upload's begin to the end, the mean over all tasks.
+    /// Mean seconds from the start of the upload to completion.
     pub(crate) mean: f64,
-    /// The upload of the file as a blob.
+    /// Uploading the file as a blob.
     pub(crate) upload: f64,
-    /// Waiting until the batch of the submission is whole.
+    /// Waiting for the rest of the batch.
     pub(crate) batch: f64,
     /// From submission to acknowledgement: an entry in the log, synced on a quorum.
     pub(crate) submit: f64,
@@ -49,7 +48,7 @@ pub(crate) struct Shares {
     pub(crate) run: f64,
 }
 
-impl Stages {
+impl PhaseTimes {
     pub(crate) fn submitted(&mut self, task: TaskId, submission: Submission) {
         self.0.entry(task).or_default().submission = Some(submission);
     }
@@ -62,31 +61,31 @@ impl Stages {
         self.0.entry(task).or_default().ended = Some(at);
     }
 
-    /// Over every task that went through all stages; none if no task did.
+    /// Averages over the tasks that passed through every phase. Returns `None` if none did.
     pub(crate) fn shares(&self) -> Option<Shares> {
         let mut sums = [Duration::ZERO; 5];
         let mut tasks = 0_u32;
-        for moments in self.0.values() {
-            let (Some(by), Some(leased), Some(ended)) =
-                (moments.submission, moments.leased, moments.ended)
+        for times in self.0.values() {
+            let (Some(own), Some(leased), Some(ended)) =
+                (times.submission, times.leased, times.ended)
             else {
                 continue;
             };
             tasks += 1;
-            // The lease may be heard of before the answer to the submission: then nothing waited.
-            let leased = leased.max(by.acked);
-            let marks = [by.begun, by.stored, by.sent, by.acked, leased, ended.max(leased)];
+            // The lease event may arrive before the acknowledgement; the queue time is then zero.
+            let leased = leased.max(own.acked);
+            let marks = [own.started, own.stored, own.sent, own.acked, leased, ended.max(leased)];
             for (sum, pair) in sums.iter_mut().zip(marks.windows(2)) {
                 *sum += pair[1].saturating_duration_since(pair[0]);
             }
         }
-        let whole: Duration = sums.iter().sum();
-        if tasks == 0 || whole.is_zero() {
+        let total: Duration = sums.iter().sum();
+        if tasks == 0 || total.is_zero() {
             return None;
         }
         let [upload, batch, submit, queue, run] =
-            sums.map(|sum| sum.as_secs_f64() / whole.as_secs_f64());
-        let mean = whole.as_secs_f64() / f64::from(tasks);
+            sums.map(|sum| sum.as_secs_f64() / total.as_secs_f64());
+        let mean = total.as_secs_f64() / f64::from(tasks);
         Some(Shares { mean, upload, batch, submit, queue, run })
     }
 }
@@ -96,16 +95,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_of_the_whole() {
+    fn shares_are_fractions_of_total_latency() {
         let zero = Instant::now();
         let at = |ms| zero + Duration::from_millis(ms);
-        let mut stages = Stages::default();
+        let mut stages = PhaseTimes::default();
         assert!(stages.shares().is_none());
-        let submission = Submission { begun: at(0), stored: at(10), sent: at(20), acked: at(40) };
+        let submission = Submission { started: at(0), stored: at(10), sent: at(20), acked: at(40) };
         stages.submitted(TaskId(1), submission);
         stages.leased(TaskId(1), at(50));
         stages.leased(TaskId(1), at(60));
-        assert!(stages.shares().is_none(), "it has not ended");
+        assert!(stages.shares().is_none(), "the task has not ended");
         stages.ended(TaskId(1), at(100));
         let shares = stages.shares().expect("one task");
         let close = |left: f64, right: f64| (left - right).abs() < 1e-9;

@@ -1,82 +1,75 @@
-//! The one summary at the end.
+//! The demo's final report.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::council::Verdict;
+use super::council::BftReport;
 use super::stages::Shares;
 use crate::output::Table;
 
-/// What was asked of the cluster and what became of it. Times are seconds.
+/// The demo's results. Field names are public JSON, and times are in seconds.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Summary {
     /// Tasks that the cluster acknowledged.
     pub(crate) submitted: u64,
-    /// Of those, completed.
+    /// Acknowledged tasks that completed.
     pub(crate) completed: u64,
-    /// Acknowledged, and not in the index that the results make.
+    /// Acknowledged tasks whose file is missing from the index.
     pub(crate) lost: u64,
-    /// Files whose postings came more than once.
+    /// Files whose postings arrived more than once.
     pub(crate) applied_twice: u64,
-    /// Leases that were taken back and given to another.
+    /// Leases that were revoked and reassigned.
     pub(crate) requeued: u64,
-    /// Calls made, before and after the index was whole.
+    /// All calls, during and after indexing.
     pub(crate) calls: u64,
-    /// Of those, without an answer inside their deadline.
+    /// Calls without a valid reply by their deadline.
     pub(crate) failed_calls: u64,
-    /// Queries whose answer was compared with the scan.
+    /// Queries whose reply was compared with the scan.
     pub(crate) queries_compared: u64,
-    /// Answers that differ from the scan, an index that differs from the reference, and
-    /// assignments under an old policy epoch.
+    /// Wrong replies, plus assignments under a stale policy epoch, plus 1 if the index is wrong.
     pub(crate) mismatches: u64,
     /// Assignments by policy and epoch.
     pub(crate) decisions_per_policy_version: BTreeMap<String, u64>,
-    /// From the kill of the leader to the acknowledgement of a submission begun right after it.
+    /// Time from the kill until a submission sent right after it was acknowledged.
     pub(crate) failover_time: Option<f64>,
-    /// From the first upload to the last answer.
+    /// Time from the first upload to the last reply.
     pub(crate) wall_time: f64,
-    /// Completed tasks a second, from the first upload to the last completion, kill included.
+    /// Throughput from the first upload to the last completion, including the failover.
     pub(crate) tasks_per_second: f64,
-    /// Where a task's time goes.
+    /// Task latency by phase.
     pub(crate) stages: Option<Shares>,
-    /// Leaders killed.
     pub(crate) leader_kills: u64,
     /// Leases that the leader's agents held when it was killed.
     pub(crate) leases_at_kill: u64,
     /// Calls in flight when the leader was killed.
     pub(crate) calls_at_kill: u64,
-    /// Policy swaps.
     pub(crate) policy_swaps: u64,
     /// Calls in flight when the policy was swapped.
     pub(crate) calls_at_swap: u64,
-    /// Files and bytes of the corpus.
+    /// Size of the corpus.
     pub(crate) files: u64,
-    /// Bytes of the corpus.
     pub(crate) bytes: u64,
-    /// Nodes.
     pub(crate) nodes: u64,
-    /// What drew the sample, the queries and the moments.
     pub(crate) seed: u64,
-    /// What came of the lies, where a member of the council lied.
+    /// Present with `--chaos byzantine`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) council: Option<Verdict>,
+    pub(crate) council: Option<BftReport>,
 }
 
 impl Summary {
-    /// Whether everything is as it should be.
+    /// Whether every check passed.
     pub(crate) fn is_clean(&self) -> bool {
-        let survived = self.council.is_none_or(|verdict| verdict.is_clean());
-        survived
+        let council_ok = self.council.is_none_or(|report| report.is_clean());
+        council_ok
             && self.lost == 0
             && self.applied_twice == 0
             && self.failed_calls == 0
             && self.mismatches == 0
     }
 
-    /// For people.
     pub(crate) fn table(&self) -> Table {
-        let mut table = Table::of_fields();
+        let mut table = Table::fields();
         table.field("submitted", self.submitted);
         table.field("completed", self.completed);
         table.field("lost", self.lost);
@@ -94,14 +87,14 @@ impl Summary {
         table.field("failover time", failover);
         table.field("tasks per second", format!("{:.0}", self.tasks_per_second));
         table.field("wall time", format!("{:.1} s", self.wall_time));
-        if let Some(verdict) = &self.council {
-            table.field("decided by the council", verdict.decided);
-            table.field("decided otherwise somewhere", verdict.forks);
-            table.field("liars caught", format!("{} of 1", verdict.liars_caught));
-            table.field("honest members accused", verdict.wrongly_accused);
-            table.field("results signed", verdict.findings.signed);
-            table.field("forged and outvoted", verdict.findings.forged);
-            table.field("forged and believed", verdict.findings.believed);
+        if let Some(report) = &self.council {
+            table.field("council decisions", report.decided);
+            table.field("forks", report.forks);
+            table.field("Byzantine members caught", format!("{} of 1", report.caught));
+            table.field("honest members accused", report.wrongly_accused);
+            table.field("results signed", report.findings.signed);
+            table.field("forged and outvoted", report.findings.forged);
+            table.field("forged and accepted", report.findings.believed);
         }
         table
     }

@@ -1,4 +1,4 @@
-//! One way a language from sources to a component, and to run its tests.
+//! Builds and tests a plugin project with the toolchain of its language.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use quorate_node::componentize;
 use super::project::{Lang, Project, World};
 use super::tools::{C_BINDINGS, COMPONENTIZE_JS, COMPONENTIZE_PY, ZIG, program, run};
 
-/// Plain WebAssembly: whatever is not in the contract cannot be imported.
+/// A target without WASI, so that a plugin can import only its WIT interfaces.
 const RUST_TARGET: &str = "wasm32-unknown-unknown";
 
 impl World {
@@ -30,7 +30,7 @@ impl World {
     }
 }
 
-/// By their own names alone, so that C says `log_write` and not `quorate_host_log_write`.
+/// Short interface names, so that C code calls `log_write` instead of `quorate_host_log_write`.
 const C_NAMES: [(World, &str); 12] = [
     (World::Balancer, "quorate:common/types@0.1.0=types"),
     (World::Balancer, "quorate:balancer/balancing@0.1.0=balancing"),
@@ -46,7 +46,7 @@ const C_NAMES: [(World, &str); 12] = [
     (World::Agent, "quorate:agent/working@0.1.0=working"),
 ];
 
-/// Builds the plugin in `dir`; gives its component's file.
+/// Builds the plugin in `dir` and returns the path of its component.
 pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
     let component = project.component();
     match project.lang {
@@ -59,13 +59,13 @@ pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
             wrap(&dir.join("target").join(module), &dir.join(&component))?;
         }
         Lang::Js => run(program("node")
-            .arg(COMPONENTIZE_JS.folder()?.join("node_modules/componentize-qjs/cli.mjs"))
+            .arg(COMPONENTIZE_JS.install_dir()?.join("node_modules/componentize-qjs/cli.mjs"))
             .args(["--wit", "wit", "--world", project.world.wit()])
             .args(["--js", &format!("{}.js", project.world.export())])
             .args(["--sync", "--opt-size", "--stub-wasi", "--output", &component])
             .current_dir(dir))?,
         Lang::Python => {
-            let tool = COMPONENTIZE_PY.folder()?;
+            let tool = COMPONENTIZE_PY.install_dir()?;
             run(program(tool.join("bin/componentize-py"))
                 .args(["--quiet", "--wit-path", "wit", "--world", project.world.wit()])
                 .args(["componentize", "--stub-wasi", project.world.export()])
@@ -74,7 +74,7 @@ pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
                 .current_dir(dir))?;
         }
         Lang::C => {
-            let (generator, zig) = (C_BINDINGS.folder()?, ZIG.folder()?);
+            let (generator, zig) = (C_BINDINGS.install_dir()?, ZIG.install_dir()?);
             let world = project.world.wit();
             let names = C_NAMES.iter().filter(|(world, _name)| *world == project.world);
             run(program(generator.join("bin/wit-bindgen"))
@@ -83,7 +83,7 @@ pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
                 .current_dir(dir))?;
             run(program(zig.join("ziglang/zig"))
                 .args(["cc", "-target", "wasm32-wasi", "-mexec-model=reactor", "-O2", "-s"])
-                // Its own default is more than the memory that a policy may have.
+                // Zig's default stack is larger than a policy's memory limit.
                 .arg("-Wl,-z,stack-size=65536")
                 .args(["-Itarget", "-o", "target/module.wasm"])
                 .args([format!("target/{world}.c"), format!("target/{world}_component_type.o")])
@@ -105,8 +105,8 @@ pub(super) fn test(dir: &Path, project: &Project) -> anyhow::Result<()> {
         Lang::Python => run(program("python3").args(["-m", "unittest"]).current_dir(dir)),
         Lang::C => {
             let target = dir.join("target");
-            fs::create_dir_all(&target).context("cannot make the folder `target`")?;
-            // What a node calls needs a node; the rest runs anywhere.
+            fs::create_dir_all(&target).context("cannot create the `target` directory")?;
+            // The file with the exports needs a node to link against; the rest runs natively.
             run(program("cc")
                 .args(["-Wall", "-o", "target/test"])
                 .args(sources(dir, |stem| stem != project.world.export())?)
@@ -116,19 +116,19 @@ pub(super) fn test(dir: &Path, project: &Project) -> anyhow::Result<()> {
     }
 }
 
-/// Makes a component of what a compiler gave.
+/// Wraps a core module as a component.
 fn wrap(module: &Path, component: &Path) -> anyhow::Result<()> {
     let bytes = fs::read(module).with_context(|| format!("cannot read {}", module.display()))?;
     fs::write(component, componentize(&bytes)?)
         .with_context(|| format!("cannot write {}", component.display()))
 }
 
-/// The plugin's C files whose names without their ending are wanted, in order.
-fn sources(dir: &Path, wanted: impl Fn(&str) -> bool) -> anyhow::Result<Vec<String>> {
+/// The sorted names of the C files whose stem passes `filter`.
+fn sources(dir: &Path, filter: impl Fn(&str) -> bool) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        if name.strip_suffix(".c").is_some_and(&wanted) {
+        if name.strip_suffix(".c").is_some_and(&filter) {
             found.push(name);
         }
     }

@@ -1,4 +1,5 @@
-//! `quorate plugin check`: whether a component keeps its contract, on one node and on three.
+//! `quorate plugin check`: runs the conformance checks on a component. A policy must also make
+//! identical choices in three separate processes.
 
 use std::io::{Read as _, Write as _};
 
@@ -12,12 +13,12 @@ use quorate_types::Digest;
 use serde::Serialize;
 
 use super::{CheckArgs, read};
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::output::{Output, Table};
 
 #[derive(Serialize)]
-struct Checked<'a> {
+struct CheckReport<'a> {
     passed: bool,
     digest: Digest,
     checks: &'a [Check],
@@ -27,34 +28,36 @@ pub(super) fn run(args: &CheckArgs, launch: &Launch, output: Output) -> anyhow::
     let file = args.file.display();
     let component = read(&args.file)?;
     let world = world_of(&component)
-        .map_err(|error| ended(Exit::CheckFailed, format!("{file}: {error}"), ""))?;
+        .map_err(|error| fatal(Exit::CheckFailed, format!("{file}: {error}"), ""))?;
     let mut checks = match world {
         World::Balancer => check_balancer(&component, args.config.as_bytes())?,
         World::Failure => check_failure(&component, args.config.as_bytes())?,
         World::Agent => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let input = Bytes::copy_from_slice(args.input.as_bytes());
-            runtime.context("cannot start a runtime")?.block_on(check_agent(&component, input))?
+            runtime
+                .context("cannot start the async runtime")?
+                .block_on(check_agent(&component, input))?
         }
     };
     if world != World::Agent && checks.iter().all(|check| check.passed) {
         checks.push(check_nodes(&component, || {
-            let mut node = launch.again()?;
+            let mut node = launch.command()?;
             node.args(["node", "answer", &args.config]);
             Ok(node)
         }));
     }
-    let bad = checks.iter().filter(|check| !check.passed).count();
+    let failed = checks.iter().filter(|check| !check.passed).count();
     let digest = Digest::of(&component);
-    output.many(&Checked { passed: bad == 0, digest, checks: &checks }, &checks, rows)?;
-    if bad == 0 {
+    output.list(&CheckReport { passed: failed == 0, digest, checks: &checks }, &checks, rows)?;
+    if failed == 0 {
         return Ok(());
     }
-    let what = format!("{bad} of {} checks of {file} failed", checks.len());
-    Err(ended(Exit::CheckFailed, what, ""))
+    let message = format!("{failed} of {} checks of {file} failed", checks.len());
+    Err(fatal(Exit::CheckFailed, message, ""))
 }
 
-/// What one of several nodes does: answers for the component that it reads.
+/// `quorate node answer`: prints a digest of the choices of the policy on standard input.
 pub(crate) fn answer(config: &str, launch: &Launch) -> anyhow::Result<()> {
     let mut component = Vec::new();
     std::io::stdin().lock().read_to_end(&mut component)?;
@@ -63,7 +66,7 @@ pub(crate) fn answer(config: &str, launch: &Launch) -> anyhow::Result<()> {
 }
 
 fn rows(checks: &[Check]) -> Table {
-    let mut table = Table::with_heads(&["CHECK", "RESULT", "FOUND"]);
+    let mut table = Table::new(&["CHECK", "RESULT", "DETAILS"]);
     for check in checks {
         let result = if check.passed { "ok" } else { "FAILED" };
         table.row([check.what.to_owned(), result.to_owned(), check.found.clone()]);

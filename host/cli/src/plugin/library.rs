@@ -1,4 +1,4 @@
-//! Plugins that the cluster holds, and publishers that it trusts.
+//! Commands for the plugins stored in the cluster and the publishers that it trusts.
 
 use std::fs::OpenOptions;
 use std::io::{ErrorKind, Write as _};
@@ -9,111 +9,114 @@ use quorate_client::Client;
 use quorate_types::Digest;
 use quorate_types::plugin::{Library, LibraryChange, Publisher, PublisherKey, Release, Version};
 
-use super::seal::own_name;
+use super::seal::default_plugin_name;
 use super::{PullArgs, read};
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table};
 
 /// A plugin's name and version, `NAME@VERSION`.
 #[derive(Clone, Debug)]
-pub(crate) struct Named {
+pub(crate) struct PluginRef {
     pub(crate) name: String,
     pub(crate) version: Version,
 }
 
-impl std::str::FromStr for Named {
+impl std::str::FromStr for PluginRef {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, version) = text.rsplit_once('@').ok_or("say it like NAME@1.2.0")?;
+        let (name, version) =
+            text.rsplit_once('@').ok_or("expected NAME@VERSION, such as my-plugin@1.2.0")?;
         let version = version.parse().map_err(|error| format!("{error}"))?;
         Ok(Self { name: name.to_owned(), version })
     }
 }
 
-impl std::fmt::Display for Named {
+impl std::fmt::Display for PluginRef {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}@{}", self.name, self.version)
     }
 }
 
-/// The plugin of this name that the cluster holds.
-pub(crate) async fn find(client: &Client, named: &Named) -> anyhow::Result<Release> {
+/// Looks up a plugin version in the cluster.
+pub(crate) async fn find(client: &Client, plugin: &PluginRef) -> anyhow::Result<Release> {
     let releases = client.library().await?.releases;
-    let same = |held: &Release| (&held.name, held.version) == (&named.name, named.version);
-    let missing =
-        || ended(Exit::NotFound, format!("the cluster does not hold {named}"), "quorate plugin ls");
+    let same = |old: &Release| (&old.name, old.version) == (&plugin.name, plugin.version);
+    let missing = || {
+        let message = format!("{plugin} is not in the cluster");
+        fatal(Exit::NotFound, message, "quorate plugin ls")
+    };
     releases.into_iter().find(same).ok_or_else(missing)
 }
 
 pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow::Result<()> {
     let component = read(file)?;
-    let shown = file.display();
+    let path = file.display();
     let releases = client.library().await?.releases;
-    // A version is never changed, so that the next one is new.
+    // Versions are immutable, so suggest the next unused one.
     let sign = |name: &str| {
-        let held = releases.iter().filter(|held| held.name == name).map(|held| held.version).max();
-        let next = held.map_or(Version([1, 0, 0]), Version::next);
-        format!("quorate plugin sign {shown} --version {next}")
+        let old = releases.iter().filter(|old| old.name == name).map(|old| old.version).max();
+        let next = old.map_or(Version([1, 0, 0]), Version::next);
+        format!("quorate plugin sign {path} --version {next}")
     };
-    let named = || own_name(&component, file).unwrap_or_default();
+    let name = || default_plugin_name(&component, file).unwrap_or_default();
     let manifest = quorate_proof::open(&component)
-        .map_err(|error| ended(Exit::CheckFailed, format!("{shown}: {error}"), sign(&named())))?
-        .ok_or_else(|| ended(Exit::Usage, format!("nobody has signed {shown}"), sign(&named())))?;
-    let same = |held: &&Release| (&held.name, held.version) == (&manifest.name, manifest.version);
-    if releases.iter().find(same).is_some_and(|held| held.digest != Digest::of(&component)) {
-        let what = format!(
-            "the cluster holds `{}` {}, which is another component; a version is never changed",
+        .map_err(|error| fatal(Exit::CheckFailed, format!("{path}: {error}"), sign(&name())))?
+        .ok_or_else(|| fatal(Exit::Usage, format!("{path} is not signed"), sign(&name())))?;
+    let same = |old: &&Release| (&old.name, old.version) == (&manifest.name, manifest.version);
+    if releases.iter().find(same).is_some_and(|old| old.digest != Digest::of(&component)) {
+        let message = format!(
+            "`{}` {} already exists with different content; versions are immutable",
             manifest.name, manifest.version
         );
-        return Err(ended(Exit::Conflict, what, sign(&manifest.name)));
+        return Err(fatal(Exit::Conflict, message, sign(&manifest.name)));
     }
     let size = u64::try_from(component.len())?;
     let stored = client.put_blob(component.into()).await?;
     let (name, version, publisher) = (manifest.name, manifest.version, manifest.publisher);
     let release = Release { name, version, publisher, digest: stored.sha256, size };
     client.change_library(&LibraryChange::Add(release.clone())).await?;
-    output.one(&release, |release| rows(std::slice::from_ref(release), &[]))
+    output.item(&release, |release| rows(std::slice::from_ref(release), &[]))
 }
 
 pub(super) async fn pull(client: &Client, args: &PullArgs, output: Output) -> anyhow::Result<()> {
     let release = find(client, &args.plugin).await?;
     let component = client.get_blob(release.digest).await?;
-    let file = written(&component, args.to.as_deref(), &release.name)?;
-    output.one(&release, |release| {
+    let file = save(&component, args.to.as_deref(), &release.name)?;
+    output.item(&release, |release| {
         let mut table = rows(std::slice::from_ref(release), &[]);
         table.row(["written to".to_owned(), file.display().to_string()]);
         table
     })
 }
 
-/// Puts a component where it was asked for, or into a new file of its name.
-pub(super) fn written(component: &[u8], to: Option<&Path>, name: &str) -> anyhow::Result<PathBuf> {
+/// Writes a component to `to`, or else to `NAME.wasm`, which must not exist yet.
+pub(super) fn save(component: &[u8], to: Option<&Path>, name: &str) -> anyhow::Result<PathBuf> {
     let file = to.map_or_else(|| PathBuf::from(format!("{name}.wasm")), Path::to_owned);
     let mut options = OpenOptions::new();
     let opened = match to {
-        Some(_named) => options.write(true).create(true).truncate(true).open(&file),
+        Some(_path) => options.write(true).create(true).truncate(true).open(&file),
         None => options.write(true).create_new(true).open(&file),
     };
-    let shown = file.display();
+    let path = file.display();
     if matches!(&opened, Err(error) if error.kind() == ErrorKind::AlreadyExists) {
-        let what = format!("{shown} is there already, and nothing was written");
-        return Err(ended(Exit::Conflict, what, format!("say --to {shown} to replace it")));
+        let message = format!("{path} already exists; nothing was written");
+        return Err(fatal(Exit::Conflict, message, format!("pass --to {path} to overwrite it")));
     }
-    let all = opened.and_then(|mut file| file.write_all(component));
-    all.with_context(|| format!("cannot write {shown}"))?;
+    let result = opened.and_then(|mut file| file.write_all(component));
+    result.with_context(|| format!("cannot write {path}"))?;
     Ok(file)
 }
 
 pub(super) async fn list(client: &Client, output: Output) -> anyhow::Result<()> {
     let library = client.library().await?;
-    output.many(&library, &library.releases, |releases| rows(releases, &library.publishers))
+    output.list(&library, &library.releases, |releases| rows(releases, &library.publishers))
 }
 
 pub(super) async fn publishers(client: &Client, output: Output) -> anyhow::Result<()> {
     let Library { publishers, .. } = client.library().await?;
-    output.many(&publishers, &publishers, |publishers| {
-        let mut table = Table::with_heads(&["PUBLISHER", "KEY", "GRANTS"]);
+    output.list(&publishers, &publishers, |publishers| {
+        let mut table = Table::new(&["PUBLISHER", "KEY", "GRANTS"]);
         for Publisher { key, name, grants } in publishers {
             let grants: Vec<&str> = grants.iter().map(String::as_str).collect();
             table.row([name.clone(), key.to_string(), grants.join(",")]);
@@ -122,7 +125,7 @@ pub(super) async fn publishers(client: &Client, output: Output) -> anyhow::Resul
     })
 }
 
-/// Takes a publisher's plugins. One that is known keeps what its plugins may have.
+/// Trusts a publisher. A publisher that is already trusted keeps its grants.
 pub(super) async fn trust(
     client: &Client,
     mut publisher: Publisher,
@@ -135,22 +138,22 @@ pub(super) async fn trust(
     change(client, &LibraryChange::Trust(publisher), output).await
 }
 
-/// The key of a publisher that is named by it, or as the cluster calls it.
-pub(super) async fn key_of(client: &Client, named: &str) -> anyhow::Result<PublisherKey> {
-    if let Ok(key) = named.parse() {
+/// Resolves a publisher's name or key to its key.
+pub(super) async fn find_key(client: &Client, id: &str) -> anyhow::Result<PublisherKey> {
+    if let Ok(key) = id.parse() {
         return Ok(key);
     }
     let publishers = client.library().await?.publishers;
-    let mut found = publishers.iter().filter(|publisher| publisher.name == named);
-    let what = match (found.next(), found.next()) {
+    let mut found = publishers.iter().filter(|publisher| publisher.name == id);
+    let message = match (found.next(), found.next()) {
         (Some(publisher), None) => return Ok(publisher.key),
-        (Some(_), Some(_)) => format!("several publishers are called `{named}`"),
-        (None, _) => format!("the cluster trusts no publisher `{named}`"),
+        (Some(_), Some(_)) => format!("more than one publisher is named `{id}`"),
+        (None, _) => format!("no trusted publisher is named `{id}`"),
     };
-    Err(ended(Exit::NotFound, what, "give its key, as `quorate plugin publishers` shows it"))
+    Err(fatal(Exit::NotFound, message, "pass the key shown by `quorate plugin publishers`"))
 }
 
-/// Changes the library, and shows what came of it.
+/// Applies a change and prints the affected list.
 pub(super) async fn change(
     client: &Client,
     change: &LibraryChange,
@@ -166,17 +169,17 @@ pub(super) async fn change(
 }
 
 fn rows(releases: &[Release], publishers: &[Publisher]) -> Table {
-    let mut table = Table::with_heads(&["PLUGIN", "VERSION", "PUBLISHER", "BYTES", "DIGEST"]);
+    let mut table = Table::new(&["PLUGIN", "VERSION", "PUBLISHER", "BYTES", "DIGEST"]);
     for Release { name, version, publisher, digest, size } in releases {
         let (version, size) = (version.to_string(), size.to_string());
-        let publisher = called(*publisher, publishers);
+        let publisher = publisher_label(*publisher, publishers);
         table.row([name.clone(), version, publisher, size, digest.short()]);
     }
     table
 }
 
-/// A publisher's name where it is trusted, else as much of its key as people compare.
-fn called(key: PublisherKey, publishers: &[Publisher]) -> String {
+/// A trusted publisher's name, or else its abbreviated key.
+fn publisher_label(key: PublisherKey, publishers: &[Publisher]) -> String {
     let known = publishers.iter().find(|publisher| publisher.key == key);
     known.map_or_else(|| Digest(*key.bytes()).short(), |publisher| publisher.name.clone())
 }

@@ -1,5 +1,5 @@
-//! `quorate dev --plugin DIR`: a plugin at work while it is written. Each change of its sources is
-//! built and put into its slot on the running cluster, the way any version comes there.
+//! Hot reload for `quorate dev --plugin DIR`. Each source change is rebuilt and applied to the
+//! running cluster through an ordinary rollout.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -19,50 +19,50 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use super::build;
 use super::project::{Project, World};
 use crate::context::Context;
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 use crate::local::LocalAgent;
-use crate::output::{Output, remark};
-use crate::verbs::decisions::replayed;
+use crate::output::{Output, notice};
+use crate::verbs::decisions;
 
-/// An editor writes a file in several steps; it is done when it has been quiet for so long.
-const QUIET: Duration = Duration::from_millis(150);
-/// What builds leave behind is no source.
-const LEFT_BEHIND: [&str; 4] = ["target", "node_modules", "__pycache__", ".git"];
+/// Editors save in several steps, so wait until the files have been unchanged for this long.
+const DEBOUNCE: Duration = Duration::from_millis(150);
+/// Directories whose changes do not trigger a rebuild.
+const IGNORED_DIRS: [&str; 4] = ["target", "node_modules", "__pycache__", ".git"];
 const SLOTS: u32 = 4;
-/// What did not come into its slot is tried again this often: another may have been on trial there.
-const AGAIN: Duration = Duration::from_secs(5);
+/// Interval between retries of a failed apply. Another rollout may have occupied the slot.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A plugin that is being written.
-pub(crate) struct Live {
+/// A watched plugin project and its latest build.
+pub(crate) struct LivePlugin {
     dir: PathBuf,
     project: Project,
     component: Bytes,
     digest: Digest,
     file: PathBuf,
-    /// What calls itself so has the slot, where it is an agent.
+    /// The policy slot. An agent's slot is derived from the name that its component declares.
     slot: String,
-    /// What a pick costs, where it is a balancer.
+    /// Fuel per pick, for a balancer.
     fuel: Option<u64>,
-    /// What is at work.
+    /// The digest of the build that is deployed, or that failed permanently.
     applied: Option<Digest>,
-    /// Why another is, as it was told last.
-    complaint: String,
+    /// The last error printed, to avoid repeating it.
+    last_error: String,
 }
 
-impl Live {
+impl LivePlugin {
     /// Builds the plugin in `dir`.
-    pub(crate) fn begin(dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn build(dir: &Path) -> anyhow::Result<Self> {
         let dir = dir.canonicalize().map_err(|_gone| {
             let is_inside = Project::read(Path::new(".")).is_ok();
             let next = if is_inside { "quorate dev --plugin ." } else { "quorate plugin new NAME" };
-            ended(Exit::NotFound, format!("there is no {}", dir.display()), next)
+            fatal(Exit::NotFound, format!("{} does not exist", dir.display()), next)
         })?;
         let project = Project::read(&dir)?;
         let file = build::build(&dir, &project)?;
         let component = Bytes::from(super::read(&file)?);
-        let failed = |why| {
-            let what = format!("{} is of no use to a node: {why}", file.display());
-            ended(Exit::Failed, what, format!("quorate plugin test {}", dir.display()))
+        let failed = |reason| {
+            let message = format!("{} is not a valid plugin: {reason}", file.display());
+            fatal(Exit::Failed, message, format!("quorate plugin test {}", dir.display()))
         };
         let (slot, fuel) = match project.world {
             World::Agent => (agent_slot(&agent_name(&component).map_err(failed)?), None),
@@ -80,11 +80,11 @@ impl Live {
             slot,
             fuel,
             applied: None,
-            complaint: String::new(),
+            last_error: String::new(),
         })
     }
 
-    /// The agent to host, where it is one.
+    /// The agent for a node to host, if this plugin is an agent.
     pub(crate) fn agent(&self, node: u8, http: &[String]) -> Option<LocalAgent> {
         (self.project.world == World::Agent).then(|| LocalAgent {
             name: format!("{}-{node}", self.project.name),
@@ -94,48 +94,49 @@ impl Live {
         })
     }
 
-    /// Builds it again; true where something came of it that is not at work yet.
+    /// Rebuilds the plugin. Returns whether the result still has to be applied.
     async fn rebuild(&mut self) -> anyhow::Result<bool> {
         let dir = self.dir.clone();
-        let next = tokio::task::spawn_blocking(move || Self::begin(&dir)).await??;
+        let next = tokio::task::spawn_blocking(move || Self::build(&dir)).await??;
         let (before, applied) = (self.fuel, self.applied);
         let is_new = next.digest != self.digest;
         *self = Self { applied, ..next };
         if !is_new {
-            // What did not come into its slot is tried again.
-            let waits = applied != Some(self.digest);
-            if !waits {
-                remark(&format!("{} is the same component as before", self.project.name));
+            // Retry an unchanged build if it has not been applied yet.
+            let is_pending = applied != Some(self.digest);
+            if !is_pending {
+                notice(&format!("{} is unchanged", self.project.name));
             }
-            return Ok(waits);
+            return Ok(is_pending);
         }
         if let (Some(before), Some(now)) = (before, self.fuel) {
             let change = match (now.saturating_sub(before), before.saturating_sub(now)) {
-                (0, 0) => "as before".to_owned(),
+                (0, 0) => "unchanged".to_owned(),
                 (0, less) => format!("{less} less than before"),
                 (more, _) => format!("{more} more than before"),
             };
-            remark(&format!("a pick costs {now} fuel, {change}"));
+            notice(&format!("a pick costs {now} fuel, {change}"));
         }
         Ok(true)
     }
 
-    /// What was at work before goes on; the next change may mend it, or the end of what is in its way.
-    fn tell(&mut self, done: anyhow::Result<()>) {
-        let Err(error) = done else { return self.complaint.clear() };
-        let (exit, next) = crate::exit::verdict(&error);
+    /// Prints a new error. The previous version keeps running. Conflicts and quorum loss are
+    /// retried; other errors wait for the next source change.
+    fn report(&mut self, result: anyhow::Result<()>) {
+        let Err(error) = result else { return self.last_error.clear() };
+        let (exit, next) = crate::exit::classify(&error);
         if !matches!(exit, Exit::Conflict | Exit::NoQuorum) {
             self.applied = Some(self.digest);
         }
         let next = if next.is_empty() { next } else { format!("\nnext: {next}") };
-        let complaint = format!("{}: {error:#}{next}", self.project.name);
-        if complaint != self.complaint {
-            remark(&complaint);
-            self.complaint = complaint;
+        let text = format!("{}: {error:#}{next}", self.project.name);
+        if text != self.last_error {
+            notice(&text);
+            self.last_error = text;
         }
     }
 
-    /// Puts it into its slot, and says what that changes where that was not said before.
+    /// Applies the build. The first attempt for a balancer also reports how its choices differ.
     async fn apply(
         &mut self,
         client: &Client,
@@ -143,11 +144,12 @@ impl Live {
         output: Output,
     ) -> anyhow::Result<()> {
         if self.project.world == World::Balancer
-            && self.complaint.is_empty()
-            && let Some(replay) = replayed(&self.file.display().to_string(), cluster).await?
+            && self.last_error.is_empty()
+            && let Some(replay) =
+                decisions::compare(&self.file.display().to_string(), cluster).await?
         {
             let (changed, all) = (replay.changed, replay.decisions);
-            remark(&format!("{changed} of the last {all} decisions would have been others"));
+            notice(&format!("{changed} of the last {all} decisions would have been different"));
         }
         let source = PolicySource::Component(self.component.clone(), self.project.name.clone());
         let plan = Plan { soak_ms: 0, ..Plan::default() };
@@ -156,25 +158,25 @@ impl Live {
         let (name, epoch) = (&self.project.name, applied.epoch.0);
         self.applied = Some(self.digest);
         let digest = self.digest.short();
-        output.line(&format!("{name} ({digest}) is in slot {} as epoch {epoch}", self.slot))
+        output.info(&format!("{name} ({digest}) is in slot {} as epoch {epoch}", self.slot))
     }
 }
 
-/// Tells of changed files for as long as it lives.
-struct Changes {
+/// A file watcher over the plugin directories.
+struct SourceWatcher {
     changed: UnboundedReceiver<PathBuf>,
     _watcher: RecommendedWatcher,
 }
 
-impl Changes {
-    fn of(plugins: &[Live]) -> anyhow::Result<Self> {
+impl SourceWatcher {
+    fn new(plugins: &[LivePlugin]) -> anyhow::Result<Self> {
         let (sender, changed) = unbounded_channel();
         let mut watcher =
             notify::recommended_watcher(move |event: notify::Result<notify::Event>| {
                 let Ok(event) = event else { return };
                 let reads = matches!(event.kind, EventKind::Access(_));
                 for path in event.paths.into_iter().filter(|path| !reads && is_source(path)) {
-                    // Whoever listened has ended.
+                    // A send fails only after the receiver is dropped.
                     sender.send(path).ok();
                 }
             })
@@ -186,14 +188,16 @@ impl Changes {
         Ok(Self { changed, _watcher: watcher })
     }
 
-    /// Files that have changed, once no more do; none where that takes longer than it is waited for.
-    async fn next(&mut self, within: Option<Duration>) -> Vec<PathBuf> {
-        let first = match within {
-            Some(within) => tokio::time::timeout(within, self.changed.recv()).await.ok().flatten(),
+    /// Returns the next debounced batch of changed paths, which is empty after `timeout`.
+    async fn next(&mut self, timeout: Option<Duration>) -> Vec<PathBuf> {
+        let first = match timeout {
+            Some(timeout) => {
+                tokio::time::timeout(timeout, self.changed.recv()).await.ok().flatten()
+            }
             None => self.changed.recv().await,
         };
         let mut paths: Vec<PathBuf> = first.into_iter().collect();
-        while let Ok(Some(path)) = tokio::time::timeout(QUIET, self.changed.recv()).await {
+        while let Ok(Some(path)) = tokio::time::timeout(DEBOUNCE, self.changed.recv()).await {
             paths.push(path);
         }
         paths
@@ -201,37 +205,37 @@ impl Changes {
 }
 
 fn is_source(path: &Path) -> bool {
-    let left_behind = |part: &OsStr| LEFT_BEHIND.iter().any(|name| part == *name);
-    path.extension() != Some(OsStr::new("wasm")) && !path.iter().any(left_behind)
+    let is_ignored = |part: &OsStr| IGNORED_DIRS.iter().any(|name| part == *name);
+    path.extension() != Some(OsStr::new("wasm")) && !path.iter().any(is_ignored)
 }
 
-/// Puts the balancers among them to work, and from then on whatever changes. Ends only with an error that
-/// no change of a source mends.
-pub(crate) async fn stay(
-    mut plugins: Vec<Live>,
+/// Applies the balancers, then rebuilds and applies each plugin when it changes. Returns only with
+/// an error that editing a source cannot fix.
+pub(crate) async fn watch(
+    mut plugins: Vec<LivePlugin>,
     client: &Client,
     cluster: &Context,
     output: Output,
 ) -> anyhow::Result<()> {
-    let mut changes = Changes::of(&plugins)?;
-    // A cluster that was here before remembers what was in the slots, also of agents.
+    let mut changes = SourceWatcher::new(&plugins)?;
+    // A restarted cluster still has the previous build in its slots, even for agents.
     let slots = client.policies(Consistency::Linearizable).await?.policies;
     for plugin in &mut plugins {
-        let remembered = slots.iter().any(|policy| policy.slot == plugin.slot);
-        if plugin.project.world == World::Balancer || remembered {
+        let is_occupied = slots.iter().any(|policy| policy.slot == plugin.slot);
+        if plugin.project.world == World::Balancer || is_occupied {
             let applied = plugin.apply(client, cluster, output).await;
-            plugin.tell(applied);
+            plugin.report(applied);
         } else {
-            // It is hosted as it was built.
+            // The nodes already host this build, from their config files.
             plugin.applied = Some(plugin.digest);
-            remark(&format!("{} works, on every node", plugin.project.name));
+            notice(&format!("{} is running on every node", plugin.project.name));
         }
     }
     loop {
-        let waits = plugins.iter().any(|plugin| plugin.applied != Some(plugin.digest));
-        let paths = changes.next(waits.then_some(AGAIN)).await;
+        let is_pending = plugins.iter().any(|plugin| plugin.applied != Some(plugin.digest));
+        let paths = changes.next(is_pending.then_some(RETRY_INTERVAL)).await;
         for plugin in &mut plugins {
-            let done = if paths.iter().any(|path| path.starts_with(&plugin.dir)) {
+            let result = if paths.iter().any(|path| path.starts_with(&plugin.dir)) {
                 match plugin.rebuild().await {
                     Ok(true) => plugin.apply(client, cluster, output).await,
                     Ok(false) => Ok(()),
@@ -242,7 +246,7 @@ pub(crate) async fn stay(
             } else {
                 continue;
             };
-            plugin.tell(done);
+            plugin.report(result);
         }
     }
 }
@@ -252,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_build_writes_is_no_source() {
+    fn build_outputs_are_not_sources() {
         for (path, source) in [
             ("/p/src/lib.rs", true),
             ("/p/plugin.toml", true),

@@ -1,4 +1,4 @@
-//! `quorate plugin …`: from nothing to a component that a node takes.
+//! `quorate plugin`: dispatches the subcommands, and implements `new`, `build` and `bench`.
 
 mod build;
 mod check;
@@ -26,96 +26,93 @@ use quorate_types::plugin::{LibraryChange, Publisher, PublisherKey, Version};
 use serde::Serialize;
 
 use crate::args::Global;
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
-use crate::output::{Output, Table, remark};
+use crate::output::{Output, Table, notice};
 pub(crate) use check::answer;
-use library::Named;
+use library::PluginRef;
 use project::{Lang, Project, World};
 pub(crate) use project::{component_of, is_component};
 
-/// What can be done with a plugin of one's own.
 #[derive(Debug, Subcommand)]
-pub(crate) enum PluginVerb {
-    /// Begin a plugin: a folder with a small working one, its contract and its test.
+pub(crate) enum PluginCommand {
+    /// Create a plugin project with working code, its WIT interface and a test.
     #[command(after_help = "\
 Examples:
   quorate plugin new my-plugin
   quorate plugin new my-agent --world agent --lang python")]
     New(NewArgs),
-    /// Build a plugin's component; fetches its language's tool the first time.
+    /// Build a plugin's component. The first build downloads the language's tools.
     #[command(after_help = "Example:\n  quorate plugin build my-plugin")]
     Build(DirArgs),
-    /// Run a plugin's own tests.
+    /// Run a plugin's unit tests.
     #[command(after_help = "Example:\n  quorate plugin test my-plugin")]
     Test(DirArgs),
-    /// Check that a component keeps its contract and a node's limits; exits 7 if it does not.
+    /// Check a component against its interface contract and the node's limits. Exits 7 on failure.
     #[command(after_help = "\
 Examples:
   quorate plugin check my-plugin.wasm
   quorate plugin check my-plugin.wasm -o json
   quorate plugin check my-agent.wasm --input hello")]
     Check(CheckArgs),
-    /// Time a component, beside the policies that ship with the node and native code.
+    /// Benchmark a component. A policy is compared with the built-in policies and native code.
     #[command(after_help = "\
 Examples:
   quorate plugin bench my-plugin.wasm
   quorate plugin bench my-plugin.wasm --endpoints 1000 -o json
   quorate plugin bench my-agent.wasm --input hello")]
     Bench(BenchArgs),
-    /// Sign a component as its publisher; makes the key file where there is none.
-    #[command(
-        disable_version_flag = true,
-        after_help = "\
+    /// Sign a component as its publisher. Creates the key file if it is missing.
+    #[command(disable_version_flag = true)]
+    #[command(after_help = "\
 Examples:
   quorate plugin sign my-plugin.wasm --version 1.0.0
-  quorate plugin sign my-agent.wasm --version 1.0.0 --grant blobs --key acme.key"
-    )]
+  quorate plugin sign my-agent.wasm --version 1.0.0 --grant blobs --key acme.key")]
     Sign(SignArgs),
-    /// Show what a component is, and who signed it.
+    /// Show a component's type, imports and publisher.
     #[command(after_help = "Example:\n  quorate plugin inspect my-plugin.wasm")]
     Inspect(InspectArgs),
-    /// Put a signed plugin into the cluster, under its name and version.
+    /// Upload a signed plugin to the cluster, under its name and version.
     #[command(after_help = "Example:\n  quorate plugin push my-plugin.wasm")]
     Push(InspectArgs),
-    /// Fetch a plugin that the cluster holds, or one from an OCI registry.
+    /// Download a plugin from the cluster or from an OCI registry.
     #[command(after_help = "\
 Examples:
   quorate plugin pull my-plugin@1.0.0 --to old.wasm
   quorate plugin pull acme:my-plugin@1.0.0 --registry ghcr.io")]
     Pull(PullArgs),
-    /// List the plugins that the cluster holds.
+    /// List the plugins stored in the cluster.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate plugin ls")]
     Ls,
-    /// Hold a plugin no more. What is in a slot stays.
-    #[command(
-        visible_alias = "delete",
-        after_help = "Example:\n  quorate plugin rm my-plugin@1.0.0"
-    )]
+    /// Remove a plugin from the cluster. A slot that already uses it is not affected.
+    #[command(visible_alias = "delete")]
+    #[command(after_help = "Example:\n  quorate plugin rm my-plugin@1.0.0")]
     Rm {
-        /// Which.
+        /// Plugin to remove.
         #[arg(value_name = "NAME@VERSION")]
-        plugin: Named,
+        plugin: PluginRef,
     },
-    /// Take a publisher's plugins from now on. One that is trusted already keeps what they may have; to take
-    /// that away, distrust it first.
+    /// Trust a publisher's plugins.
+    ///
+    /// Grants add to those that the publisher already has. To remove a grant, distrust the
+    /// publisher first.
     #[command(after_help = "\
 Example:
   quorate plugin trust 8f0c…64 digits… --name acme --grant log")]
     Trust {
-        /// The key that `quorate plugin sign` shows.
+        /// Publisher key, as printed by `quorate plugin sign`.
         key: PublisherKey,
-        /// For people.
+        /// Display name of the publisher.
         #[arg(long)]
         name: String,
-        /// An interface of `quorate:host` that its plugins may have; several.
+        /// `quorate:host` interface that the publisher's plugins may use. Repeatable.
         #[arg(long = "grant", value_name = "NAME")]
         grants: Vec<Grant>,
     },
-    /// Take no more plugins of a publisher. What is in a slot stays, and what that may go back to.
+    /// Stop trusting a publisher. Active plugins and their rollback targets are not affected.
     #[command(after_help = "Example:\n  quorate plugin distrust acme")]
     Distrust {
-        /// Its name, or its key.
+        /// Publisher name or key.
         publisher: String,
     },
     /// List the publishers that the cluster trusts.
@@ -123,245 +120,234 @@ Example:
     Publishers,
 }
 
-/// What a publisher says.
 #[derive(Debug, Args)]
 pub(crate) struct SignArgs {
-    /// The component, which the signature is written into, or its plugin's folder.
+    /// Component file or plugin directory. The signature is written into the component.
     #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
     file: PathBuf,
-    /// The publisher's key file; one of this user's own by default.
+    /// Publisher key file. Defaults to `publisher.key` next to the context file.
     #[arg(short, long, value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Its version, three numbers; never below one that was in use.
+    /// Version, as MAJOR.MINOR.PATCH. It must not be lower than a version already in use.
     #[arg(long)]
     version: Version,
-    /// Its name; the file's stem by default.
+    /// Plugin name. Defaults to an agent's declared name, or the file name without its extension.
     #[arg(long)]
     name: Option<String>,
-    /// An interface of `quorate:host` that it wants; several. All that it imports by default.
+    /// `quorate:host` interface to request. Repeatable. Defaults to all that the component imports.
     #[arg(long = "grant", value_name = "NAME")]
     grants: Vec<Grant>,
 }
 
-/// Which component.
 #[derive(Debug, Args)]
 pub(crate) struct InspectArgs {
-    /// The component, or its plugin's folder.
+    /// Component file or plugin directory.
     #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
     file: PathBuf,
 }
 
-/// Which plugin, and where to.
 #[derive(Debug, Args)]
 pub(crate) struct PullArgs {
-    /// Which; NAMESPACE:NAME@VERSION for one of a registry.
+    /// Plugin to download. Use NAMESPACE:NAME@VERSION for a plugin in an OCI registry.
     #[arg(value_name = "NAME@VERSION")]
-    plugin: Named,
-    /// The file; NAME.wasm by default.
+    plugin: PluginRef,
+    /// Output file. Defaults to NAME.wasm.
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// The registry that has it; by default the one that `wkg` is set up with for its namespace.
+    /// OCI registry. Defaults to the registry that `wkg` has configured for the namespace.
     #[arg(long, value_name = "HOST")]
     registry: Option<Registry>,
 }
 
-/// What to begin.
 #[derive(Debug, Args)]
 pub(crate) struct NewArgs {
-    /// Its name, and that of its folder: small letters, digits and hyphens.
+    /// Name of the plugin and its directory: lowercase letters, digits and hyphens.
     #[arg(value_parser = project::name)]
     name: String,
-    /// What it is to do.
+    /// Kind of plugin.
     #[arg(short, long, value_enum, default_value = "balancer")]
     world: World,
-    /// What it is written in.
+    /// Implementation language.
     #[arg(short, long, value_enum, default_value = "rust")]
     lang: Lang,
 }
 
-/// Which plugin.
 #[derive(Debug, Args)]
 pub(crate) struct DirArgs {
-    /// The folder that `quorate plugin new` made.
+    /// Plugin directory, as created by `quorate plugin new`.
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
 }
 
-/// Which component, and what it is given.
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// The component, or its plugin's folder.
+    /// Component file or plugin directory.
     #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
     file: PathBuf,
-    /// A balancer's configuration.
+    /// Configuration to pass to a balancer.
     #[arg(long, value_name = "JSON", default_value = "")]
     config: String,
-    /// What an agent is given to do, as text.
+    /// Text input to pass to an agent.
     #[arg(short, long, default_value = "hello")]
     input: String,
 }
 
-/// Which component, and what it is timed with.
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
-    /// The component, or its plugin's folder.
+    /// Component file or plugin directory.
     #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
     file: PathBuf,
-    /// How many endpoints a balancer chooses from.
+    /// Number of endpoints that a balancer chooses from.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     endpoints: u16,
-    /// What an agent is given to do, as text.
+    /// Text input to pass to an agent.
     #[arg(short, long, default_value = "hello")]
     input: String,
 }
 
 #[derive(Serialize)]
-struct Built {
+struct BuildReport {
     file: PathBuf,
     bytes: usize,
     digest: Digest,
 }
 
-/// Runs one verb to its end.
 pub(crate) fn run(
-    verb: &PluginVerb,
+    cmd: &PluginCommand,
     global: &Global,
     launch: &Launch,
     output: Output,
 ) -> anyhow::Result<()> {
-    match verb {
-        PluginVerb::New(args) => begin(args, output),
-        PluginVerb::Build(DirArgs { dir }) => {
+    match cmd {
+        PluginCommand::New(args) => create(args, output),
+        PluginCommand::Build(DirArgs { dir }) => {
             let file = build::build(dir, &Project::read(dir)?)?;
             let component = read(&file)?;
-            let built = Built { bytes: component.len(), digest: Digest::of(&component), file };
-            output.one(&built, |built| {
-                let mut table = Table::of_fields();
+            let built =
+                BuildReport { bytes: component.len(), digest: Digest::of(&component), file };
+            output.single(&built, |built| {
+                let mut table = Table::fields();
                 table.field("file", built.file.display());
                 table.field("bytes", built.bytes);
                 table.field("digest", built.digest);
                 table
             })?;
-            remark(&format!("next: quorate plugin check {}", built.file.display()));
+            notice(&format!("next: quorate plugin check {}", built.file.display()));
             Ok(())
         }
-        PluginVerb::Test(DirArgs { dir }) => build::test(dir, &Project::read(dir)?),
-        PluginVerb::Check(args) => check::run(args, launch, output),
-        PluginVerb::Bench(args) => bench(args, output),
-        PluginVerb::Sign(args) => seal::sign(args, output),
-        PluginVerb::Inspect(args) => seal::inspect(args, output),
-        PluginVerb::Push(_)
-        | PluginVerb::Pull(_)
-        | PluginVerb::Ls
-        | PluginVerb::Rm { .. }
-        | PluginVerb::Trust { .. }
-        | PluginVerb::Distrust { .. }
-        | PluginVerb::Publishers => {
+        PluginCommand::Test(DirArgs { dir }) => build::test(dir, &Project::read(dir)?),
+        PluginCommand::Check(args) => check::run(args, launch, output),
+        PluginCommand::Bench(args) => bench(args, output),
+        PluginCommand::Sign(args) => seal::sign(args, output),
+        PluginCommand::Inspect(args) => seal::inspect(args, output),
+        PluginCommand::Push(_)
+        | PluginCommand::Pull(_)
+        | PluginCommand::Ls
+        | PluginCommand::Rm { .. }
+        | PluginCommand::Trust { .. }
+        | PluginCommand::Distrust { .. }
+        | PluginCommand::Publishers => {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.context("cannot start a runtime")?;
-            if let PluginVerb::Pull(args) = verb
+            let runtime = runtime.context("cannot start the async runtime")?;
+            if let PluginCommand::Pull(args) = cmd
                 && let Some(package) = registry::package(&args.plugin)
             {
                 return registry::pull(&package, args, output);
             }
-            if let PluginVerb::Pull(PullArgs { plugin, registry: Some(registry), .. }) = verb {
-                let what =
-                    format!("a plugin of {registry} has a namespace, and `{plugin}` has none");
-                return Err(ended(
-                    Exit::Usage,
-                    what,
-                    format!("quorate plugin pull NAMESPACE:{plugin}"),
-                ));
+            if let PluginCommand::Pull(PullArgs { plugin, registry: Some(registry), .. }) = cmd {
+                let message = format!("`{plugin}` needs a namespace to be pulled from {registry}");
+                let next = format!("quorate plugin pull NAMESPACE:{plugin}");
+                return Err(fatal(Exit::Usage, message, next));
             }
-            runtime.block_on(ask(verb, &crate::verbs::client(global)?, output))
+            runtime.block_on(run_online(cmd, &crate::verbs::client(global)?, output))
         }
     }
 }
 
-/// What is asked of the cluster.
-async fn ask(verb: &PluginVerb, client: &Client, output: Output) -> anyhow::Result<()> {
-    let change = match verb {
-        PluginVerb::Push(args) => return library::push(client, &args.file, output).await,
-        PluginVerb::Pull(args) => return library::pull(client, args, output).await,
-        PluginVerb::Ls => return library::list(client, output).await,
-        PluginVerb::Publishers => return library::publishers(client, output).await,
-        PluginVerb::Rm { plugin: Named { name, version } } => {
+/// Runs a subcommand that needs a cluster.
+async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> anyhow::Result<()> {
+    let change = match cmd {
+        PluginCommand::Push(args) => return library::push(client, &args.file, output).await,
+        PluginCommand::Pull(args) => return library::pull(client, args, output).await,
+        PluginCommand::Ls => return library::list(client, output).await,
+        PluginCommand::Publishers => return library::publishers(client, output).await,
+        PluginCommand::Rm { plugin: PluginRef { name, version } } => {
             LibraryChange::Remove(name.clone(), *version)
         }
-        PluginVerb::Trust { key, name, grants } => {
+        PluginCommand::Trust { key, name, grants } => {
             let grants = grants.iter().map(|grant| grant.name().to_owned()).collect();
             let publisher = Publisher { key: *key, name: name.clone(), grants };
             return library::trust(client, publisher, output).await;
         }
-        PluginVerb::Distrust { publisher } => {
-            LibraryChange::Distrust(library::key_of(client, publisher).await?)
+        PluginCommand::Distrust { publisher } => {
+            LibraryChange::Distrust(library::find_key(client, publisher).await?)
         }
-        PluginVerb::New(_)
-        | PluginVerb::Build(_)
-        | PluginVerb::Test(_)
-        | PluginVerb::Check(_)
-        | PluginVerb::Bench(_)
-        | PluginVerb::Sign(_)
-        | PluginVerb::Inspect(_) => unreachable!("no cluster is asked for these"),
+        PluginCommand::New(_)
+        | PluginCommand::Build(_)
+        | PluginCommand::Test(_)
+        | PluginCommand::Check(_)
+        | PluginCommand::Bench(_)
+        | PluginCommand::Sign(_)
+        | PluginCommand::Inspect(_) => unreachable!("these subcommands run offline"),
     };
     library::change(client, &change, output).await
 }
 
-fn begin(args: &NewArgs, output: Output) -> anyhow::Result<()> {
+fn create(args: &NewArgs, output: Output) -> anyhow::Result<()> {
     let NewArgs { name, world, lang } = args;
     let project = Project { name: name.clone(), world: *world, lang: *lang };
     let files = project.create(Path::new(name))?;
-    output.many(&files, &files, |files| {
+    output.list(&files, &files, |files| {
         let mut table = Table::default();
         files.iter().for_each(|file| table.row([file.display().to_string()]));
         table
     })?;
-    remark(&format!("next: cd {name} && quorate plugin test && quorate plugin build"));
-    remark("note: the first time each fetches what the language needs, which may take minutes");
+    notice(&format!("next: cd {name} && quorate plugin test && quorate plugin build"));
+    notice("note: the first test and build download the language's tools, which may take minutes");
     Ok(())
 }
 
 fn bench(args: &BenchArgs, output: Output) -> anyhow::Result<()> {
     let component = read(&args.file)?;
-    let failed = |why: String| {
-        let shown = args.file.display();
-        let next = format!("quorate plugin check {shown}");
-        ended(Exit::CheckFailed, format!("{shown} cannot be timed: {why}"), next)
+    let failed = |reason: String| {
+        let path = args.file.display();
+        let next = format!("quorate plugin check {path}");
+        fatal(Exit::CheckFailed, format!("cannot benchmark {path}: {reason}"), next)
     };
     let world = world_of(&component).map_err(|error| failed(error.to_string()))?;
     if cfg!(debug_assertions) {
-        remark("note: this program was built without optimisation, and so are its figures");
+        notice("note: this is a debug build, so the timings are not representative");
     }
     if world == quorate_node::World::Agent {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let input = Bytes::copy_from_slice(args.input.as_bytes());
-        let runtime = runtime.context("cannot start a runtime")?;
-        let pace = runtime.block_on(pace_agent(&component, input)).map_err(failed)?;
-        return output.one(&pace, |pace| {
-            let mut table = Table::of_fields();
-            table.field("first work", format!("{:.0} µs", pace.first_us));
-            table.field("then, p50", format!("{:.0} µs", pace.p50_us));
-            table.field("p99", format!("{:.0} µs", pace.p99_us));
+        let runtime = runtime.context("cannot start the async runtime")?;
+        let timing = runtime.block_on(pace_agent(&component, input)).map_err(failed)?;
+        return output.single(&timing, |timing| {
+            let mut table = Table::fields();
+            table.field("first request", format!("{:.0} µs", timing.first_us));
+            table.field("p50", format!("{:.0} µs", timing.p50_us));
+            table.field("p99", format!("{:.0} µs", timing.p99_us));
             table
         });
     }
-    let paces = pace_balancer(&component, args.endpoints.into()).map_err(failed)?;
-    output.many(&paces, &paces, |paces| {
-        let mut table = Table::with_heads(&["POLICY", "A PICK", "BARE CALLS", "OF 64", "NATIVE"]);
-        for pace in paces {
+    let timings = pace_balancer(&component, args.endpoints.into()).map_err(failed)?;
+    output.list(&timings, &timings, |timings| {
+        let mut table = Table::new(&["POLICY", "PICK", "IN NO-OP CALLS", "BATCHED (64)", "NATIVE"]);
+        for timing in timings {
             let ns = |ns: f64| format!("{ns:.0} ns");
-            let native = pace.native_ns.map_or_else(|| "-".to_owned(), ns);
-            let calls = format!("{:.1}", pace.pick_calls);
-            let [one, of_64] = [pace.pick_ns, pace.batched_ns].map(ns);
-            table.row([pace.policy.clone(), one, calls, of_64, native]);
+            let native = timing.native_ns.map_or_else(|| "-".to_owned(), ns);
+            let calls = format!("{:.1}", timing.pick_calls);
+            let [single, batched] = [timing.pick_ns, timing.batched_ns].map(ns);
+            table.row([timing.policy.clone(), single, calls, batched, native]);
         }
         table
     })
 }
 
-/// A component file; where it is not there, how to build it.
+/// Reads a component file. If that fails, the error suggests the command that builds it.
 pub(crate) fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
-    let folder = file.parent().filter(|folder| Project::read(folder).is_ok());
-    let folder = folder.map_or_else(|| "FOLDER".to_owned(), |folder| folder.display().to_string());
-    crate::exit::read(file, &format!("quorate plugin build {folder}"))
+    let dir = file.parent().filter(|dir| Project::read(dir).is_ok());
+    let dir = dir.map_or_else(|| "DIR".to_owned(), |dir| dir.display().to_string());
+    crate::exit::read(file, &format!("quorate plugin build {dir}"))
 }

@@ -1,4 +1,4 @@
-//! A plugin's folder, and the file in it that says what it is.
+//! A plugin project: its directory and its `plugin.toml` manifest.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -9,37 +9,33 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use super::templates::{self, NAME};
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 
-/// In it stands a [`Project`].
+/// The manifest file, which holds a [`Project`].
 const FILE: &str = "plugin.toml";
 
-/// As long as a policy's name may be, bytes.
+/// The same limit as for a policy's name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// What `plugin.toml` says.
+/// The contents of `plugin.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Project {
-    /// Its component is `<name>.wasm`.
+    /// The component is built as `<name>.wasm`.
     pub(super) name: String,
-    /// What it is to do.
     pub(super) world: World,
-    /// What it is written in.
     pub(super) lang: Lang,
 }
 
-/// What a plugin is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum World {
-    /// It chooses who gets a piece of work.
+    /// A load-balancing policy, which chooses the agent for each call and task.
     Balancer,
-    /// It does the work.
+    /// An agent, which handles calls and tasks.
     Agent,
 }
 
-/// What a plugin is written in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Lang {
@@ -53,18 +49,21 @@ pub(super) enum Lang {
     C,
 }
 
-/// A name that is also one of a folder, a crate and a package.
+/// Parses a plugin name, which must also be valid as a directory, crate and package name.
 pub(super) fn name(text: &str) -> Result<String, String> {
-    let fits = text.starts_with(|first: char| first.is_ascii_lowercase())
+    let is_valid = text.starts_with(|first: char| first.is_ascii_lowercase())
         && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
         && text.len() <= NAME_BYTES_MAX;
-    if fits {
+    if is_valid {
         return Ok(text.to_owned());
     }
-    Err(format!("a letter, then letters, digits and hyphens, all small, {NAME_BYTES_MAX} at most"))
+    Err(format!(
+        "expected a lowercase letter, then lowercase letters, digits or hyphens, \
+     {NAME_BYTES_MAX} at most"
+    ))
 }
 
-/// The component that a path names: that of the plugin, where it is a plugin's folder.
+/// Resolves a plugin directory to its component file. Other paths are returned unchanged.
 pub(crate) fn component_of(path: PathBuf) -> PathBuf {
     match Project::read(&path) {
         Ok(project) => path.join(project.component()),
@@ -72,47 +71,43 @@ pub(crate) fn component_of(path: PathBuf) -> PathBuf {
     }
 }
 
-/// Whether a path says that it names a component.
+/// Whether the path has the extension `.wasm`.
 pub(crate) fn is_component(path: &Path) -> bool {
-    path.extension().is_some_and(|ending| ending == "wasm")
+    path.extension().is_some_and(|extension| extension == "wasm")
 }
 
 impl Project {
-    /// The file that a build makes in its folder.
+    /// The file name of the built component.
     pub(super) fn component(&self) -> String {
         format!("{}.wasm", self.name)
     }
 
-    /// Reads what the plugin in `dir` is.
     pub(super) fn read(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join(FILE);
         let text = fs::read_to_string(&path).map_err(|error| {
-            let what = format!("{} is no plugin's folder: {FILE}: {error}", dir.display());
-            ended(Exit::NotFound, what, "quorate plugin new NAME")
+            let message = format!("{} is not a plugin directory: {FILE}: {error}", dir.display());
+            fatal(Exit::NotFound, message, "quorate plugin new NAME")
         })?;
-        let read = || format!("{} is not as it was made", path.display());
-        let project: Self = toml::from_str(&text).with_context(read)?;
-        // It becomes the name of a file.
+        let invalid = || format!("invalid manifest {}", path.display());
+        let project: Self = toml::from_str(&text).with_context(invalid)?;
+        // The name becomes part of a path, so validate it.
         name(&project.name)
-            .map_err(|why| anyhow::anyhow!("its name is none: {why}"))
-            .with_context(read)?;
+            .map_err(|reason| anyhow::anyhow!("invalid name: {reason}"))
+            .with_context(invalid)?;
         Ok(project)
     }
 
-    /// Writes a small working plugin into `dir`, which must be new; gives the files.
+    /// Creates `dir` with a small working plugin, and returns the files written.
     pub(super) fn create(&self, dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
         fs::create_dir(dir).map_err(|error| {
             if error.kind() == ErrorKind::AlreadyExists {
-                return ended(
-                    Exit::Conflict,
-                    format!("{} exists", dir.display()),
-                    "take another name",
-                );
+                let message = format!("{} already exists", dir.display());
+                return fatal(Exit::Conflict, message, "choose another name");
             }
-            anyhow::Error::from(error).context(format!("cannot make {}", dir.display()))
+            anyhow::Error::from(error).context(format!("cannot create {}", dir.display()))
         })?;
-        let own = toml::to_string(self).context("cannot write down what it is")?;
-        let mut files = vec![(FILE, own), (".gitignore", templates::LEFT_OUT.to_owned())];
+        let own = toml::to_string(self).context("cannot serialize the manifest")?;
+        let mut files = vec![(FILE, own), (".gitignore", templates::GITIGNORE.to_owned())];
         files.extend(
             templates::files(self.lang, self.world)
                 .iter()
@@ -121,8 +116,8 @@ impl Project {
         files.extend(templates::wit(self.world).iter().map(|(path, text)| (*path, (*text).into())));
         let write = |(path, text): (&str, String)| {
             let path = dir.join(path);
-            let folder = path.parent().unwrap_or(dir);
-            fs::create_dir_all(folder)
+            let parent = path.parent().unwrap_or(dir);
+            fs::create_dir_all(parent)
                 .and_then(|()| fs::write(&path, text))
                 .with_context(|| format!("cannot write {}", path.display()))?;
             Ok(path)
@@ -136,38 +131,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_plugin_says_what_it_is_and_never_overwrites() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn create_writes_manifest_and_never_overwrites() {
+        let parent = tempfile::tempdir().expect("temp dir");
         for lang in Lang::value_variants() {
             for world in World::value_variants() {
-                let dir = folder.path().join(format!("{lang:?}-{world:?}"));
+                let dir = parent.path().join(format!("{lang:?}-{world:?}"));
                 let project = Project { name: "abc".to_owned(), world: *world, lang: *lang };
-                let files = project.create(&dir).expect("made");
+                let files = project.create(&dir).expect("created");
                 assert_eq!(Project::read(&dir).expect("read"), project);
                 let texts = files.iter().map(|file| fs::read_to_string(file).expect("text"));
                 let own: Vec<String> = texts.filter(|text| text.contains("abc")).collect();
-                assert!(own.len() >= 3, "{lang:?}: plugin.toml, README.md and what describes it");
-                assert!(own.iter().all(|text| !text.contains(NAME)), "{lang:?}: a name is left");
-                let again = project.create(&dir).expect_err("it is there");
-                assert_eq!(crate::exit::verdict(&again).0, Exit::Conflict);
+                assert!(own.len() >= 3, "{lang:?}: the name appears in at least three files");
+                assert!(own.iter().all(|text| !text.contains(NAME)), "{lang:?}: placeholder left");
+                let again = project.create(&dir).expect_err("the directory exists");
+                assert_eq!(crate::exit::classify(&again).0, Exit::Conflict);
             }
         }
     }
 
     #[test]
-    fn a_plugins_folder_stands_for_its_component() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let dir = folder.path().join("mine");
+    fn plugin_directory_resolves_to_component() {
+        let parent = tempfile::tempdir().expect("temp dir");
+        let dir = parent.path().join("mine");
         let project = Project { name: "mine".to_owned(), world: World::Agent, lang: Lang::C };
-        project.create(&dir).expect("made");
+        project.create(&dir).expect("created");
         assert_eq!(component_of(dir.clone()), dir.join("mine.wasm"));
-        for other in [folder.path().to_owned(), dir.join("working.c"), "no/such/file".into()] {
+        for other in [parent.path().to_owned(), dir.join("working.c"), "no/such/file".into()] {
             assert_eq!(component_of(other.clone()), other);
         }
     }
 
     #[test]
-    fn a_name_is_also_a_crates_and_a_folders() {
+    fn name_must_suit_crates_and_directories() {
         assert_eq!(name("my-plugin-2"), Ok("my-plugin-2".to_owned()));
         for bad in ["", "2x", "-x", "a/b", "..", "My", "a_b", &"a".repeat(65)] {
             assert!(name(bad).is_err(), "{bad}");

@@ -10,13 +10,13 @@ use quorate_types::plugin::{Manifest, PublisherKey};
 use serde::Serialize;
 
 use super::PullArgs;
-use super::library::{Named, written};
-use crate::exit::{Exit, ended};
-use crate::output::{Output, Table, remark};
+use super::library::{PluginRef, save};
+use crate::exit::{Exit, fatal};
+use crate::output::{Output, Table, notice};
 
 /// The result of a pull.
 #[derive(Serialize)]
-struct Pulled {
+struct PullReport {
     plugin: String,
     publisher: Option<PublisherKey>,
     digest: Digest,
@@ -25,7 +25,7 @@ struct Pulled {
 }
 
 /// Returns the registry package, if the name has the form `NAMESPACE:NAME`.
-pub(super) fn package(plugin: &Named) -> Option<PackageRef> {
+pub(super) fn package(plugin: &PluginRef) -> Option<PackageRef> {
     plugin.name.parse().ok()
 }
 
@@ -38,42 +38,44 @@ pub(super) fn pull(package: &PackageRef, args: &PullArgs, output: Output) -> any
     if let Some(manifest) = &manifest {
         check_requested(manifest, &args.plugin)?;
     }
-    let file = written(&component, args.to.as_deref(), package.name().as_ref())?;
-    let pulled = Pulled {
+    let file = save(&component, args.to.as_deref(), package.name().as_ref())?;
+    let pulled = PullReport {
         plugin: args.plugin.to_string(),
         publisher: manifest.map(|manifest| manifest.publisher),
         digest: Digest::of(&component),
         bytes: component.len(),
         file,
     };
-    output.one(&pulled, |pulled| {
-        let mut table = Table::of_fields();
+    output.item(&pulled, |pulled| {
+        let mut table = Table::fields();
         table.field("plugin", &pulled.plugin);
-        let publisher = pulled.publisher.map_or_else(|| "nobody".to_owned(), |key| key.to_string());
-        table.field("signed by", publisher);
+        let publisher =
+            pulled.publisher.map_or_else(|| "unsigned".to_owned(), |key| key.to_string());
+        table.field("publisher", publisher);
         table.field("digest", pulled.digest);
         table.field("bytes", pulled.bytes);
         table.field("file", pulled.file.display());
         table
     })?;
     let next = if pulled.publisher.is_some() { "push" } else { "sign" };
-    remark(&format!("next: quorate plugin {next} {}", pulled.file.display()));
+    notice(&format!("next: quorate plugin {next} {}", pulled.file.display()));
     Ok(())
 }
 
 /// Rejects a signed plugin other than the requested one: anyone who can move a registry's tags
 /// could serve an older version, or another plugin of the same publisher.
-fn check_requested(manifest: &Manifest, requested: &Named) -> anyhow::Result<()> {
+fn check_requested(manifest: &Manifest, requested: &PluginRef) -> anyhow::Result<()> {
     let name = requested.name.rsplit(':').next().unwrap_or_default();
     if manifest.name == name && manifest.version == requested.version {
         return Ok(());
     }
     let Manifest { name, version, .. } = manifest;
-    let what = format!("the registry gave {name}@{version} for {requested}; nothing was written");
-    Err(ended(Exit::CheckFailed, what, ""))
+    let message =
+        format!("the registry returned {name}@{version} for {requested}; nothing was written");
+    Err(fatal(Exit::CheckFailed, message, ""))
 }
 
-fn explain(plugin: &Named, error: PullError) -> anyhow::Error {
+fn explain(plugin: &PluginRef, error: PullError) -> anyhow::Error {
     let exit = match error {
         PullError::NoRegistry => Exit::Usage,
         PullError::NotFound => Exit::NotFound,
@@ -82,5 +84,5 @@ fn explain(plugin: &Named, error: PullError) -> anyhow::Error {
         }
     };
     let next = "quorate plugin pull NAMESPACE:NAME@VERSION --registry HOST";
-    ended(exit, format!("cannot pull {plugin}: {error}"), next)
+    fatal(exit, format!("cannot pull {plugin}: {error}"), next)
 }

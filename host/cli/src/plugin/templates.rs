@@ -1,15 +1,15 @@
-//! What a new plugin begins with, from `plugins/templates/` and `wit/`.
+//! The files of a new plugin project, embedded from `plugins/templates/` and `wit/`.
 
 use super::project::{Lang, World};
 
-/// Stands in the templates where a plugin's own name belongs.
+/// The placeholder for the plugin's name in the templates.
 pub(super) const NAME: &str = "my-plugin";
 
-/// What a build leaves behind, and the key that `quorate plugin sign` makes, for `.gitignore`.
-pub(super) const LEFT_OUT: &str = "/target/\n/*.wasm\n/*.key\n__pycache__/\n";
+/// The project's `.gitignore`: build outputs and signing keys.
+pub(super) const GITIGNORE: &str = "/target/\n/*.wasm\n/*.key\n__pycache__/\n";
 
-/// A path within the plugin's folder, and what is in the file.
-type File = (&'static str, &'static str);
+/// A path relative to the project, and the file's contents.
+type TemplateFile = (&'static str, &'static str);
 
 macro_rules! template {
     ($folder:literal: $($file:literal),+) => {
@@ -27,7 +27,7 @@ macro_rules! contract {
 }
 
 /// The plugin's own files.
-pub(super) fn files(lang: Lang, world: World) -> &'static [File] {
+pub(super) fn files(lang: Lang, world: World) -> &'static [TemplateFile] {
     match (lang, world) {
         (Lang::Rust, World::Balancer) => {
             template!("rust/balancer": "README.md", "Cargo.toml", "src/lib.rs", "src/fewest.rs")
@@ -56,8 +56,8 @@ pub(super) fn files(lang: Lang, world: World) -> &'static [File] {
     }
 }
 
-/// The contract, as every toolchain finds it: a package, and in `deps` what it uses.
-pub(super) fn wit(world: World) -> &'static [File] {
+/// The WIT files in the layout that every toolchain expects: the package, with its `deps`.
+pub(super) fn wit(world: World) -> &'static [TemplateFile] {
     match world {
         World::Balancer => contract!(
             "balancing.wit" from "balancer/balancing.wit",

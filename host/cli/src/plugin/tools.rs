@@ -1,5 +1,5 @@
-//! The programs that build plugins: those of the machine, and those that are fetched
-//! once, at one version each, into the user's cache.
+//! Runs the external tools that build plugins. Some must be installed; the others are downloaded
+//! once, at a pinned version, into the user's cache.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -9,106 +9,105 @@ use std::process::Command;
 
 use anyhow::Context as _;
 
-use crate::exit::{Exit, ended};
-use crate::output::remark;
+use crate::exit::{Exit, fatal};
+use crate::output::notice;
 
-/// A tool that is fetched, at the version that the templates were tried with.
+/// A downloaded tool, pinned to the version that the templates are tested with.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tool {
     name: &'static str,
     version: &'static str,
-    from: Registry,
+    source: ToolSource,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Registry {
-    /// Compiled here, with this feature alone.
+enum ToolSource {
+    /// Compiled locally, with only this feature.
     Crates(&'static str),
     Npm,
     PyPi,
 }
 
-/// JavaScript into a component, with the engine QuickJS.
+/// Compiles JavaScript to a component that embeds QuickJS.
 pub(super) const COMPONENTIZE_JS: Tool =
-    Tool { name: "componentize-qjs", version: "0.4.5", from: Registry::Npm };
-/// Python into a component, with CPython.
+    Tool { name: "componentize-qjs", version: "0.4.5", source: ToolSource::Npm };
+/// Compiles Python to a component that embeds CPython.
 pub(super) const COMPONENTIZE_PY: Tool =
-    Tool { name: "componentize-py", version: "0.25.1", from: Registry::PyPi };
-/// The C side of a contract.
+    Tool { name: "componentize-py", version: "0.25.1", source: ToolSource::PyPi };
+/// Generates C bindings from WIT.
 pub(super) const C_BINDINGS: Tool =
-    Tool { name: "wit-bindgen-cli", version: "0.63.0", from: Registry::Crates("c") };
+    Tool { name: "wit-bindgen-cli", version: "0.63.0", source: ToolSource::Crates("c") };
 /// A C compiler with a C library for WebAssembly.
-pub(super) const ZIG: Tool = Tool { name: "ziglang", version: "0.17.1", from: Registry::PyPi };
+pub(super) const ZIG: Tool = Tool { name: "ziglang", version: "0.17.1", source: ToolSource::PyPi };
 
 impl Tool {
-    /// Its folder; fetched into it if this is the first time.
-    pub(super) fn folder(self) -> anyhow::Result<PathBuf> {
-        let Self { name, version, from } = self;
+    /// Returns the tool's directory, downloading the tool on first use.
+    pub(super) fn install_dir(self) -> anyhow::Result<PathBuf> {
+        let Self { name, version, source } = self;
         let cache = cache()?;
-        let folder = cache.join(format!("{name}-{version}"));
-        if folder.is_dir() {
-            return Ok(folder);
+        let dir = cache.join(format!("{name}-{version}"));
+        if dir.is_dir() {
+            return Ok(dir);
         }
-        remark(&format!("fetching {name} {version} into {}, once", folder.display()));
-        fs::create_dir_all(&cache).with_context(|| format!("cannot make {}", cache.display()))?;
-        // Under another name until it is whole, so that a broken download is not taken for a tool.
-        let begun = tempfile::tempdir_in(&cache).context("cannot begin a folder for the tool")?;
-        match from {
-            Registry::Crates(feature) => run(program("cargo")
+        notice(&format!("downloading {name} {version} to {} (first use only)", dir.display()));
+        fs::create_dir_all(&cache).with_context(|| format!("cannot create {}", cache.display()))?;
+        // Install under a temporary name, so that a partial download is never used.
+        let staging = tempfile::tempdir_in(&cache).context("cannot create a download directory")?;
+        match source {
+            ToolSource::Crates(feature) => run(program("cargo")
                 .args(["install", "--quiet", "--locked", "--debug", name, "--version", version])
                 .args(["--no-default-features", "--features", feature, "--root"])
-                .arg(begun.path()))?,
-            Registry::Npm => run(program("npm")
+                .arg(staging.path()))?,
+            ToolSource::Npm => run(program("npm")
                 .args(["install", "--no-fund", "--no-audit", "--loglevel=error", "--prefix"])
-                .arg(begun.path())
+                .arg(staging.path())
                 .arg(format!("{name}@{version}")))?,
-            Registry::PyPi => run(program("python3")
+            ToolSource::PyPi => run(program("python3")
                 .args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"])
                 .args(["--no-deps", "--target"])
-                .arg(begun.path())
+                .arg(staging.path())
                 .arg(format!("{name}=={version}")))?,
         }
-        match fs::rename(begun.path(), &folder) {
-            // Another build was quicker.
-            Err(_occupied) if folder.is_dir() => {}
-            renamed => renamed.with_context(|| format!("cannot make {}", folder.display()))?,
+        match fs::rename(staging.path(), &dir) {
+            // A concurrent build installed the tool first.
+            Err(_occupied) if dir.is_dir() => {}
+            renamed => renamed.with_context(|| format!("cannot create {}", dir.display()))?,
         }
-        Ok(folder)
+        Ok(dir)
     }
 }
 
 /// `quorate/tools` in the user's cache directory.
 fn cache() -> anyhow::Result<PathBuf> {
-    let given = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    given("XDG_CACHE_HOME")
-        .or_else(|| given("HOME").map(|home| home.join(".cache")))
+    let env_path =
+        |name| std::env::var_os(name).map(PathBuf::source).filter(|path| path.is_absolute());
+    env_path("XDG_CACHE_HOME")
+        .or_else(|| env_path("HOME").map(|home| home.join(".cache")))
         .map(|cache| cache.join("quorate/tools"))
-        .context("neither XDG_CACHE_HOME nor HOME is set")
+        .context("cannot locate the cache: set XDG_CACHE_HOME or HOME")
 }
 
-/// A program, by its name on this machine or by its path.
 pub(super) fn program(name: impl AsRef<OsStr>) -> Command {
     Command::new(name)
 }
 
-/// Says what it runs, and runs it to its end. Its words go to standard error: an answer of
-/// ours may be read by a program.
+/// Echoes and runs a command. Its output goes to standard error, because ours may be JSON.
 pub(super) fn run(command: &mut Command) -> anyhow::Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let words = command.get_args().map(OsStr::to_string_lossy);
-    remark(&words.fold(format!("$ {name}"), |line, word| format!("{line} {word}")));
+    let args = command.get_args().map(OsStr::to_string_lossy);
+    notice(&args.fold(format!("$ {name}"), |line, arg| format!("{line} {arg}")));
     match command.stdout(stderr()).status() {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(ended(Exit::Failed, format!("`{name}` ended with {status}"), "")),
+        Ok(status) => Err(fatal(Exit::Failed, format!("`{name}` failed with {status}"), "")),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            Err(ended(Exit::Failed, format!("`{name}` is not installed"), whence(&name)))
+            Err(fatal(Exit::Failed, format!("`{name}` is not installed"), install_hint(&name)))
         }
         Err(error) => Err(error).with_context(|| format!("cannot start `{name}`")),
     }
 }
 
-/// Where a program of the machine comes from.
-fn whence(name: &str) -> &'static str {
+/// Installation advice for a missing tool.
+fn install_hint(name: &str) -> &'static str {
     match name {
         "cargo" | "rustup" => "install Rust from https://rustup.rs",
         "node" | "npm" => "install Node.js 18 or later with npm; Debian: apt install nodejs npm",
@@ -121,15 +120,15 @@ fn whence(name: &str) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::exit::verdict;
+    use crate::exit::classify;
 
     #[test]
-    fn a_missing_program_is_named_and_a_failing_one_told_from_it() {
-        let missing = run(&mut program("quorate-no-such-program")).expect_err("not there");
+    fn missing_and_failing_tools_have_distinct_errors() {
+        let missing = run(&mut program("quorate-no-such-program")).expect_err("not installed");
         assert_eq!(missing.to_string(), "`quorate-no-such-program` is not installed");
-        let failed = run(&mut program("false")).expect_err("it always fails");
-        assert!(failed.to_string().starts_with("`false` ended with"), "{failed}");
-        assert_eq!(verdict(&failed).0, Exit::Failed);
-        assert!(whence("node").contains("npm"), "what to install is said");
+        let failed = run(&mut program("false")).expect_err("always fails");
+        assert!(failed.to_string().starts_with("`false` failed with"), "{failed}");
+        assert_eq!(classify(&failed).0, Exit::Failed);
+        assert!(install_hint("node").contains("npm"), "the hint names the package");
     }
 }

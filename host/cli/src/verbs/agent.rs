@@ -1,4 +1,4 @@
-//! `quorate agent …`
+//! `quorate agent`: lists, upgrades, rolls back and removes agents.
 
 use quorate_types::AgentId;
 use quorate_types::door::Consistency;
@@ -7,32 +7,32 @@ use quorate_types::view::AgentView;
 use serde::Serialize;
 
 use super::{Session, consistency, or_dash};
-use crate::args::AgentVerb;
-use crate::exit::{Exit, ended};
-use crate::output::{Table, remark};
+use crate::args::AgentCommand;
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, notice};
 use quorate_client::{PolicySource, PolicyTerms};
 use quorate_node::check::{agent_name, world_of};
 use quorate_types::plugin::agent_slot;
 
 #[derive(Serialize)]
-struct Retired {
+struct AgentRemoved {
     id: AgentId,
     retired: bool,
 }
 
 impl Session<'_> {
-    pub(super) async fn agent(&self, verb: &AgentVerb) -> anyhow::Result<()> {
-        match verb {
-            AgentVerb::Ls { capabilities, stale } => {
+    pub(super) async fn agent(&self, cmd: &AgentCommand) -> anyhow::Result<()> {
+        match cmd {
+            AgentCommand::Ls { capabilities, stale } => {
                 let agents = self.client.agents(capabilities, consistency(*stale)).await?;
-                let whole = Agents { agents, stale: *stale };
-                self.output.many(&whole, &whole.agents, rows)
+                let response = Agents { agents, stale: *stale };
+                self.output.list(&response, &response.agents, rows)
             }
-            AgentVerb::Apply { component, plugin, force } => {
+            AgentCommand::Apply { component, plugin, force } => {
                 self.apply_agent(component, plugin.as_deref(), *force).await
             }
-            AgentVerb::Rollback { plugin } => self.roll_back(&agent_slot(plugin)).await,
-            AgentVerb::Rm { id } => self.retire(*id).await,
+            AgentCommand::Rollback { plugin } => self.roll_back(&agent_slot(plugin)).await,
+            AgentCommand::Rm { id } => self.remove_agent(*id).await,
         }
     }
 
@@ -46,50 +46,51 @@ impl Session<'_> {
         if let PolicySource::Component(bytes, _name) = &source
             && world_of(bytes).is_ok_and(|world| world.name() != "agent")
         {
-            let what = format!("{component} is a policy, and no agent");
-            return Err(ended(Exit::Usage, what, format!("quorate policy apply {component}")));
+            let message = format!("{component} is a policy, not an agent");
+            return Err(fatal(Exit::Usage, message, format!("quorate policy apply {component}")));
         }
         let plugin = match (plugin, &source) {
             (Some(plugin), _) => plugin.to_owned(),
-            (None, PolicySource::Component(bytes, _name)) => agent_name(bytes).map_err(|why| {
-                ended(Exit::CheckFailed, why, format!("quorate plugin check {component}"))
-            })?,
+            (None, PolicySource::Component(bytes, _name)) => {
+                agent_name(bytes).map_err(|reason| {
+                    fatal(Exit::CheckFailed, reason, format!("quorate plugin check {component}"))
+                })?
+            }
             (None, PolicySource::Blob(_, name)) => name.clone(),
             (None, PolicySource::Builtin(name)) => {
-                let what = format!("`{name}` is no file, and no plugin that the cluster holds");
-                return Err(ended(
-                    Exit::NotFound,
-                    what,
-                    "name a component file, or NAME@VERSION of: quorate plugin ls",
-                ));
+                let message =
+                    format!("`{name}` is neither a file nor a plugin stored in the cluster");
+                let next = "pass a component file, or a NAME@VERSION from `quorate plugin ls`";
+                return Err(fatal(Exit::NotFound, message, next));
             }
         };
         let terms = PolicyTerms { force, allow_slow: true, ..PolicyTerms::default() };
         let slot = agent_slot(&plugin);
         let applied = self.client.apply_policy(&slot, source, terms).await?;
-        // It is applied, whether anybody can say more of it or not.
+        // The apply has succeeded, so a failure of this optional check is ignored.
         let nodes = self.client.cluster().await.unwrap_or_default();
         if !nodes.is_empty() && !nodes.iter().any(|node| node.policies.contains_key(&slot)) {
-            remark(&format!(
-                "note: no node has an agent of `{plugin}`; name it under [[agent]] in a node file, or try \
-                 it with `quorate dev --plugin`"
+            notice(&format!(
+                "note: no node hosts an agent of `{plugin}`; add an [[agent]] to a node's \
+                 config file, or try it with `quorate dev --plugin DIR`"
             ));
         }
-        self.tell_applied(&applied).await
+        self.print_policy(&applied).await
     }
 
-    async fn retire(&self, id: AgentId) -> anyhow::Result<()> {
+    async fn remove_agent(&self, id: AgentId) -> anyhow::Result<()> {
         let agents = self.client.agents(&[], Consistency::Linearizable).await?;
         let Some(agent) = agents.into_iter().find(|agent| agent.id == id) else {
-            return Err(ended(Exit::NotFound, format!("{id} does not exist"), "quorate agent ls"));
+            let message = format!("{id} does not exist");
+            return Err(fatal(Exit::NotFound, message, "quorate agent ls"));
         };
         self.client.deregister(id, agent.incarnation).await?;
-        self.output.next(&Retired { id, retired: true }, |_| format!("{id} is retired"))
+        self.output.emit(&AgentRemoved { id, retired: true }, |_| format!("{id} removed"))
     }
 }
 
 fn rows(agents: &[AgentView]) -> Table {
-    let mut table = Table::with_heads(&[
+    let mut table = Table::new(&[
         "ID",
         "NAME",
         "NODE",
@@ -107,8 +108,8 @@ fn rows(agents: &[AgentView]) -> Table {
             agent.spec.capabilities.names().join(","),
             agent.leases.to_string(),
             agent.spec.slots.to_string(),
-            or_dash(agent.reading.map(|reading| reading.in_flight)),
-            or_dash(agent.reading.map(|reading| reading.latency_us)),
+            or_dash(agent.reading.map(|load| load.in_flight)),
+            or_dash(agent.reading.map(|load| load.latency_us)),
         ]);
     }
     table

@@ -1,5 +1,7 @@
-//! `quorate bft member|slot`: operators sign what a council shall decide of its members and of the
-//! cluster's slots, wherever each has his key.
+//! `quorate bft member` and `quorate bft slot`: council reconfiguration and policy pins.
+//!
+//! A quorum of operators signs each change. They can sign one after another on different machines,
+//! passing the signatures along in `--signature`.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -20,134 +22,136 @@ use quorate_types::{Digest, cbor};
 use super::Session;
 use super::council::{members_of, read_genesis};
 use super::decisions::SLOT;
-use crate::exit::{Exit, ended};
-use crate::output::remark;
+use crate::exit::{Exit, fatal};
+use crate::output::notice;
 
-/// How often a node is asked that has yet to hear of a decision.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Interval between polls of a node that has not seen a decision yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A change of a council's members.
 #[derive(Debug, Subcommand)]
-pub(crate) enum MemberVerb {
-    /// Have one more member.
+pub(crate) enum BftMemberCommand {
+    /// Add a council member.
     #[command(after_help = "\
 Example:
   quorate bft member admit KEY --genesis council/genesis.toml --operator operator.key")]
     Admit {
-        /// Its key, as `quorate bft key` shows it.
+        /// The member's key, as printed by `quorate bft key`.
         key: VoteKey,
         #[command(flatten)]
-        by: ByArgs,
+        auth: AuthArgs,
     },
-    /// Have one less. One that was caught lying goes without the operators' word.
+    /// Remove a council member. One that was caught equivocating needs no operator signatures.
     #[command(after_help = "\
 Examples:
   quorate bft member evict KEY
   quorate bft member evict KEY --genesis council/genesis.toml --operator operator.key")]
     Evict {
-        /// Its key.
+        /// The member's key.
         key: VoteKey,
         #[command(flatten)]
-        by: ByArgs,
+        auth: AuthArgs,
     },
-    /// Have another in the place of one: also how a member gets a new key.
+    /// Replace a council member, or rotate its key.
     #[command(after_help = "\
 Example:
   quorate bft member replace OLD NEW --genesis council/genesis.toml --operator operator.key")]
     Replace {
-        /// The key of who goes.
+        /// Key of the member to remove.
         old: VoteKey,
-        /// The key of who comes.
+        /// Key of the member to add.
         new: VoteKey,
         #[command(flatten)]
-        by: ByArgs,
+        auth: AuthArgs,
     },
 }
 
-/// By whose word the members change.
+/// The operator signatures that authorise a change.
 #[derive(Debug, Args)]
-pub(crate) struct ByArgs {
-    /// With whom the council began: what is signed is for its members of now.
+pub(crate) struct AuthArgs {
+    /// The council's genesis file, used to verify the current members before signing.
     #[arg(long, value_name = "FILE")]
     genesis: Option<PathBuf>,
-    /// The key files of operators.
+    /// Operator key files to sign with.
     #[arg(long = "operator", value_delimiter = ',', value_name = "FILE,…", requires = "genesis")]
     operators: Vec<PathBuf>,
-    /// What other operators have signed, as this command told them.
-    #[arg(long = "word", value_delimiter = ',', value_name = "WORD,…", requires = "genesis")]
-    words: Vec<String>,
+    /// Signatures of other operators, as printed by their run of this command.
+    #[arg(long = "signature", alias = "word", value_name = "SIG,…")]
+    #[arg(value_delimiter = ',', requires = "genesis")]
+    signatures: Vec<String>,
 }
 
-/// What a slot of the cluster takes.
 #[derive(Debug, Args)]
-pub(crate) struct SlotArgs {
-    /// The slot, e.g. `balancer`.
+pub(crate) struct PinArgs {
+    /// Policy slot, such as `balancer`.
     slot: String,
-    /// It takes this and nothing else: a component file, the name of a policy that ships with the node, or
-    /// that of a plugin that the cluster holds.
-    #[arg(long, value_name = "FILE|NAME|NAME@VERSION", required_unless_present = "free")]
-    takes: Option<String>,
-    /// What that is opened with.
-    #[arg(long, value_name = "JSON", default_value = "", requires = "takes")]
+    /// Allow only this policy: a component file, a built-in policy, or a plugin stored in the
+    /// cluster.
+    #[arg(long, alias = "takes", required_unless_present = "unpin")]
+    #[arg(value_name = "FILE|NAME|NAME@VERSION")]
+    pin: Option<String>,
+    /// Configuration that the pinned policy must be applied with.
+    #[arg(long, value_name = "JSON", default_value = "", requires = "pin")]
     config: String,
-    /// It takes whatever is applied again.
-    #[arg(long, conflicts_with = "takes")]
-    free: bool,
+    /// Remove the pin, so that any policy can be applied.
+    #[arg(long, alias = "free", conflicts_with = "pin")]
+    unpin: bool,
     #[command(flatten)]
-    by: ByArgs,
+    auth: AuthArgs,
 }
 
-/// What is to be decided, by whose word, and how it is said again.
-struct Wish<'a> {
+/// A requested change, its authorisation, and the arguments with which another operator repeats it.
+struct ChangeRequest<'a> {
     change: Change,
-    by: &'a ByArgs,
-    words: String,
+    auth: &'a AuthArgs,
+    arguments: String,
 }
 
-impl MemberVerb {
-    fn wish(&self) -> Wish<'_> {
-        let (change, by, words) = match self {
-            Self::Admit { key, by } => (Change::Admit(*key), by, format!("admit {key}")),
-            Self::Evict { key, by } => (Change::Evict(*key), by, format!("evict {key}")),
-            Self::Replace { old, new, by } => {
-                (Change::Replace(*old, *new), by, format!("replace {old} {new}"))
+impl BftMemberCommand {
+    fn request(&self) -> ChangeRequest<'_> {
+        let (change, auth, arguments) = match self {
+            Self::Admit { key, auth } => (Change::Admit(*key), auth, format!("admit {key}")),
+            Self::Evict { key, auth } => (Change::Evict(*key), auth, format!("evict {key}")),
+            Self::Replace { old, new, auth } => {
+                (Change::Replace(*old, *new), auth, format!("replace {old} {new}"))
             }
         };
-        Wish { change, by, words: format!("member {words}") }
+        ChangeRequest { change, auth, arguments: format!("member {arguments}") }
     }
 }
 
 impl Session<'_> {
-    pub(super) async fn change_members(&self, verb: &MemberVerb) -> anyhow::Result<()> {
-        self.have_decided(verb.wish()).await
+    pub(super) async fn change_members(&self, cmd: &BftMemberCommand) -> anyhow::Result<()> {
+        self.reconfigure(cmd.request()).await
     }
 
-    pub(super) async fn change_slot(&self, args: &SlotArgs) -> anyhow::Result<()> {
-        let SlotArgs { slot, takes, config, free: _, by } = args;
+    pub(super) async fn change_slot(&self, args: &PinArgs) -> anyhow::Result<()> {
+        let PinArgs { slot, pin, config, unpin: _, auth } = args;
         let is_agent = slot.starts_with(AGENT_SLOTS);
         if slot != SLOT && !is_agent || is_agent && !config.is_empty() {
-            let what = format!(
-                "the slots are {SLOT}, and {AGENT_SLOTS}NAME for the agents of a plugin, which have \
-                 no configuration"
+            let message = format!(
+                "invalid slot or --config: the slots are {SLOT} and {AGENT_SLOTS}NAME, and \
+                 agent slots take no configuration"
             );
-            return Err(ended(Exit::Usage, what, "quorate policy ls"));
+            return Err(fatal(Exit::Usage, message, "quorate policy ls"));
         }
-        let with = if config.is_empty() { String::new() } else { format!(" --config '{config}'") };
-        let (component, words) = match takes {
+        let config_flag =
+            if config.is_empty() { String::new() } else { format!(" --config '{config}'") };
+        let (component, arguments) = match pin {
             Some(policy) => {
                 let component = self.digest_of(policy).await?;
-                (Some(component), format!("slot {slot} --takes {policy}{with}"))
+                (Some(component), format!("slot {slot} --pin {policy}{config_flag}"))
             }
-            None => (None, format!("slot {slot} --free")),
+            None => (None, format!("slot {slot} --unpin")),
         };
         let mandate = Mandate { slot: slot.clone(), component, config: config.clone() };
-        self.have_decided(Wish { change: Change::Mandate(mandate), by, words }).await?;
-        let takes = takes.as_ref().map_or("whatever is applied".to_owned(), |policy| {
+        self.reconfigure(ChangeRequest { change: Change::Mandate(mandate), auth, arguments })
+            .await?;
+        let state = pin.as_ref().map_or("unpinned".to_owned(), |policy| {
             format!(
-                "`{policy}` and nothing else: quorate policy apply {policy} --slot {slot}{with}"
+                "pinned; to activate it: quorate policy apply {policy} --slot {slot}{config_flag}"
             )
         });
-        remark(&format!("note: slot {slot} takes {takes}"));
+        notice(&format!("note: slot {slot} is {state}"));
         Ok(())
     }
 
@@ -156,104 +160,111 @@ impl Session<'_> {
             PolicySource::Component(component, _name) => Digest::of(&component),
             PolicySource::Blob(digest, _name) => digest,
             PolicySource::Builtin(name) => {
-                let shipped = quorate_node::builtin_balancers().find(|(known, _)| *known == name);
-                let (_name, component) = shipped.ok_or_else(|| {
-                    let what = format!("no policy `{name}` ships with this program");
+                let builtin = quorate_node::builtin_balancers().find(|(known, _)| *known == name);
+                let (_name, component) = builtin.ok_or_else(|| {
+                    let message = format!("unknown built-in policy `{name}`");
                     let known: Vec<&str> =
                         quorate_node::builtin_balancers().map(|(known, _)| known).collect();
-                    ended(Exit::NotFound, what, quorate_api::unknown(&name, &known))
+                    fatal(Exit::NotFound, message, quorate_api::unknown(&name, &known))
                 })?;
                 Digest::of(component)
             }
         })
     }
 
-    async fn have_decided(&self, wish: Wish<'_>) -> anyhow::Result<()> {
-        let follows = self.client.library().await?.council.is_some();
-        if follows {
-            // Somebody may have been cut off before it was shown.
-            self.show_cluster(&self.client.council().await?, &[]).await?;
+    async fn reconfigure(&self, request: ChangeRequest<'_>) -> anyhow::Result<()> {
+        let has_council = self.client.library().await?.council.is_some();
+        if has_council {
+            // An earlier command may have been interrupted before it forwarded its decision.
+            self.sync_cluster(&self.client.council().await?, &[]).await?;
         }
-        let (warrant, genesis) = match &wish.by.genesis {
+        let (warrant, genesis) = match &request.auth.genesis {
             Some(file) => {
-                let (genesis, begun) = read_genesis(file)?;
+                let (genesis, initial) = read_genesis(file)?;
                 let chain = self.client.council_chain().await?;
-                let members = members_of(begun, u64::MAX, &chain)
-                    .map_err(|why| ended(Exit::CheckFailed, why, "ask another node: --url URL"))?;
-                (signed(&members, &wish)?, cbor::encode(&genesis))
+                let members = members_of(initial, u64::MAX, &chain).map_err(|reason| {
+                    fatal(Exit::CheckFailed, reason, "try another node with --url URL")
+                })?;
+                (collect_signatures(&members, &request)?, cbor::encode(&genesis))
             }
-            None => (self.proof_of_lie(&wish.change).await?, Vec::new()),
+            None => (self.equivocation_proof(&request.change).await?, Vec::new()),
         };
-        let is_for_cluster = matches!(wish.change, Change::Mandate(_));
-        let amendment = Amendment { change: wish.change, warrant };
+        let is_for_cluster = matches!(request.change, Change::Mandate(_));
+        let amendment = Amendment { change: request.change, warrant };
         let amendment = Value(cbor::encode(&amendment).into());
-        let standing = self.client.amend_council(&Amend { amendment }).await?;
-        if follows || is_for_cluster {
-            self.show_cluster(&standing, &genesis).await?;
+        let status = self.client.amend_council(&Amend { amendment }).await?;
+        if has_council || is_for_cluster {
+            self.sync_cluster(&status, &genesis).await?;
         }
-        self.tell_standing(&standing)
+        self.print_council(&status)
     }
 
-    /// Shows the cluster what its council has decided so far, one change after the other. The first time it
-    /// is told with whom that began.
-    async fn show_cluster(&self, standing: &Standing, genesis: &[u8]) -> anyhow::Result<()> {
+    /// Forwards the council's reconfigurations to the cluster, in order. The first one carries the
+    /// genesis.
+    async fn sync_cluster(&self, status: &Standing, genesis: &[u8]) -> anyhow::Result<()> {
         let deadline = Instant::now() + Duration::from_secs(self.global.timeout);
         while Instant::now() < deadline {
             let followed = self.client.library().await?.council;
-            if let Some(other) = followed.as_ref().filter(|one| one.council != standing.council) {
-                let what = format!(
-                    "the cluster follows another council, {}, and not {}",
+            if let Some(other) = followed.as_ref().filter(|ours| ours.council != status.council) {
+                let message = format!(
+                    "the cluster follows council {}, not {}",
                     other.council.short(),
-                    standing.council.short()
+                    status.council.short()
                 );
-                let next = "`quorate cluster recover` and `restore` make it forget that one";
-                return Err(ended(Exit::Conflict, what, next));
+                let next = "use that council; only `quorate cluster recover` or `restore` resets the \
+                 choice";
+                return Err(fatal(Exit::Conflict, message, next));
             }
             let known = followed.map_or(0, |followed| followed.epoch);
-            if known >= standing.epoch {
+            if known >= status.epoch {
                 return Ok(());
             }
             let Some(change) = next_change(&self.client.council_chain().await?, known)? else {
-                // A node answered that has yet to hear of it.
-                tokio::time::sleep(LOOK_EVERY).await;
+                // The responding node has not seen the decision yet.
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
             let genesis = Value(genesis.to_vec().into());
-            let heed = Heed { genesis, decision: Value(cbor::encode(&change).into()) };
-            match self.client.change_library(&LibraryChange::Heed(heed)).await {
-                // Another was quicker, or it was sent twice.
+            let forward = Heed { genesis, decision: Value(cbor::encode(&change).into()) };
+            match self.client.change_library(&LibraryChange::Heed(forward)).await {
+                // Another client forwarded the change first, or the request was retried.
                 Err(ClientError::Refused(problem)) if problem.kind == ProblemKind::Conflict => {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                shown => shown?,
+                result => result?,
             }
         }
-        let what = "it is decided, and the cluster does not know yet";
-        Err(ended(Exit::NoQuorum, what, "the next change of the council shows it this one too"))
+        let message = "the council decided the change, but forwarding it to the cluster timed out";
+        Err(fatal(
+            Exit::NoQuorum,
+            message,
+            "the next `quorate bft member` or `quorate bft slot` command forwards it too",
+        ))
     }
 
-    /// The two statements of a member that contradict each other.
-    async fn proof_of_lie(&self, change: &Change) -> anyhow::Result<Warrant> {
-        let liars = self.client.council().await?.liars;
-        let lied = liars
+    /// Authorises an eviction with the member's two conflicting messages.
+    async fn equivocation_proof(&self, change: &Change) -> anyhow::Result<Warrant> {
+        let caught = self.client.council().await?.liars;
+        let proof = caught
             .iter()
-            .find(|liar| matches!(change, Change::Evict(key) if liar.key == (*key).into()));
-        let lied = lied.ok_or_else(|| {
-            let what = match change {
-                Change::Mandate(_) => "what a slot takes is for the operators to say",
+            .find(|evidence| matches!(change, Change::Evict(key) if evidence.key == (*key).into()));
+        let proof = proof.ok_or_else(|| {
+            let message = match change {
+                Change::Mandate(_) => "pinning or unpinning a slot requires operator signatures",
                 Change::Admit(_) | Change::Evict(_) | Change::Replace(..) => {
-                    "only who was caught lying goes without the word of the operators"
+                    "operator signatures are required, except to evict a member caught \
+                     equivocating"
                 }
             };
             let next = "add --genesis FILE --operator FILE; with `quorate dev` they are \
                         DATA/node-1/council/genesis.toml and DATA/operator";
-            ended(Exit::Usage, what, next)
+            fatal(Exit::Usage, message, next)
         })?;
-        Ok(Warrant::Liar(cbor::decode(&lied.evidence.0, FRAME_BYTES_MAX)?))
+        Ok(Warrant::Liar(cbor::decode(&proof.evidence.0, FRAME_BYTES_MAX)?))
     }
 }
 
-/// The change that the members of this epoch decided.
+/// Finds the reconfiguration that was decided in `epoch`.
 fn next_change(mut chain: &[u8], epoch: u64) -> anyhow::Result<Option<Decision>> {
     while !chain.is_empty() {
         let change: Decision = cbor::decode_first(&mut chain)?;
@@ -264,45 +275,48 @@ fn next_change(mut chain: &[u8], epoch: u64) -> anyhow::Result<Option<Decision>>
     Ok(None)
 }
 
-/// The word of enough operators.
-fn signed(members: &Members, wish: &Wish<'_>) -> anyhow::Result<Warrant> {
-    let Wish { change, by, words } = wish;
+/// Collects the operator signatures, and fails unless they form a quorum.
+fn collect_signatures(members: &Members, request: &ChangeRequest<'_>) -> anyhow::Result<Warrant> {
+    let ChangeRequest { change, auth, arguments } = request;
     let mut all: Vec<Signed> = Vec::new();
-    for word in &by.words {
-        let bytes = URL_SAFE_NO_PAD.decode(word).ok();
+    for signature in &auth.signatures {
+        let bytes = URL_SAFE_NO_PAD.decode(signature).ok();
         let read = bytes.and_then(|bytes| cbor::decode(&bytes, FRAME_BYTES_MAX).ok());
-        let cut = || ended(Exit::Usage, "a word of an operator is not whole", "copy it again");
-        all.push(read.ok_or_else(cut)?);
+        let invalid =
+            || fatal(Exit::Usage, "invalid or truncated --signature", "copy it again in full");
+        all.push(read.ok_or_else(invalid)?);
     }
-    for file in &by.operators {
+    for file in &auth.operators {
         if !file.exists() {
-            let what = format!("there is no key file {}", file.display());
-            return Err(ended(Exit::Usage, what, "name the file of an operator"));
+            let message = format!("key file {} does not exist", file.display());
+            return Err(fatal(Exit::Usage, message, "pass an operator's key file to --operator"));
         }
         let operator = Signer::from_seed(crate::seats::seed(file)?);
-        let word = members.sign(change, &operator).ok_or_else(|| {
-            let what = format!("{} is the key of no operator of this council", file.display());
-            ended(Exit::Denied, what, "quorate bft key FILE")
+        let signature = members.sign(change, &operator).ok_or_else(|| {
+            let message = format!("{} is not an operator key of this council", file.display());
+            let next = "compare `quorate bft key FILE` with the operators in the genesis file";
+            fatal(Exit::Denied, message, next)
         })?;
-        all.push(word);
+        all.push(signature);
     }
-    let nobody = || ended(Exit::Usage, "nobody has signed it", "add --operator FILE");
-    let warrant = members.warrant(change, &all).ok_or_else(nobody)?;
+    let unsigned = || fatal(Exit::Usage, "no operator signatures", "add --operator FILE");
+    let warrant = members.warrant(change, &all).ok_or_else(unsigned)?;
     match members.amended(&Amendment { change: change.clone(), warrant: warrant.clone() }) {
         Ok(_next) => Ok(warrant),
         Err(BadChange::Unsigned(BadCertificate::TooFew { found, wanted })) => {
-            let signed = all.iter().map(|word| URL_SAFE_NO_PAD.encode(cbor::encode(word)));
-            let signed: Vec<String> = signed.collect();
+            let encoded =
+                all.iter().map(|signature| URL_SAFE_NO_PAD.encode(cbor::encode(signature)));
+            let encoded: Vec<String> = encoded.collect();
             let next = format!(
-                "have another operator run: quorate bft {words} --genesis FILE --operator FILE --word {}",
-                signed.join(",")
+                "have another operator run: quorate bft {arguments} --genesis FILE --operator FILE --signature {}",
+                encoded.join(",")
             );
-            Err(ended(
+            Err(fatal(
                 Exit::Conflict,
-                format!("{found} operators have signed, and it takes {wanted}"),
+                format!("only {found} of the {wanted} required operators have signed"),
                 next,
             ))
         }
-        Err(bad) => Err(ended(Exit::Conflict, bad.to_string(), "quorate bft status")),
+        Err(error) => Err(fatal(Exit::Conflict, error.to_string(), "quorate bft status")),
     }
 }

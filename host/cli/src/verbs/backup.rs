@@ -1,4 +1,4 @@
-//! `quorate cluster backup FILE`
+//! `quorate cluster backup`: downloads a backup, verifies it and publishes the file atomically.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -11,106 +11,110 @@ use quorate_node::sync_name;
 
 use super::Session;
 use crate::cluster_args::BackupArgs;
-use crate::exit::{Exit, ended};
+use crate::exit::{Exit, fatal};
 use crate::output::Table;
 
 impl Session<'_> {
     pub(super) async fn backup(&self, args: &BackupArgs) -> anyhow::Result<()> {
         let file = &args.file;
         if file.exists() {
-            let what = format!("{} is there already and is not written over", file.display());
-            return Err(ended(Exit::Conflict, what, "name another file, or move that one away"));
+            let message = format!("{} already exists and will not be overwritten", file.display());
+            let next = "choose another file name, or move the existing file";
+            return Err(fatal(Exit::Conflict, message, next));
         }
-        let part = Part::create(file)?;
+        let part = PartialFile::create(file)?;
         let mut stream = self.client.backup(!args.without_blobs).await?;
-        while let Some(piece) = stream.next().await? {
-            (&part.open).write_all(&piece).with_context(|| part.failed("write"))?;
+        while let Some(chunk) = stream.next().await? {
+            (&part.handle).write_all(&chunk).with_context(|| part.failed("write"))?;
         }
-        part.open.sync_all().with_context(|| part.failed("sync"))?;
-        // What was sent is read again from the disk, before it gets its name.
-        let found = look_at_backup(&part.path)
-            .with_context(|| format!("what came from {:?} is no whole backup", self.client))?;
-        if let Some(check) = found.unsound() {
-            let what = format!("{} in the backup is not sound: {}", check.what, check.found);
-            return Err(ended(Exit::CheckFailed, what, "quorate cluster status"));
+        part.handle.sync_all().with_context(|| part.failed("sync"))?;
+        // Verify the copy on disk before giving it its final name.
+        let contents = look_at_backup(&part.path).with_context(|| {
+            format!("the backup received from {:?} is incomplete or corrupt", self.client)
+        })?;
+        if let Some(check) = contents.unsound() {
+            let message = format!("{} in the backup is corrupt: {}", check.what, check.found);
+            return Err(fatal(Exit::CheckFailed, message, "quorate cluster status"));
         }
-        part.show(file)?;
-        self.output.one(&found, |found| backed_up(file, found))?;
-        if found.head.blobs && !found.missing.is_empty() {
-            let what = format!(
-                "no node had {} blobs that records refer to; {} is whole without them",
-                found.missing.len(),
+        part.persist(file)?;
+        self.output.item(&contents, |contents| backup_table(file, contents))?;
+        if contents.head.blobs && !contents.missing.is_empty() {
+            let message = format!(
+                "{} referenced blobs were not found on any node; {} is complete except for \
+                 them",
+                contents.missing.len(),
                 file.display()
             );
-            return Err(ended(Exit::CheckFailed, what, "quorate member ls"));
+            let next = "check for stopped nodes with `quorate member ls`";
+            return Err(fatal(Exit::CheckFailed, message, next));
         }
         Ok(())
     }
 }
 
-/// What is in a backup.
-pub(super) fn backed_up(file: &Path, found: &BackedUp) -> Table {
-    let mut table = Table::of_fields();
+pub(super) fn backup_table(file: &Path, contents: &BackedUp) -> Table {
+    let mut table = Table::fields();
     table.field("file", file.display());
-    table.field("cluster", &found.head.cluster);
-    table.field("era", found.head.era);
-    table.field("shards", found.head.shards);
-    table.field("feature level", found.head.feature_level);
-    for group in &found.groups {
-        let words = format!(
-            "at {} of term {}, {} bytes, state digest {}",
+    table.field("cluster", &contents.head.cluster);
+    table.field("generation", contents.head.era);
+    table.field("shards", contents.head.shards);
+    table.field("feature level", contents.head.feature_level);
+    for group in &contents.groups {
+        let text = format!(
+            "index {}, term {}, {} bytes, state digest {}",
             group.index,
             group.term,
             group.bytes,
             group.digest.short()
         );
-        table.field(&format!("group {}", group.group), words);
+        table.field(&format!("group {}", group.group), text);
     }
-    let left_out = if found.head.blobs { "" } else { " (left out)" };
-    table.field("blobs", format!("{}{left_out}", found.blobs));
-    table.field("digest", found.digest);
+    let omitted = if contents.head.blobs { "" } else { " (omitted)" };
+    table.field("blobs", format!("{}{omitted}", contents.blobs));
+    table.field("digest", contents.digest);
     table
 }
 
-/// A file that has not got its name yet. Dropped before that, it is removed.
-struct Part {
+/// A partial backup file, which is removed on drop unless it was persisted.
+struct PartialFile {
     path: PathBuf,
-    open: File,
-    shown: bool,
+    handle: File,
+    persisted: bool,
 }
 
-impl Part {
+impl PartialFile {
     fn create(file: &Path) -> anyhow::Result<Self> {
         let mut name = file.file_name().context("a backup needs a file name")?.to_owned();
         name.push(format!(".{}.part", std::process::id()));
         let path = file.with_file_name(name);
-        // It holds what tenants submitted.
+        // Mode 0600, because a backup contains user data.
         let mut options = OpenOptions::new();
-        let open = options.write(true).create_new(true).mode(0o600).open(&path);
-        let open = open.with_context(|| format!("cannot create {}", path.display()))?;
-        Ok(Self { path, open, shown: false })
+        let handle = options.write(true).create_new(true).mode(0o600).open(&path);
+        let handle = handle.with_context(|| format!("cannot create {}", path.display()))?;
+        Ok(Self { path, handle, persisted: false })
     }
 
-    fn failed(&self, act: &str) -> String {
-        format!("cannot {act} {}", self.path.display())
+    fn failed(&self, operation: &str) -> String {
+        format!("cannot {operation} {}", self.path.display())
     }
 
-    /// Gives it its name, durable when this returns; what has got that name meanwhile stays.
-    fn show(mut self, file: &Path) -> anyhow::Result<()> {
+    /// Gives the file its final name, durably. A hard link never overwrites a file created
+    /// meanwhile.
+    fn persist(mut self, file: &Path) -> anyhow::Result<()> {
         std::fs::hard_link(&self.path, file)
-            .with_context(|| format!("cannot name the backup {}", file.display()))?;
+            .with_context(|| format!("cannot create {}", file.display()))?;
         std::fs::remove_file(&self.path).with_context(|| self.failed("remove"))?;
-        self.shown = true;
-        sync_name(file).with_context(|| format!("cannot sync the name of {}", file.display()))
+        self.persisted = true;
+        sync_name(file).with_context(|| format!("cannot sync the directory of {}", file.display()))
     }
 }
 
-impl Drop for Part {
+impl Drop for PartialFile {
     fn drop(&mut self) {
-        if !self.shown
+        if !self.persisted
             && let Err(error) = std::fs::remove_file(&self.path)
         {
-            tracing::warn!(%error, file = %self.path.display(), "what is left of a backup stays");
+            tracing::warn!(%error, file = %self.path.display(), "cannot remove partial backup");
         }
     }
 }

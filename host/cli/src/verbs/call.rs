@@ -1,4 +1,4 @@
-//! `quorate call …`
+//! `quorate call`: sends a call and prints the reply, whole or as a stream.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use quorate_types::task::Payload;
 use quorate_types::{AgentId, PolicyEpoch, TraceId};
 use serde::Serialize;
 
-use super::patience::patiently;
+use super::patience::with_hint;
 use super::{Session, content};
 use crate::args::CallArgs;
-use crate::output::{Table, raw, remark};
+use crate::output::{Table, notice, raw};
 
 #[derive(Serialize)]
 struct Reply {
@@ -24,7 +24,7 @@ struct Reply {
 }
 
 #[derive(Serialize)]
-struct Part {
+struct ReplyChunk {
     chunk: Payload,
 }
 
@@ -43,15 +43,15 @@ impl Session<'_> {
             key: args.key.clone(),
         };
         let calling = async {
-            if args.stream { self.streamed(&request).await } else { self.whole(&request).await }
+            if args.stream { self.stream(&request).await } else { self.unary(&request).await }
         };
-        match patiently(calling, self.tell_uncallable(&request.capabilities)).await {
+        match with_hint(calling, self.hint_no_agent(&request.capabilities)).await {
             Ok(()) => Ok(()),
-            Err(error) => Err(self.unanswered(&request.capabilities, error).await),
+            Err(error) => Err(self.explain_call_error(&request.capabilities, error).await),
         }
     }
 
-    async fn whole(&self, request: &CallRequest) -> anyhow::Result<()> {
+    async fn unary(&self, request: &CallRequest) -> anyhow::Result<()> {
         let reply = self.client.call(request).await?;
         if !self.output.is_json() {
             raw(&reply.body)?;
@@ -59,25 +59,26 @@ impl Session<'_> {
                 raw(b"\n")?;
             }
             let attempts = if reply.attempts == 1 { "attempt" } else { "attempts" };
-            remark(&format!("by {} in {} {attempts}", reply.agent, reply.attempts));
+            notice(&format!("answered by {} in {} {attempts}", reply.agent, reply.attempts));
             return Ok(());
         }
-        let shown = Reply {
+        let json = Reply {
             reply: Payload::Inline(reply.body),
             agent: reply.agent,
             policy_epoch: reply.policy_epoch,
             attempts: reply.attempts,
             trace: reply.trace,
         };
-        self.output.one(&shown, |_| Table::of_fields())
+        self.output.item(&json, |_| Table::fields())
     }
 
-    async fn streamed(&self, request: &CallRequest) -> anyhow::Result<()> {
+    async fn stream(&self, request: &CallRequest) -> anyhow::Result<()> {
         let mut parts = self.client.call_stream(request).await?;
         while let Some(part) = parts.next().await {
             let part: Bytes = part?;
             if self.output.is_json() {
-                self.output.next(&Part { chunk: Payload::Inline(part) }, |_| String::new())?;
+                self.output
+                    .emit(&ReplyChunk { chunk: Payload::Inline(part) }, |_| String::new())?;
             } else {
                 raw(&part)?;
             }

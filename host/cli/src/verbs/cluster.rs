@@ -1,4 +1,5 @@
-//! `quorate cluster …` and `quorate member …`
+//! `quorate cluster` and `quorate member`: dispatches the subcommands, and implements the status
+//! and member listings.
 
 use std::collections::BTreeMap;
 
@@ -7,57 +8,63 @@ use quorate_types::view::{MemberView, NodeView};
 use quorate_types::{Digest, GroupId, Index, NodeId};
 
 use super::{Session, or_dash};
-use crate::cluster_args::{ClusterVerb, MemberVerb};
-use crate::exit::{Exit, ended};
-use crate::output::{Table, listed};
+use crate::cluster_args::{ClusterCommand, MemberCommand};
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, comma_list};
 
 impl Session<'_> {
-    pub(super) async fn cluster(&self, verb: &ClusterVerb) -> anyhow::Result<()> {
-        match verb {
-            ClusterVerb::Status => {
-                let whole = Cluster { nodes: self.client.cluster().await? };
+    pub(super) async fn cluster(&self, cmd: &ClusterCommand) -> anyhow::Result<()> {
+        match cmd {
+            ClusterCommand::Status => {
+                let response = Cluster { nodes: self.client.cluster().await? };
                 let members = self.client.members().await?;
-                let silent = silent(&whole.nodes, &members);
-                self.output.many(&whole, &whole.nodes, |nodes| groups(nodes, &silent))?;
-                judge(&whole.nodes)
+                let unresponsive = unresponsive(&response.nodes, &members);
+                self.output
+                    .list(&response, &response.nodes, |nodes| groups(nodes, &unresponsive))?;
+                check_health(&response.nodes)
             }
-            ClusterVerb::Restore(_) | ClusterVerb::Recover(_) => {
-                unreachable!("the program runs these itself")
+            ClusterCommand::Restore(_) | ClusterCommand::Recover(_) => {
+                unreachable!("restore and recover run offline")
             }
-            ClusterVerb::Backup(args) => self.backup(args).await,
-            ClusterVerb::Member(verb) => self.member(verb).await,
-            ClusterVerb::Voters(verb) => self.voters(verb).await,
-            ClusterVerb::Leader(verb) => self.leader(verb).await,
-            ClusterVerb::FeatureLevel(verb) => self.feature_level(verb).await,
+            ClusterCommand::Backup(args) => self.backup(args).await,
+            ClusterCommand::Member(cmd) => self.member(cmd).await,
+            ClusterCommand::Voters(cmd) => self.voters(cmd).await,
+            ClusterCommand::Leader(cmd) => self.leader(cmd).await,
+            ClusterCommand::FeatureLevel(cmd) => self.feature_level(cmd).await,
         }
     }
 
-    pub(super) async fn member(&self, verb: &MemberVerb) -> anyhow::Result<()> {
-        match verb {
-            MemberVerb::Ls => {
-                let whole = Members { members: self.client.members().await? };
-                self.output.many(&whole, &whole.members, members)
+    pub(super) async fn member(&self, cmd: &MemberCommand) -> anyhow::Result<()> {
+        match cmd {
+            MemberCommand::Ls => {
+                let response = Members { members: self.client.members().await? };
+                self.output.list(&response, &response.members, members)
             }
-            MemberVerb::Add(new) => self.add_member(new).await,
-            MemberVerb::Remove { node } => self.remove_member(*node).await,
-            MemberVerb::Replace { old, new } => self.replace_member(*old, new).await,
+            MemberCommand::Add(new) => self.add_member(new).await,
+            MemberCommand::Remove { node } => self.remove_member(*node).await,
+            MemberCommand::Replace { old, new } => self.replace_member(*old, new).await,
         }
     }
 }
 
-/// Replicas that have applied the same entries must be in the same state; a group needs a leader.
-fn judge(nodes: &[NodeView]) -> anyhow::Result<()> {
+/// Checks that replicas at the same index have the same state, and that every group has a leader.
+fn check_health(nodes: &[NodeView]) -> anyhow::Result<()> {
     let mut seen: BTreeMap<(GroupId, Index), (NodeId, Digest)> = BTreeMap::new();
     for node in nodes {
         for group in &node.groups {
-            let place = (group.group, group.applied_index);
-            let (first, digest) = seen.entry(place).or_insert((node.node, group.state_digest));
+            let position = (group.group, group.applied_index);
+            let (first, digest) = seen.entry(position).or_insert((node.node, group.state_digest));
             if *digest != group.state_digest {
-                let what = format!(
-                    "{first} and {} differ in {} at index {}",
+                let message = format!(
+                    "state divergence: {first} and {} differ in {} at index {}",
                     node.node, group.group, group.applied_index
                 );
-                return Err(ended(Exit::CheckFailed, what, "quorate cluster status -o json"));
+                return Err(fatal(
+                    Exit::CheckFailed,
+                    message,
+                    "keep both data directories; `quorate cluster status -o json` has the full \
+                 digests",
+                ));
             }
         }
     }
@@ -65,24 +72,24 @@ fn judge(nodes: &[NodeView]) -> anyhow::Result<()> {
     for group in nodes.iter().flat_map(|node| &node.groups) {
         *groups.entry(group.group).or_default() |= group.leader.is_some();
     }
-    match groups.iter().find(|(_, led)| !**led) {
+    match groups.iter().find(|(_, has_leader)| !**has_leader) {
         None => Ok(()),
         Some((group, _)) => {
-            let next = "see who is down: `quorate member ls`, and start them; where most voters are lost \
-                        for good: `quorate cluster recover --help`";
-            Err(ended(Exit::NoQuorum, format!("{group} has no leader"), next))
+            let next = "find stopped nodes with `quorate member ls` and start them; if a majority of \
+             voters is permanently lost, see `quorate cluster recover --help`";
+            Err(fatal(Exit::NoQuorum, format!("{group} has no leader"), next))
         }
     }
 }
 
-/// Members that did not answer, and how they stand.
-fn silent(nodes: &[NodeView], members: &[MemberView]) -> Vec<(NodeId, String)> {
-    let answered = |member: &&MemberView| nodes.iter().all(|node| node.node != member.node);
-    members.iter().filter(answered).map(|member| (member.node, member.status.clone())).collect()
+/// The members that did not respond, with their status.
+fn unresponsive(nodes: &[NodeView], members: &[MemberView]) -> Vec<(NodeId, String)> {
+    let is_missing = |member: &&MemberView| nodes.iter().all(|node| node.node != member.node);
+    members.iter().filter(is_missing).map(|member| (member.node, member.status.clone())).collect()
 }
 
-fn groups(nodes: &[NodeView], silent: &[(NodeId, String)]) -> Table {
-    let mut table = Table::with_heads(&[
+fn groups(nodes: &[NodeView], unresponsive: &[(NodeId, String)]) -> Table {
+    let mut table = Table::new(&[
         "NODE",
         "GROUP",
         "LEADER",
@@ -96,7 +103,7 @@ fn groups(nodes: &[NodeView], silent: &[(NodeId, String)]) -> Table {
         for group in &node.groups {
             let or_none = |nodes: &[NodeId]| match nodes {
                 [] => "-".to_owned(),
-                nodes => listed(nodes),
+                nodes => comma_list(nodes),
             };
             table.row([
                 node.node.to_string(),
@@ -110,7 +117,7 @@ fn groups(nodes: &[NodeView], silent: &[(NodeId, String)]) -> Table {
             ]);
         }
     }
-    for (node, status) in silent {
+    for (node, status) in unresponsive {
         let dashes = ["-"; 6].map(str::to_owned);
         let row = [node.to_string()].into_iter().chain(dashes);
         table.row(row.chain([format!("no answer: {status}")]));
@@ -120,7 +127,7 @@ fn groups(nodes: &[NodeView], silent: &[(NodeId, String)]) -> Table {
 
 fn members(members: &[MemberView]) -> Table {
     let mut table =
-        Table::with_heads(&["NODE", "NAME", "STATUS", "INCARNATION", "ADDRESS", "HTTP", "PEER"]);
+        Table::new(&["NODE", "NAME", "STATUS", "INCARNATION", "ADDRESS", "HTTP", "PEER"]);
     for member in members {
         table.row([
             member.node.to_string(),
@@ -141,7 +148,7 @@ mod tests {
     use quorate_types::view::GroupView;
 
     use super::*;
-    use crate::exit::verdict;
+    use crate::exit::classify;
 
     fn node(node: u64, leader: Option<u64>, index: u64, state: &[u8]) -> NodeView {
         let group = GroupView {
@@ -163,18 +170,18 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_differ_at_one_index_fail_the_check() {
+    fn divergent_replicas_fail_the_check() {
         let differing = [node(1, Some(1), 7, b"a"), node(2, Some(1), 7, b"b")];
-        let error = judge(&differing).expect_err("they differ");
-        assert_eq!(verdict(&error).0, Exit::CheckFailed);
-        assert_eq!(error.to_string(), "n1 and n2 differ in g0 at index 7");
+        let error = check_health(&differing).expect_err("replicas differ");
+        assert_eq!(classify(&error).0, Exit::CheckFailed);
+        assert_eq!(error.to_string(), "state divergence: n1 and n2 differ in g0 at index 7");
         let behind = [node(1, Some(1), 8, b"a"), node(2, Some(1), 7, b"b")];
-        assert!(judge(&behind).is_ok(), "one of them is merely behind");
+        assert!(check_health(&behind).is_ok(), "a lagging replica is not divergent");
     }
 
     #[test]
-    fn a_group_that_nobody_leads_is_no_quorum() {
-        let error = judge(&[node(1, None, 7, b"a")]).expect_err("no leader");
-        assert_eq!(verdict(&error).0, Exit::NoQuorum);
+    fn leaderless_group_exits_with_no_quorum() {
+        let error = check_health(&[node(1, None, 7, b"a")]).expect_err("no leader");
+        assert_eq!(classify(&error).0, Exit::NoQuorum);
     }
 }

@@ -1,4 +1,5 @@
-//! `quorate policy explain|replay`: what nodes decided, and what another policy would have.
+//! `quorate policy explain` and `replay`: shows recorded routing decisions, and replays them
+//! against another policy.
 
 use std::time::Duration;
 
@@ -10,25 +11,24 @@ use serde::Serialize;
 
 use super::Session;
 use crate::context::Context;
-use crate::exit::{Exit, ended};
-use crate::output::{Table, remark};
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, notice};
 use crate::plugin::{component_of, is_component};
 use crate::sim_policy;
 
-/// The slot of policies, whose decisions are recorded.
+/// The slot whose decisions are recorded.
 pub(super) const SLOT: &str = "balancer";
-/// A node of one's own answers sooner.
-const WITHIN: Duration = Duration::from_secs(10);
+/// Request timeout during hot reload. A local node answers much sooner.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What one node decided.
 #[derive(Serialize)]
-struct Node {
+struct History {
     url: String,
     decisions: Vec<Recorded>,
 }
 
 #[derive(Serialize)]
-struct Replayed<'a> {
+struct PolicyReplay<'a> {
     candidate: &'a str,
     #[serde(flatten)]
     replay: Replay,
@@ -37,11 +37,11 @@ struct Replayed<'a> {
 impl Session<'_> {
     pub(super) async fn explain(&self, last: u32) -> anyhow::Result<()> {
         let nodes = self.decisions(last).await?;
-        self.output.many(&nodes, &nodes, explained)
+        self.output.list(&nodes, &nodes, explain_table)
     }
 
     pub(super) async fn replay(&self, candidate: &str, since_ms: u64) -> anyhow::Result<()> {
-        let entrant = match self.held(candidate).await? {
+        let entrant = match self.stored_plugin(candidate).await? {
             Some(release) => {
                 let component = self.client.get_blob(release.digest).await?;
                 sim_policy::entrant(&component, candidate.to_owned())?
@@ -50,62 +50,64 @@ impl Session<'_> {
         };
         let nodes = self.decisions(u32::MAX).await?;
         let Some(replay) = replay(&entrant, nodes, since_ms)? else {
-            let what = "no node has decided who gets a call or a task in that time";
-            return Err(ended(
-                Exit::NotFound,
-                what,
-                "quorate call CAPABILITY, or a longer --since",
-            ));
+            let message = "no routing decisions were recorded in that period";
+            let next = "make a call with `quorate call CAPABILITY`, or pass a longer --since";
+            return Err(fatal(Exit::NotFound, message, next));
         };
-        self.output.one(&Replayed { candidate, replay }, |replayed| compared(&replayed.replay))
+        self.output
+            .policy(&PolicyReplay { candidate, replay }, |replayed| replay_table(&replayed.replay))
     }
 
-    /// The newest decisions of each node whose door is known.
-    async fn decisions(&self, most: u32) -> anyhow::Result<Vec<Node>> {
-        decisions(&super::found(self.global)?, super::timeout(self.global), most).await
+    /// Fetches the latest decisions from each configured URL.
+    async fn decisions(&self, limit: u32) -> anyhow::Result<Vec<History>> {
+        decisions(&super::resolve_context(self.global)?, super::timeout(self.global), limit).await
     }
 }
 
-/// What another policy would have chosen in the last ten minutes; none where nothing was decided.
-pub(crate) async fn replayed(candidate: &str, cluster: &Context) -> anyhow::Result<Option<Replay>> {
-    replay(&entrant(candidate)?, decisions(cluster, WITHIN, u32::MAX).await?, u64::MAX)
+/// Replays the last ten minutes against `candidate`. Returns `None` if there were no decisions.
+pub(crate) async fn compare(candidate: &str, cluster: &Context) -> anyhow::Result<Option<Replay>> {
+    replay(&entrant(candidate)?, decisions(cluster, LOCAL_TIMEOUT, u32::MAX).await?, u64::MAX)
 }
 
-fn replay(entrant: &Entrant, nodes: Vec<Node>, since_ms: u64) -> anyhow::Result<Option<Replay>> {
-    let late = |record: &Recorded| record.ago_ms <= since_ms;
-    let of_node = |node: Node| node.decisions.into_iter().filter(late).collect();
+fn replay(entrant: &Entrant, nodes: Vec<History>, since_ms: u64) -> anyhow::Result<Option<Replay>> {
+    let is_recent = |record: &Recorded| record.ago_ms <= since_ms;
+    let of_node = |node: History| node.decisions.into_iter().filter(is_recent).collect();
     let nodes: Vec<Vec<Recorded>> = nodes.into_iter().map(of_node).collect();
     if nodes.iter().all(Vec::is_empty) {
         return Ok(None);
     }
     let replay = entrant.replay(&nodes).map_err(|error| {
-        let what = format!("`{}` cannot be tried: {error}", entrant.name());
-        ended(Exit::CheckFailed, what, "quorate plugin check FILE")
+        let message = format!("cannot replay with `{}`: {error}", entrant.name());
+        fatal(Exit::CheckFailed, message, "quorate plugin check FILE")
     })?;
     Ok(Some(replay))
 }
 
-async fn decisions(found: &Context, within: Duration, most: u32) -> anyhow::Result<Vec<Node>> {
+async fn decisions(
+    context: &Context,
+    timeout: Duration,
+    limit: u32,
+) -> anyhow::Result<Vec<History>> {
     let (mut nodes, mut failed) = (Vec::new(), Vec::new());
-    for url in &found.urls {
+    for url in &context.urls {
         let options =
-            ClientOptions { urls: vec![url.clone()], token: found.token.clone(), timeout: within };
-        match Client::new(options)?.decisions(SLOT, most).await {
-            Ok(decisions) => nodes.push(Node { url: url.clone(), decisions }),
+            ClientOptions { urls: vec![url.clone()], token: context.token.clone(), timeout };
+        match Client::new(options)?.decisions(SLOT, limit).await {
+            Ok(decisions) => nodes.push(History { url: url.clone(), decisions }),
             Err(error) => failed.push((url, error)),
         }
     }
-    // Others have decided too; one that is away is no reason to say nothing.
+    // Fail only if no node responded; partial results are still useful.
     if let Some((_url, error)) = failed.pop_if(|_failed| nodes.is_empty()) {
         return Err(error.into());
     }
     for (url, error) in failed {
-        remark(&format!("note: without {url}: {error}"));
+        notice(&format!("note: skipping {url}: {error}"));
     }
     Ok(nodes)
 }
 
-/// A policy that ships with the node, else the component of this file or folder.
+/// Resolves a built-in policy's name, a component file or a plugin directory.
 fn entrant(candidate: &str) -> anyhow::Result<Entrant> {
     if let Some(found) = Entrant::built_in().find(|entrant| entrant.name() == candidate) {
         return Ok(found);
@@ -114,30 +116,30 @@ fn entrant(candidate: &str) -> anyhow::Result<Entrant> {
     if path.is_file() || is_component(&path) {
         return sim_policy::candidate(&path);
     }
-    let known: Vec<String> = Entrant::built_in().map(|one| one.name().to_owned()).collect();
+    let known: Vec<String> = Entrant::built_in().map(|policy| policy.name().to_owned()).collect();
     let next = format!(
-        "name a component file, NAME@VERSION of `quorate plugin ls`, or one of {}",
+        "pass a component file, a NAME@VERSION from `quorate plugin ls`, or one of {}",
         known.join(", ")
     );
-    Err(ended(Exit::NotFound, format!("no policy `{candidate}` ships with the node"), next))
+    Err(fatal(Exit::NotFound, format!("unknown built-in policy `{candidate}`"), next))
 }
 
-fn explained(nodes: &[Node]) -> Table {
-    let heads = [
+fn explain_table(nodes: &[History]) -> Table {
+    let headers = [
         "NODE",
         "AGO",
         "EPOCH",
         "WORK",
-        "WANTED",
+        "CAPABILITIES",
         "AGENT",
         "",
         "IN FLIGHT",
         "LATENCY",
         "SUCCESS",
-        "ENDED",
+        "OUTCOME",
     ];
-    let mut table = Table::with_heads(&heads);
-    for Node { url, decisions } in nodes {
+    let mut table = Table::new(&headers);
+    for History { url, decisions } in nodes {
         for record in decisions {
             for seen in &record.endpoints {
                 table.row(row(url, record, seen));
@@ -149,9 +151,9 @@ fn explained(nodes: &[Node]) -> Table {
 
 fn row(url: &str, record: &Recorded, seen: &Seen) -> [String; 11] {
     let is_chosen = seen.agent == record.chosen;
-    let ended = match record.ended {
-        Some(ended) if is_chosen => format!("{:?} after {}", ended.how, latency(ended.took_us)),
-        None if is_chosen => "not yet".to_owned(),
+    let outcome = match record.ended {
+        Some(end) if is_chosen => format!("{:?} after {}", end.how, latency(end.took_us)),
+        None if is_chosen => "in flight".to_owned(),
         Some(_) | None => String::new(),
     };
     [
@@ -165,19 +167,20 @@ fn row(url: &str, record: &Recorded, seen: &Seen) -> [String; 11] {
         format!("{}/{}", seen.in_flight, seen.capacity),
         latency(seen.reading.latency_us),
         format!("{:.1} %", f64::from(seen.reading.success_ppm) / 1e4),
-        ended,
+        outcome,
     ]
 }
 
-fn compared(replay: &Replay) -> Table {
-    let mut table = Table::with_heads(&["", "AS IT WAS", "WITH THE OTHER POLICY"]);
-    let mut row = |what: String, was: String, would: String| table.row([what, was, would]);
+fn replay_table(replay: &Replay) -> Table {
+    let mut table = Table::new(&["", "RECORDED", "CANDIDATE"]);
+    let mut row =
+        |label: String, recorded: String, expected: String| table.row([label, recorded, expected]);
     row("decisions".to_owned(), replay.decisions.to_string(), format!("{} differ", replay.changed));
     for (work, took) in &replay.took {
-        row(format!("a {work} takes"), latency(took.was_us), latency(took.expected_us));
+        row(format!("{work} latency"), latency(took.was_us), latency(took.expected_us));
     }
-    for (agent, [was, would]) in &replay.shares {
-        row(format!("to {agent}"), was.to_string(), would.to_string());
+    for (agent, [recorded, expected]) in &replay.shares {
+        row(format!("to {agent}"), recorded.to_string(), expected.to_string());
     }
     table
 }

@@ -1,80 +1,84 @@
-//! `quorate elect …`
+//! `quorate elect`: campaigns in an election, or observes an election or a lock.
 
 use quorate_types::Token;
 use quorate_types::kv::{Holder, LeaseId, Revision, SeatKind, Value};
 use serde::Serialize;
 
 use super::Session;
-use super::kv::shown;
-use super::lock::{end_after, run_while};
-use super::patience::patiently;
-use crate::exit::{Exit, ended};
-use crate::key_args::{ElectArgs, ElectVerb};
-use crate::output::remark;
+use super::kv::value_text;
+use super::lock::{release_and_exit, run_with_lease};
+use super::patience::with_hint;
+use crate::exit::{Exit, fatal};
+use crate::key_args::{ElectArgs, ElectCommand};
+use crate::output::notice;
 
 #[derive(Serialize)]
-struct Led {
+struct Elected {
     election: String,
     token: Token,
     lease: LeaseId,
 }
 
 #[derive(Serialize)]
-struct Seen {
+struct Observed {
     revision: Revision,
     holder: Option<Holder>,
 }
 
 impl Session<'_> {
     pub(super) async fn elect(&self, args: &ElectArgs) -> anyhow::Result<()> {
-        let name = match (&args.verb, &args.name) {
-            (Some(ElectVerb::Observe { name }), _) => {
+        let name = match (&args.subcommand, &args.name) {
+            (Some(ElectCommand::Observe { name }), _) => {
                 return self.observe(SeatKind::Election, name).await;
             }
-            (Some(ElectVerb::Ls), _) => return self.list_seats(SeatKind::Election).await,
+            (Some(ElectCommand::Ls), _) => return self.list_holders(SeatKind::Election).await,
             (None, Some(name)) => name,
-            (None, None) => unreachable!("a name or a verb is asked for"),
+            (None, None) => unreachable!("clap requires a name or a subcommand"),
         };
         let link = self.client.connect_stream().await?;
         let value = Value::from(args.value.as_str());
-        let campaign = link.campaign(&self.global.namespace, name, args.term.hold(), value);
-        let waits = format!("note: waits to lead {name}; who does: `quorate elect ls`");
-        let led = patiently(campaign, async { remark(&waits) }).await?;
+        let campaign = link.campaign(&self.global.namespace, name, args.lease.hold(), value);
+        let hint = format!("note: waiting to lead {name}; see `quorate elect ls`");
+        let lead = with_hint(campaign, async { notice(&hint) }).await?;
         if !args.command.is_empty() {
-            let ran = run_while(&args.command, led.token(), led.lease()).await;
-            return end_after(ran, led.resign()).await;
+            let result = run_with_lease(&args.command, lead.token(), lead.lease()).await;
+            return release_and_exit(result, lead.resign()).await;
         }
         let mut signals = crate::signals::Signals::listen()?;
-        let told = Led { election: name.clone(), token: led.token(), lease: led.lease().id() };
-        self.output.next(&told, |told| {
-            format!("leads {} under token {}, until interrupted", told.election, told.token)
+        let elected =
+            Elected { election: name.clone(), token: lead.token(), lease: lead.lease().id() };
+        self.output.emit(&elected, |elected| {
+            format!(
+                "elected leader of {} with fencing token {}; interrupt to resign",
+                elected.election, elected.token
+            )
         })?;
         let lost = tokio::select! {
-            _word = signals.next() => false,
-            () = led.lease().lost() => true,
+            _signal = signals.next() => false,
+            () = lead.lease().lost() => true,
         };
-        let resigned = led.resign().await;
+        let resigned = lead.resign().await;
         if lost {
-            let next = format!("see who leads: `quorate elect observe {name}`");
-            return Err(ended(Exit::Conflict, "the leadership was lost", next));
+            let next = format!("find the new leader with `quorate elect observe {name}`");
+            return Err(fatal(Exit::Conflict, "leadership lost", next));
         }
         Ok(resigned?)
     }
 
     pub(super) async fn observe(&self, kind: SeatKind, name: &str) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
-        let mut seen = link.observe(&self.global.namespace, kind, name).await?;
-        let does = if kind == SeatKind::Election { "leads" } else { "holds it" };
-        while let Some(next) = seen.next().await {
+        let mut changes = link.observe(&self.global.namespace, kind, name).await?;
+        let role = if kind == SeatKind::Election { "leader" } else { "holder" };
+        while let Some(next) = changes.next().await {
             let (revision, holder) = next?;
-            self.output.next(&Seen { revision, holder }, |seen| match &seen.holder {
-                None => format!("{} nobody {does}", seen.revision),
+            self.output.emit(&Observed { revision, holder }, |change| match &change.holder {
+                None => format!("{} no {role}", change.revision),
                 Some(holder) => format!(
-                    "{} {} {does} under token {}: {}",
-                    seen.revision,
+                    "{} {} is the {role} with fencing token {}: {}",
+                    change.revision,
                     holder.lease,
                     holder.token,
-                    shown(&holder.value)
+                    value_text(&holder.value)
                 ),
             })?;
         }

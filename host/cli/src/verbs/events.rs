@@ -1,4 +1,4 @@
-//! `quorate events`
+//! `quorate events`: streams cluster events, one per line.
 
 use quorate_client::Seen;
 use quorate_types::EventKind;
@@ -8,7 +8,7 @@ use super::Session;
 use crate::args::EventsArgs;
 
 #[derive(Serialize)]
-struct Shown {
+struct EventLine {
     revision: String,
     #[serde(flatten)]
     kind: EventKind,
@@ -19,18 +19,18 @@ impl Session<'_> {
         let mut events = self.client.events(args.after.clone()).await?;
         while let Some(seen) = events.next().await {
             let Seen { revision, kind } = seen?;
-            self.output.next(&Shown { revision, kind }, line)?;
+            self.output.emit(&EventLine { revision, kind }, line)?;
         }
         Ok(())
     }
 }
 
-fn line(shown: &Shown) -> String {
-    let words = match &shown.kind {
+fn line(event: &EventLine) -> String {
+    let text = match &event.kind {
         EventKind::Task { task, state, agent, reason, .. } => {
             let by = agent.map_or(String::new(), |agent| format!(" by {agent}"));
-            let why = reason.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
-            format!("task {task} {state}{by}{why}")
+            let suffix = reason.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
+            format!("task {task} {state}{by}{suffix}")
         }
         EventKind::AgentUp { agent, incarnation, node, name } => {
             format!("agent {agent} `{name}` up on {node} as {incarnation}")
@@ -42,5 +42,5 @@ fn line(shown: &Shown) -> String {
             format!("policy `{name}` {step} in {slot} as {epoch} by {group}")
         }
     };
-    format!("{} {words}", shown.revision)
+    format!("{} {text}", event.revision)
 }

@@ -1,4 +1,4 @@
-//! `quorate kv …`
+//! `quorate kv`: reads, writes, lists and watches keys, and runs transactions and batches.
 
 use std::path::Path;
 
@@ -13,37 +13,37 @@ use quorate_types::limits::KV_VALUE_BYTES_MAX;
 use quorate_types::problem::Problem;
 
 use super::{Session, consistency, content, or_dash, read};
-use crate::key_args::KvVerb;
-use crate::output::{Table, raw, remark};
+use crate::key_args::KvCommand;
+use crate::output::{Table, notice, raw};
 
 impl Session<'_> {
-    pub(super) async fn kv(&self, verb: &KvVerb) -> anyhow::Result<()> {
-        match verb {
-            KvVerb::Get { key, stale } => self.kv_get(key, *stale).await,
-            KvVerb::Put { key, value, file, lease, only_if } => {
+    pub(super) async fn kv(&self, cmd: &KvCommand) -> anyhow::Result<()> {
+        match cmd {
+            KvCommand::Get { key, stale } => self.kv_get(key, *stale).await,
+            KvCommand::Put { key, value, file, lease, precondition } => {
                 let value = content(value.as_deref(), file.as_deref())?;
                 check_value(value.len())?;
                 let (key, value, lease) = (key.clone(), Value(value), *lease);
-                self.kv_op(Op::Put { key, value, lease, expect: only_if.expect() }).await
+                self.kv_op(Op::Put { key, value, lease, expect: precondition.expect() }).await
             }
-            KvVerb::Del { key, prefix: true, .. } => {
+            KvCommand::Del { key, prefix: true, .. } => {
                 self.kv_op(Op::DeleteRange { prefix: key.clone() }).await
             }
-            KvVerb::Del { key, prefix: false, only_if } => {
-                self.kv_op(Op::Delete { key: key.clone(), expect: only_if.expect() }).await
+            KvCommand::Del { key, prefix: false, precondition } => {
+                self.kv_op(Op::Delete { key: key.clone(), expect: precondition.expect() }).await
             }
-            KvVerb::Ls { prefix, limit, cursor, stale } => {
+            KvCommand::Ls { prefix, limit, cursor, stale } => {
                 self.kv_ls(prefix, *limit, cursor.clone(), *stale).await
             }
-            KvVerb::Watch { key, prefix, after } => {
+            KvCommand::Watch { key, prefix, after } => {
                 let subject =
                     if *prefix { Subject::Prefix(key.clone()) } else { Subject::Key(key.clone()) };
                 let namespace = self.global.namespace.clone();
                 self.kv_watch(KvWatch { namespace, subject, after: *after }).await
             }
-            KvVerb::Txn { file } => self.kv_txn(file).await,
-            KvVerb::Batch { file } => self.kv_batch(file).await,
-            KvVerb::Lease(verb) => self.lease(verb).await,
+            KvCommand::Txn { file } => self.kv_txn(file).await,
+            KvCommand::Batch { file } => self.kv_batch(file).await,
+            KvCommand::Lease(cmd) => self.lease(cmd).await,
         }
     }
 
@@ -54,18 +54,18 @@ impl Session<'_> {
         let missing = || Problem::from(Refusal::NotFound(format!("key `{key}`")));
         let record = found.ok_or_else(|| ClientError::from(missing()))?;
         if self.output.is_json() {
-            return self.output.one(&record, |_| Table::of_fields());
+            return self.output.result(&record, |_| Table::fields());
         }
         raw(&record.value.0)?;
-        remark(&format!("\nversion {} of revision {}", record.version, record.modified));
+        notice(&format!("\nversion {}, revision {}", record.version, record.modified));
         Ok(())
     }
 
     async fn kv_op(&self, op: Op) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
         let done = link.op(&self.global.namespace, op).await?;
-        self.output.one(&done, |done| {
-            let mut table = Table::of_fields();
+        self.output.result(&done, |done| {
+            let mut table = Table::fields();
             op_fields(&mut table, done);
             table
         })
@@ -81,8 +81,8 @@ impl Session<'_> {
         let link = self.client.connect_stream().await?;
         let namespace = &self.global.namespace;
         let page = link.range(namespace, prefix, cursor, limit, consistency(stale)).await?;
-        self.output.many(&page, &page.keys, |keys| {
-            let mut table = Table::with_heads(&["KEY", "VERSION", "MODIFIED", "LEASE", "VALUE"]);
+        self.output.list(&page, &page.keys, |keys| {
+            let mut table = Table::new(&["KEY", "VERSION", "MODIFIED", "LEASE", "VALUE"]);
             keys.iter().for_each(|record| table.row(cells(record)));
             if let Some(cursor) = &page.cursor {
                 table.note(format!("more: --cursor {cursor}"));
@@ -95,7 +95,7 @@ impl Session<'_> {
         let link = self.client.connect_stream().await?;
         let mut changes = link.watch(watch).await?;
         while let Some(change) = changes.next().await {
-            self.output.next(&change?, line)?;
+            self.output.emit(&change?, line)?;
         }
         Ok(())
     }
@@ -103,16 +103,16 @@ impl Session<'_> {
     async fn kv_txn(&self, file: &Path) -> anyhow::Result<()> {
         let bytes = read(file)?;
         let txn: Txn = serde_json::from_slice(&bytes)
-            .with_context(|| format!("{} is no transaction", file.display()))?;
+            .with_context(|| format!("{} is not a valid transaction", file.display()))?;
         let link = self.client.connect_stream().await?;
         let Done::Txn { held, results } = link.act(&self.global.namespace, Act::Txn(txn)).await?
         else {
-            anyhow::bail!("the node answered a question that was not asked");
+            anyhow::bail!("unexpected response type from the node");
         };
-        self.output.one(&TxnDone { held, results }, |done| {
-            let mut table = Table::of_fields();
-            table.field("held", done.held);
-            done.results.iter().for_each(|one| op_fields(&mut table, one));
+        self.output.result(&TxnDone { held, results }, |done| {
+            let mut table = Table::fields();
+            table.field("succeeded", done.held);
+            done.results.iter().for_each(|result| op_fields(&mut table, result));
             table
         })
     }
@@ -122,41 +122,41 @@ impl Session<'_> {
     async fn kv_batch(&self, file: &Path) -> anyhow::Result<()> {
         let bytes = read(file)?;
         let KvBatch { ops } = serde_json::from_slice(&bytes)
-            .with_context(|| format!("{} is no batch", file.display()))?;
+            .with_context(|| format!("{} is not a valid batch", file.display()))?;
         let link = self.client.connect_stream().await?;
-        let acts = ops.into_iter().map(Act::Op).collect();
-        let answer = link.kv(&self.global.namespace, acts).await?;
-        let results = answer.into_iter().map(outcome).collect::<anyhow::Result<_>>()?;
+        let operations = ops.into_iter().map(Act::Op).collect();
+        let response = link.kv(&self.global.namespace, operations).await?;
+        let results = response.into_iter().map(outcome).collect::<anyhow::Result<_>>()?;
         let done = KvOutcomes { results };
-        self.output.many(&done, &done.results, |results| {
-            let mut table = Table::of_fields();
-            for one in results {
-                match one {
+        self.output.list(&done, &done.results, |results| {
+            let mut table = Table::fields();
+            for result in results {
+                match result {
                     KvOutcome::Done(done) => op_fields(&mut table, done),
-                    KvOutcome::Problem(problem) => table.field("refused", &problem.detail),
+                    KvOutcome::Problem(problem) => table.field("error", &problem.detail),
                 }
             }
             table
         })?;
-        let all = done.results.len();
-        let refused = done.results.into_iter().filter_map(|one| match one {
+        let total = done.results.len();
+        let failed = done.results.into_iter().filter_map(|result| match result {
             KvOutcome::Problem(problem) => Some(problem),
             KvOutcome::Done(_) => None,
         });
-        let refused: Vec<Problem> = refused.collect();
-        let count = refused.len();
-        let Some(first) = refused.into_iter().next() else { return Ok(()) };
-        let what = format!("{count} of {all} were refused");
-        Err(anyhow::Error::from(ClientError::from(first)).context(what))
+        let failed: Vec<Problem> = failed.collect();
+        let count = failed.len();
+        let Some(first) = failed.into_iter().next() else { return Ok(()) };
+        let message = format!("{count} of {total} operations failed");
+        Err(anyhow::Error::from(ClientError::from(first)).context(message))
     }
 }
 
-fn outcome(one: Result<Done, Refusal>) -> anyhow::Result<KvOutcome> {
-    match one {
+fn outcome(result: Result<Done, Refusal>) -> anyhow::Result<KvOutcome> {
+    match result {
         Ok(Done::Op(done)) => Ok(KvOutcome::Done(done)),
-        Err(refusal) => Ok(KvOutcome::Problem(refusal.into())),
+        Err(error) => Ok(KvOutcome::Problem(error.into())),
         Ok(Done::Txn { .. } | Done::Granted(_) | Done::Revoked | Done::Seat(_)) => {
-            anyhow::bail!("the node answered a question that was not asked")
+            anyhow::bail!("unexpected response type from the node")
         }
     }
 }
@@ -165,16 +165,16 @@ fn check_value(bytes: usize) -> anyhow::Result<()> {
     if bytes <= KV_VALUE_BYTES_MAX {
         return Ok(());
     }
-    let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-    let (got, limit) = (wide(bytes), wide(KV_VALUE_BYTES_MAX));
-    let refusal = Refusal::TooLarge { what: "the value".to_owned(), got, limit };
-    Err(ClientError::from(Problem::from(refusal)).into())
+    let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+    let (got, limit) = (to_u64(bytes), to_u64(KV_VALUE_BYTES_MAX));
+    let error = Refusal::TooLarge { what: "the value".to_owned(), got, limit };
+    Err(ClientError::from(Problem::from(error)).into())
 }
 
 fn op_fields(table: &mut Table, done: &OpDone) {
     match done {
-        OpDone::Got(None) => table.field("found", "nothing"),
-        OpDone::Got(Some(record)) => table.field(&record.key, shown(&record.value)),
+        OpDone::Got(None) => table.field("found", "no"),
+        OpDone::Got(Some(record)) => table.field(&record.key, value_text(&record.value)),
         OpDone::Put { revision, version } => {
             table.field("revision", revision);
             table.field("version", version);
@@ -189,13 +189,13 @@ fn cells(record: &KvRecord) -> [String; 5] {
         record.version.to_string(),
         record.modified.to_string(),
         or_dash(record.lease.as_ref()),
-        shown(&record.value),
+        value_text(&record.value),
     ]
 }
 
-/// A value on one line.
-pub(super) fn shown(value: &Value) -> String {
-    /// Longer text is told by its length.
+/// Formats a value for one line.
+pub(super) fn value_text(value: &Value) -> String {
+    /// Longer values are shown as their size.
     const LINE_MAX: usize = 120;
     match std::str::from_utf8(&value.0) {
         Ok(text) if text.len() <= LINE_MAX && !text.contains(char::is_control) => text.to_owned(),
@@ -204,13 +204,13 @@ pub(super) fn shown(value: &Value) -> String {
 }
 
 fn line(change: &Change) -> String {
-    let words = match &change.what {
+    let text = match &change.what {
         What::Put(record) => {
-            format!("put {} (version {}) {}", record.key, record.version, shown(&record.value))
+            format!("put {} (version {}) {}", record.key, record.version, value_text(&record.value))
         }
         What::Deleted { key, expired: true } => format!("expired {key}"),
         What::Deleted { key, expired: false } => format!("deleted {key}"),
         What::Seat { kind, name, .. } => format!("{kind} {name}"),
     };
-    format!("{} {words}", change.revision)
+    format!("{} {text}", change.revision)
 }

@@ -1,4 +1,4 @@
-//! `quorate kv lease …`
+//! `quorate kv lease`: grants, renews, revokes and lists key leases.
 
 use std::time::Duration;
 
@@ -8,63 +8,63 @@ use quorate_types::problem::ProblemKind;
 use tokio::time::Instant;
 
 use super::Session;
-use crate::key_args::LeaseVerb;
-use crate::output::{Table, remark};
+use crate::key_args::LeaseCommand;
+use crate::output::{Table, notice};
 use crate::signals::Signals;
 
-/// Leases on a page.
+/// Leases per page.
 const PAGE: u32 = 1000;
-/// Signs of life within one term.
-const SIGNS: u32 = 3;
+/// Keepalives per TTL.
+const KEEPALIVES_PER_TTL: u32 = 3;
 
 impl Session<'_> {
-    pub(super) async fn lease(&self, verb: &LeaseVerb) -> anyhow::Result<()> {
+    pub(super) async fn lease(&self, cmd: &LeaseCommand) -> anyhow::Result<()> {
         let namespace = &self.global.namespace;
-        match verb {
-            LeaseVerb::Grant { segment, ttl } => {
+        match cmd {
+            LeaseCommand::Grant { partition_key, ttl } => {
                 let link = self.client.connect_stream().await?;
-                let info = link.grant(namespace, segment, Duration::from_secs(*ttl)).await?;
-                // The id alone, so that a shell can pass it on.
-                self.output.one(&info, |info| {
-                    let mut table = Table::of_fields();
+                let info = link.grant(namespace, partition_key, Duration::from_secs(*ttl)).await?;
+                // Print only the id, for use in shell substitutions.
+                self.output.item(&info, |info| {
+                    let mut table = Table::fields();
                     table.row([info.lease.to_string()]);
                     table
                 })
             }
-            LeaseVerb::Keep { lease, once } => self.lease_keep(*lease, *once).await,
-            LeaseVerb::Revoke { lease } => {
+            LeaseCommand::KeepAlive { lease, once } => self.keep_alive(*lease, *once).await,
+            LeaseCommand::Revoke { lease } => {
                 let link = self.client.connect_stream().await?;
                 link.revoke(namespace, *lease).await?;
                 let done = serde_json::json!({ "lease": lease, "revoked": true });
-                self.output.one(&done, |_| {
-                    let mut table = Table::of_fields();
-                    table.note(format!("{lease} has ended"));
+                self.output.item(&done, |_| {
+                    let mut table = Table::fields();
+                    table.note(format!("{lease} revoked"));
                     table
                 })
             }
-            LeaseVerb::Ls => self.lease_ls().await,
+            LeaseCommand::Ls => self.lease_ls().await,
         }
     }
 
-    /// Where one sign is lost, the lease lives for the rest of its term, and there is another.
-    async fn lease_keep(&self, lease: LeaseId, once: bool) -> anyhow::Result<()> {
+    /// Renews the lease, retrying a failed keepalive until the TTL would have expired.
+    async fn keep_alive(&self, lease: LeaseId, once: bool) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
         let mut signals = Signals::listen()?;
-        let mut until = Instant::now();
+        let mut expiry = Instant::now();
         loop {
-            let asked = Instant::now();
+            let sent = Instant::now();
             let pause = match link.keep(lease).await {
-                Ok(term) => {
-                    until = asked + term;
-                    let term_ms = u64::try_from(term.as_millis()).unwrap_or(u64::MAX);
+                Ok(ttl) => {
+                    expiry = sent + ttl;
+                    let term_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
                     self.output
-                        .next(&Renewed { term_ms }, |_| format!("{lease} lives {term:?}"))?;
-                    term / SIGNS
+                        .emit(&Renewed { term_ms }, |_| format!("{lease} renewed, TTL {ttl:?}"))?;
+                    ttl / KEEPALIVES_PER_TTL
                 }
                 Err(error)
-                    if error.kind() != Some(ProblemKind::NotFound) && Instant::now() < until =>
+                    if error.kind() != Some(ProblemKind::NotFound) && Instant::now() < expiry =>
                 {
-                    remark(&format!("{error}; trying again"));
+                    notice(&format!("{error}; retrying"));
                     Duration::ZERO
                 }
                 Err(error) => return Err(error.into()),
@@ -73,7 +73,7 @@ impl Session<'_> {
                 return Ok(());
             }
             tokio::select! {
-                _word = signals.next() => return Ok(()),
+                _signal = signals.next() => return Ok(()),
                 () = tokio::time::sleep(pause) => {}
             }
         }
@@ -92,8 +92,8 @@ impl Session<'_> {
             }
         }
         let all = KvLeases { leases, cursor: None };
-        self.output.many(&all, &all.leases, |leases| {
-            let mut table = Table::with_heads(&["LEASE", "SEGMENT", "TTL", "HOLDS"]);
+        self.output.list(&all, &all.leases, |leases| {
+            let mut table = Table::new(&["LEASE", "PARTITION KEY", "TTL", "ATTACHED"]);
             for info in leases {
                 table.row([
                     info.lease.to_string(),

@@ -1,5 +1,5 @@
-//! `quorate lock …`: a lock while a command runs. The lock ends with the stream that
-//! it is bound to, so with this process, however that ends.
+//! `quorate lock`: holds a lock while a command runs. By default the lock is bound to this
+//! process's stream, so it is released however the process exits.
 
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -12,60 +12,60 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Session;
-use super::kv::shown;
-use super::patience::patiently;
-use crate::exit::{Exit, ended};
-use crate::key_args::{LockArgs, LockVerb};
-use crate::output::{Table, remark};
-use crate::signals::{Signals, Word};
+use super::kv::value_text;
+use super::patience::with_hint;
+use crate::exit::{Exit, fatal};
+use crate::key_args::{LockArgs, LockCommand};
+use crate::output::{Table, notice};
+use crate::signals::{Signals, StopSignal};
 
-/// Seats on a page.
+/// Locks or elections per page.
 const PAGE: u32 = 1000;
-/// For what was lost.
-const RELEASE_WITHIN: Duration = Duration::from_secs(1);
-/// Greater with every holder.
+/// Time limit for releasing a lock that was already lost.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Passes the fencing token, which increases with each holder, to the command.
 const TOKEN_VARIABLE: &str = "QUORATE_FENCING_TOKEN";
 
 impl Session<'_> {
     pub(super) async fn lock(&self, args: &LockArgs) -> anyhow::Result<()> {
-        let name = match (&args.verb, &args.name) {
-            (Some(LockVerb::Ls), _) => return self.list_seats(SeatKind::Lock).await,
-            (Some(LockVerb::Observe { name }), _) => {
+        let name = match (&args.subcommand, &args.name) {
+            (Some(LockCommand::Ls), _) => return self.list_holders(SeatKind::Lock).await,
+            (Some(LockCommand::Observe { name }), _) => {
                 return self.observe(SeatKind::Lock, name).await;
             }
             (None, Some(name)) => name,
-            (None, None) => unreachable!("a name or a verb is asked for"),
+            (None, None) => unreachable!("clap requires a name or a subcommand"),
         };
         let link = self.client.connect_stream().await?;
-        let locking = link.lock(&self.global.namespace, name, args.term.hold());
-        let waits = format!("note: waits for {name}; who holds it: `quorate lock ls`");
-        let held = patiently(locking, async { remark(&waits) }).await?;
-        let ran = run_while(&args.command, held.token(), held.lease()).await;
-        end_after(ran, held.release()).await
+        let locking = link.lock(&self.global.namespace, name, args.lease.hold());
+        let hint = format!("note: waiting for lock {name}; `quorate lock ls` shows the holder");
+        let held = with_hint(locking, async { notice(&hint) }).await?;
+        let result = run_with_lease(&args.command, held.token(), held.lease()).await;
+        release_and_exit(result, held.release()).await
     }
 
-    pub(super) async fn list_seats(&self, kind: SeatKind) -> anyhow::Result<()> {
+    pub(super) async fn list_holders(&self, kind: SeatKind) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
-        let mut seats: Vec<SeatInfo> = Vec::new();
+        let mut entries: Vec<SeatInfo> = Vec::new();
         let mut cursor = None;
         loop {
             let page = link.seats(&self.global.namespace, kind, cursor, PAGE).await?;
-            seats.extend(page.seats);
+            entries.extend(page.seats);
             cursor = page.cursor;
             if cursor.is_none() {
                 break;
             }
         }
-        self.output.many(&seats, &seats, |seats| {
-            let mut table = Table::with_heads(&["NAME", "HOLDER", "TOKEN", "WAITING", "VALUE"]);
-            for seat in seats {
-                let Some(holder) = &seat.holder else { continue };
+        self.output.list(&entries, &entries, |entries| {
+            let mut table = Table::new(&["NAME", "HOLDER", "TOKEN", "WAITING", "VALUE"]);
+            for entry in entries {
+                let Some(holder) = &entry.holder else { continue };
                 table.row([
-                    seat.name.to_string(),
+                    entry.name.to_string(),
                     holder.lease.to_string(),
                     holder.token.to_string(),
-                    seat.waiting.len().to_string(),
-                    shown(&holder.value),
+                    entry.waiting.len().to_string(),
+                    value_text(&holder.value),
                 ]);
             }
             table
@@ -73,83 +73,83 @@ impl Session<'_> {
     }
 }
 
-/// Runs a command under a fencing token until it ends. When the lease is lost first, the command
-/// is killed: somebody else may hold what it relies on. Where there is no terminal that goes for all
-/// that it has started as well, and the words to end are passed on to them; a terminal tells them
-/// itself.
-pub(super) async fn run_while(
+/// Runs a command with a fencing token. If the lease is lost first, the command is killed, because
+/// another process may now hold the lock.
+///
+/// Without a terminal, the command gets its own process group, and the kill and forwarded signals
+/// reach all of its descendants. A terminal delivers signals to them itself.
+pub(super) async fn run_with_lease(
     command: &[String],
     token: Token,
     lease: &LinkLease,
 ) -> anyhow::Result<ExitStatus> {
-    let (program, arguments) = command.split_first().context("no command is given")?;
+    let (program, arguments) = command.split_first().context("no command given")?;
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).env(TOKEN_VARIABLE, token.to_string()).kill_on_drop(true);
-    let apart = std::fs::File::open("/dev/tty").is_err();
-    if apart {
+    let own_group = std::fs::File::open("/dev/tty").is_err();
+    if own_group {
         command.process_group(0);
     }
     let mut child = command.spawn().with_context(|| format!("cannot run `{program}`"))?;
-    let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)).filter(|_| apart);
-    // An error means that nobody is left.
-    let pass_on = |signal| group.map(|group| kill_process_group(group, signal).ok());
+    let group =
+        child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)).filter(|_| own_group);
+    // An error means that the group has already exited.
+    let forward = |signal| group.map(|group| kill_process_group(group, signal).ok());
     let mut signals = Signals::listen()?;
-    // At a terminal it ends both, as it ends anything there.
-    let mut hangup = apart.then(|| signal(SignalKind::hangup())).transpose()?;
+    // A terminal sends SIGHUP to both processes itself.
+    let mut hangup = own_group.then(|| signal(SignalKind::hangup())).transpose()?;
     loop {
         tokio::select! {
-            status = child.wait() => return status.context("the command is lost"),
+            status = child.wait() => return status.context("cannot wait for the command"),
             () = lease.lost() => {
-                pass_on(Signal::KILL);
-                child.kill().await.context("the command cannot be killed")?;
-                let what = "the lock was lost, and the command was killed";
-                return Err(ended(Exit::Conflict, what, "see who holds it: `quorate lock ls`"));
+                forward(Signal::KILL);
+                child.kill().await.context("cannot kill the command")?;
+                let message = "lock lost; the command was killed";
+                return Err(fatal(Exit::Conflict, message, "find the new holder with `quorate lock ls`"));
             }
-            // Or it would run on alone.
-            _word = next(&mut hangup) => drop(pass_on(Signal::HUP)),
-            // The command gets the word too; it decides.
-            word = signals.next() => {
-                pass_on(match word {
-                    Word::Interrupt => Signal::INT,
-                    Word::Terminate => Signal::TERM,
+            // Without SIGHUP, the command would keep running unattended.
+            _signal = recv(&mut hangup) => drop(forward(Signal::HUP)),
+            // Forward the signal and let the command decide when to exit.
+            received = signals.next() => {
+                forward(match received {
+                    StopSignal::Interrupt => Signal::INT,
+                    StopSignal::Terminate => Signal::TERM,
                 });
-                remark(&format!("{}: waiting for the command to end", word.told()));
+                notice(&format!("{}: waiting for the command to exit", received.describe()));
             }
         }
     }
 }
 
-async fn next(words: &mut Option<tokio::signal::unix::Signal>) {
-    match words {
-        Some(words) => drop(words.recv().await),
+async fn recv(stream: &mut Option<tokio::signal::unix::Signal>) {
+    match stream {
+        Some(stream) => drop(stream.recv().await),
         None => std::future::pending().await,
     }
 }
 
-/// Gives up what a command ran under, and ends as it did.
-pub(super) async fn end_after(
-    ran: anyhow::Result<ExitStatus>,
+/// Releases the lock, then exits with the command's status.
+pub(super) async fn release_and_exit(
+    result: anyhow::Result<ExitStatus>,
     release: impl Future<Output = Result<(), ClientError>>,
 ) -> anyhow::Result<()> {
-    match ran {
+    match result {
         Ok(status) => {
             release.await?;
-            pass_on(status)
+            exit_with(status)
         }
-        // What was lost is given up too, as a node that is cut off does not end it; nobody waits long
-        // for that.
+        // Release a lost lock too, because a partitioned node cannot expire it. Wait only briefly.
         Err(error) => {
-            tokio::time::timeout(RELEASE_WITHIN, release).await.ok();
+            tokio::time::timeout(RELEASE_TIMEOUT, release).await.ok();
             Err(error)
         }
     }
 }
 
-/// Ends as the command did.
-fn pass_on(status: ExitStatus) -> anyhow::Result<()> {
+fn exit_with(status: ExitStatus) -> anyhow::Result<()> {
     match status.code() {
         Some(0) => Ok(()),
         Some(code) => std::process::exit(code),
-        None => Err(ended(Exit::Failed, "the command was killed", "")),
+        None => Err(fatal(Exit::Failed, "the command was killed by a signal", "")),
     }
 }

@@ -1,4 +1,4 @@
-//! The verbs that ask a running cluster.
+//! Command implementations. Commands that talk to a running cluster are methods of [`Session`].
 
 mod agent;
 mod amend;
@@ -29,38 +29,37 @@ use bytes::Bytes;
 use quorate_client::{Client, ClientOptions};
 use quorate_types::door::Consistency;
 
-use crate::args::{AuditVerb, Cli, Command, Global};
+use crate::args::{AuditCommand, Cli, Command, Global};
 use crate::context::{self, Context};
 use crate::output::Output;
 
 pub(crate) use membership::key;
 
-/// A cluster, and how to show what it answers.
+/// A cluster client with the global flags and the output format.
 struct Session<'a> {
     client: Client,
     output: Output,
     global: &'a Global,
 }
 
-/// Runs one verb to its end.
+/// Runs a command that needs a cluster.
 pub(crate) fn run(cli: &Cli, output: Output) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("cannot start a runtime")?;
+        .context("cannot start the async runtime")?;
     let session = Session { client: client(&cli.global)?, output, global: &cli.global };
     runtime.block_on(session.run(&cli.command))
 }
 
-/// A client of the cluster that flags, variables or the context file name.
+/// Creates a client from the flags, the environment and the context file.
 pub(crate) fn client(global: &Global) -> anyhow::Result<Client> {
-    let found = found(global)?;
+    let context = resolve_context(global)?;
     let timeout = timeout(global);
-    Ok(Client::new(ClientOptions { urls: found.urls, token: found.token, timeout })?)
+    Ok(Client::new(ClientOptions { urls: context.urls, token: context.token, timeout })?)
 }
 
-/// The cluster itself.
-fn found(global: &Global) -> anyhow::Result<Context> {
+fn resolve_context(global: &Global) -> anyhow::Result<Context> {
     let file = Context::read(&context::path()?)?;
     Context::resolve(&global.url, global.token.as_deref(), file)
 }
@@ -72,26 +71,26 @@ const fn timeout(global: &Global) -> Duration {
 impl Session<'_> {
     async fn run(&self, command: &Command) -> anyhow::Result<()> {
         match command {
-            Command::Task(verb) => self.task(verb).await,
+            Command::Task(cmd) => self.task(cmd).await,
             Command::Call(args) => self.call(args).await,
-            Command::Kv(verb) => self.kv(verb).await,
+            Command::Kv(cmd) => self.kv(cmd).await,
             Command::Lock(args) => self.lock(args).await,
             Command::Elect(args) => self.elect(args).await,
-            Command::Agent(verb) => self.agent(verb).await,
-            Command::Policy(verb) => self.policy(verb).await,
-            Command::Cluster(verb) => self.cluster(verb).await,
-            Command::Member(verb) => self.member(verb).await,
+            Command::Agent(cmd) => self.agent(cmd).await,
+            Command::Policy(cmd) => self.policy(cmd).await,
+            Command::Cluster(cmd) => self.cluster(cmd).await,
+            Command::Member(cmd) => self.member(cmd).await,
             Command::Events(args) => self.events(args).await,
             Command::Decide(args) => self.decide(args).await,
-            Command::Bft(verb) => self.bft(verb).await,
-            Command::Audit(AuditVerb::Ls { limit }) => self.audit(*limit).await,
+            Command::Bft(cmd) => self.bft(cmd).await,
+            Command::Audit(AuditCommand::Ls { limit }) => self.audit(*limit).await,
             Command::Node(_)
             | Command::Dev(_)
             | Command::Demo(_)
             | Command::Sim(_)
             | Command::Plugin(_)
             | Command::Storage(_) => {
-                unreachable!("the program runs these itself")
+                unreachable!("these commands are dispatched without a session")
             }
         }
     }
@@ -101,7 +100,7 @@ const fn consistency(stale: bool) -> Consistency {
     if stale { Consistency::Stale } else { Consistency::Linearizable }
 }
 
-/// What `--input` and `--file` say; nothing where neither is given.
+/// The bytes given by `--input` or `--file`, or none if both are absent.
 fn content(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Bytes> {
     match (text, file) {
         (Some(text), _) => Ok(Bytes::copy_from_slice(text.as_bytes())),
@@ -110,7 +109,7 @@ fn content(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Bytes> {
     }
 }
 
-/// A file, or standard input for `-`.
+/// Reads a file, or standard input for `-`.
 fn read(path: &Path) -> anyhow::Result<Bytes> {
     if path == Path::new("-") {
         let mut bytes = Vec::new();
@@ -120,7 +119,6 @@ fn read(path: &Path) -> anyhow::Result<Bytes> {
     crate::exit::read(path, "").map(Bytes::from)
 }
 
-/// A value where there is one, else a dash.
 fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }

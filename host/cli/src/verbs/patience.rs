@@ -1,4 +1,5 @@
-//! Whoever waits is told for what, and what to type where nobody can do what was asked for.
+//! Hints for slow commands: what the command is waiting for, and which capabilities exist when no
+//! agent has the requested one.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -11,79 +12,84 @@ use quorate_types::view::{AgentView, TaskView};
 use quorate_types::{TaskSpec, TaskState};
 
 use super::Session;
-use crate::exit::{Exit, ended};
-use crate::output::remark;
+use crate::exit::{Exit, fatal};
+use crate::output::notice;
 
-/// Who waits for longer is told for what.
-const QUIET_MAX: Duration = Duration::from_secs(2);
+/// A wait longer than this prints a hint.
+const HINT_DELAY: Duration = Duration::from_secs(2);
 
-/// Waits for it, and says something once where that takes long.
-pub(super) async fn patiently<T>(
-    awaited: impl Future<Output = T>,
-    say: impl Future<Output = ()>,
+/// Awaits `future`, and runs `hint` once if it takes longer than [`HINT_DELAY`].
+pub(super) async fn with_hint<T>(
+    future: impl Future<Output = T>,
+    hint: impl Future<Output = ()>,
 ) -> T {
-    let mut awaited = pin!(awaited);
-    if let Ok(come) = tokio::time::timeout(QUIET_MAX, &mut awaited).await {
-        return come;
+    let mut future = pin!(future);
+    if let Ok(output) = tokio::time::timeout(HINT_DELAY, &mut future).await {
+        return output;
     }
     tokio::select! {
-        come = &mut awaited => return come,
-        () = say => {}
+        output = &mut future => return output,
+        () = hint => {}
     }
-    awaited.await
+    future.await
 }
 
 impl Session<'_> {
-    /// Says what a task waits for that nobody has in hand.
-    pub(super) async fn tell_waiting(&self, task: Option<&TaskView>) {
+    /// Prints why a task is still queued.
+    pub(super) async fn hint_queued(&self, task: Option<&TaskView>) {
         let Some(task) = task.filter(|task| task.state == TaskState::Queued) else { return };
-        // Where that cannot be told, he waits as he asked to.
+        // The hint is optional, so errors are ignored.
         let why = self.client.why(task.id, Consistency::Stale).await;
-        let Some(waits) = why.ok().and_then(|answer| answer.why.waits) else { return };
+        let Some(reason) = why.ok().and_then(|response| response.why.waits) else { return };
         let TaskSpec { namespace, capabilities, .. } = &task.spec;
-        let next = self.capability_meant(namespace, capabilities, |_agent| true).await;
-        remark(&format!("note: {waits}{}", next.map_or(String::new(), |next| format!("; {next}"))));
+        let next = self.suggest_capability(namespace, capabilities, |_agent| true).await;
+        notice(&format!(
+            "note: {reason}{}",
+            next.map_or(String::new(), |next| format!("; {next}"))
+        ));
     }
 
-    /// An error of a call. Where no agent could take it, it says which capabilities there are.
-    pub(super) async fn unanswered(
+    /// Adds the available capabilities to a call's error if no agent could serve the call.
+    pub(super) async fn explain_call_error(
         &self,
-        wanted: &[String],
+        required: &[String],
         error: anyhow::Error,
     ) -> anyhow::Error {
         let Some(ClientError::Refused(problem)) = error.downcast_ref() else { return error };
         if !matches!(problem.kind, ProblemKind::Unavailable | ProblemKind::Timeout) {
             return error;
         }
-        match self.callable_meant(wanted).await {
-            Some(next) => ended(Exit::NoQuorum, error.to_string(), next),
+        match self.suggest_callable(required).await {
+            Some(next) => fatal(Exit::NoQuorum, error.to_string(), next),
             None => error,
         }
     }
 
-    /// Says that a call waits for what nobody can do, where that is so.
-    pub(super) async fn tell_uncallable(&self, wanted: &[String]) {
-        if let Some(next) = self.callable_meant(wanted).await {
-            remark(&format!("note: no agent that a node hosts can do it; {next}"));
+    /// Prints a hint if no hosted agent has a requested capability.
+    pub(super) async fn hint_no_agent(&self, required: &[String]) {
+        if let Some(next) = self.suggest_callable(required).await {
+            notice(&format!("note: no hosted agent can serve this call; {next}"));
         }
     }
 
-    async fn callable_meant(&self, wanted: &[String]) -> Option<String> {
-        self.capability_meant(&self.global.namespace, wanted, |agent| agent.spec.hosted).await
+    async fn suggest_callable(&self, required: &[String]) -> Option<String> {
+        self.suggest_capability(&self.global.namespace, required, |agent| agent.spec.hosted).await
     }
 
-    /// What to type instead of a capability that none of these agents has; nothing where each is there.
-    async fn capability_meant(
+    /// Suggests alternatives to a capability that no matching agent has. Returns `None` if all
+    /// exist.
+    async fn suggest_capability(
         &self,
         namespace: &str,
-        wanted: &[String],
-        which: impl Fn(&AgentView) -> bool,
+        required: &[String],
+        include: impl Fn(&AgentView) -> bool,
     ) -> Option<String> {
         let agents = self.client.agents(&[], Consistency::Stale).await.ok()?;
-        let ours = agents.iter().filter(|agent| agent.spec.namespace == namespace && which(agent));
-        let known = ours.flat_map(|agent| agent.spec.capabilities.names());
+        let matching =
+            agents.iter().filter(|agent| agent.spec.namespace == namespace && include(agent));
+        let known = matching.flat_map(|agent| agent.spec.capabilities.names());
         let known: BTreeSet<&str> = known.map(String::as_str).collect();
-        let absent = wanted.iter().find(|name| !known.contains(name.as_str()))?;
+        let absent = required.iter().find(|name| !known.contains(name.as_str()))?;
         let known: Vec<&str> = known.into_iter().collect();
         (!known.is_empty()).then(|| quorate_api::unknown(absent, &known))
     }

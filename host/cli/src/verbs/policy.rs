@@ -1,4 +1,4 @@
-//! `quorate policy …`
+//! `quorate policy`: applies policies, follows and controls rollouts, and prints their tables.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,67 +14,69 @@ use quorate_types::rollout::{RolloutView, Stage, Step, Turn, share_text};
 use quorate_types::view::PolicyView;
 use quorate_types::{Digest, PolicyEpoch, Time};
 
-use super::patience::patiently;
+use super::patience::with_hint;
 use super::{Session, consistency};
-use crate::exit::{Exit, ended};
-use crate::output::{Table, remark};
-use crate::plugin::library::{self, Named};
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, notice};
+use crate::plugin::library::{self, PluginRef};
 use crate::plugin::{self, component_of, is_component};
-use crate::policy_args::{ApplyArgs, PolicyVerb};
+use crate::policy_args::{ApplyArgs, PolicyCommand};
 
-/// How often a rollout is looked at that is waited for.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-const COMPILING: &str = "note: the nodes compile it, which they do once for each component";
-/// A stage that has lasted longer than it was to by so much waits for something.
+/// Polling interval of `--wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const COMPILING: &str = "note: waiting for the nodes to compile the component (first use only)";
+/// A stage that overruns its duration by this much is reported as waiting for calls.
 const GRACE: Duration = Duration::from_secs(3);
 
 impl Session<'_> {
-    pub(super) async fn policy(&self, verb: &PolicyVerb) -> anyhow::Result<()> {
-        match verb {
-            PolicyVerb::Ls { stale } => {
-                let whole = self.client.policies(consistency(*stale)).await?;
+    pub(super) async fn policy(&self, cmd: &PolicyCommand) -> anyhow::Result<()> {
+        match cmd {
+            PolicyCommand::Ls { stale } => {
+                let response = self.client.policies(consistency(*stale)).await?;
                 let versions = self.versions().await;
-                self.output.many(&whole, &whole.policies, |policies| rows(policies, &versions))
+                self.output
+                    .list(&response, &response.policies, |policies| rows(policies, &versions))
             }
-            PolicyVerb::Apply(args) => self.apply(args).await,
-            PolicyVerb::History(args) => {
+            PolicyCommand::Apply(args) => self.apply(args).await,
+            PolicyCommand::History(args) => {
                 let policy = self.slot(&args.slot).await?;
                 let versions = self.versions().await;
-                self.output.many(&policy.history, &policy.history, |all| steps(all, &versions))
+                self.output
+                    .list(&policy.history, &policy.history, |all| history_table(all, &versions))
             }
-            PolicyVerb::Diff(args) => {
+            PolicyCommand::Diff(args) => {
                 let (policy, trial) =
                     (self.slot(&args.slot).await?, self.client.policy_trial(&args.slot).await?);
                 let versions = self.versions().await;
-                self.output.many(&trial, &trial.arms, |arms| sides(&policy, arms, &versions))
+                self.output.list(&trial, &trial.arms, |arms| stats_table(&policy, arms, &versions))
             }
-            PolicyVerb::Explain { last } => self.explain(*last).await,
-            PolicyVerb::Replay { policy, candidate, since } => {
+            PolicyCommand::Explain { last } => self.explain(*last).await,
+            PolicyCommand::Replay { policy, candidate, since } => {
                 let candidate = policy.as_ref().or(candidate.as_ref());
                 self.replay(candidate.map_or("", String::as_str), *since).await
             }
-            PolicyVerb::Promote(args) => {
+            PolicyCommand::Promote(args) => {
                 let policy = self.slot(&args.slot).await?;
                 let Some(rollout) = &policy.rollout else {
-                    return self.tell_trusted(&policy).await;
+                    return self.report_settled(&policy).await;
                 };
-                let soaks = rollout.epoch == policy.epoch;
-                let steer = if soaks { Steer::Keep } else { Steer::Promote };
+                let is_soaking = rollout.epoch == policy.epoch;
+                let steer = if is_soaking { Steer::Keep } else { Steer::Promote };
                 self.steer(&args.slot, rollout.epoch, steer).await
             }
-            PolicyVerb::Rollback(args) => self.roll_back(&args.slot).await,
+            PolicyCommand::Rollback(args) => self.roll_back(&args.slot).await,
         }
     }
 
-    /// The plugins that the cluster holds, for tables. Those go without versions where no node says.
+    /// Fetches plugin versions and pins for tables. On an error, the tables omit them.
     pub(super) async fn versions(&self) -> Versions {
         if self.output.is_json() {
             return Versions::default();
         }
-        // What a node knows: a release never changes.
+        // A stale read is enough, because a release never changes.
         let library = self.client.library_as(Consistency::Stale).await;
         library.map_or_else(
-            |_silent| Versions::default(),
+            |_error| Versions::default(),
             |library| Versions {
                 releases: library.releases,
                 bound: library.council.map(|followed| followed.mandates).unwrap_or_default(),
@@ -82,19 +84,19 @@ impl Session<'_> {
         )
     }
 
-    /// Nothing is on its way into the slot: what came last is there and trusted, or was taken back.
-    async fn tell_trusted(&self, policy: &PolicyView) -> anyhow::Result<()> {
+    /// Handles `promote` when no rollout is in progress: the last one finished or was rolled back.
+    async fn report_settled(&self, policy: &PolicyView) -> anyhow::Result<()> {
         let newest = policy.history.last().map(|step| step.index);
-        // What returns does so by the entry that takes the other one back.
-        let back = policy.history.iter().rfind(|step| {
+        // A rollback and the reactivation of the previous version share one log index.
+        let rollback = policy.history.iter().rfind(|step| {
             Some(step.index) == newest && matches!(step.turn, Turn::RolledBack | Turn::Withdrawn)
         });
-        if let Some(back) = back {
-            let what = format!("`{}` was taken back: {}", back.name, back.note);
-            return Err(ended(Exit::Conflict, what, "quorate policy history"));
+        if let Some(rollback) = rollback {
+            let message = format!("`{}` was rolled back: {}", rollback.name, rollback.note);
+            return Err(fatal(Exit::Conflict, message, "quorate policy history"));
         }
-        remark(&format!("note: `{}` is trusted already, and nothing changed", policy.name));
-        self.tell_applied(policy).await
+        notice(&format!("note: `{}` is already promoted; nothing changed", policy.name));
+        self.print_policy(policy).await
     }
 
     pub(super) async fn roll_back(&self, slot: &str) -> anyhow::Result<()> {
@@ -106,21 +108,18 @@ impl Session<'_> {
     async fn steer(&self, slot: &str, epoch: PolicyEpoch, steer: Steer) -> anyhow::Result<()> {
         self.client.steer_policy(slot, epoch, steer).await?;
         let policy = self.slot(slot).await?;
-        self.tell_applied(&policy).await
+        self.print_policy(&policy).await
     }
 
     async fn slot(&self, slot: &str) -> anyhow::Result<PolicyView> {
-        let nothing = || {
-            ended(
-                Exit::NotFound,
-                format!("nothing was put into slot `{slot}`"),
-                "quorate policy ls",
-            )
+        let empty = || {
+            let message = format!("no policy has been applied to slot `{slot}`");
+            fatal(Exit::NotFound, message, "quorate policy ls")
         };
-        self.found(slot).await?.ok_or_else(nothing)
+        self.find_slot(slot).await?.ok_or_else(empty)
     }
 
-    async fn found(&self, slot: &str) -> anyhow::Result<Option<PolicyView>> {
+    async fn find_slot(&self, slot: &str) -> anyhow::Result<Option<PolicyView>> {
         let policies = self.client.policies(Consistency::Linearizable).await?.policies;
         Ok(policies.into_iter().find(|policy| policy.slot == slot))
     }
@@ -128,49 +127,51 @@ impl Session<'_> {
     async fn apply(&self, args: &ApplyArgs) -> anyhow::Result<()> {
         let ApplyArgs { force, allow_slow, .. } = *args;
         let config = args.config.clone();
-        let terms = PolicyTerms { force, allow_slow, plan: args.way.plan()?, config };
+        let terms = PolicyTerms { force, allow_slow, plan: args.rollout.plan()?, config };
         let source = self.source(args).await?;
-        let named =
+        let builtin =
             if let PolicySource::Builtin(name) = &source { Some(name.clone()) } else { None };
-        let before = self.found(&args.slot).await?.map(|policy| policy.epoch);
+        let before = self.find_slot(&args.slot).await?.map(|policy| policy.epoch);
         let applied = self.client.apply_policy(&args.slot, source, terms);
-        let policy = match patiently(applied, async { remark(COMPILING) }).await {
+        let policy = match with_hint(applied, async { notice(COMPILING) }).await {
             Ok(policy) => policy,
-            Err(error) => return Err(self.held_as(named, error).await),
+            Err(error) => return Err(self.explain_unknown(builtin, error).await),
         };
-        let comes = policy.rollout.as_ref().is_some_and(|rollout| rollout.epoch != policy.epoch);
-        if before == Some(policy.epoch) && !comes {
+        let is_staged =
+            policy.rollout.as_ref().is_some_and(|rollout| rollout.epoch != policy.epoch);
+        if before == Some(policy.epoch) && !is_staged {
             let (name, slot) = (&policy.name, &policy.slot);
-            remark(&format!("note: `{name}` was in slot {slot} already, and nothing changed"));
+            notice(&format!("note: `{name}` is already active in slot {slot}; nothing changed"));
         }
         if !args.wait {
-            return self.tell_applied(&policy).await;
+            return self.print_policy(&policy).await;
         }
-        tell_unready(&policy);
+        warn_unready(&policy);
         let epoch = policy.rollout.as_ref().map_or(policy.epoch, |rollout| rollout.epoch);
-        self.see_through(&args.slot, epoch).await
+        self.follow_rollout(&args.slot, epoch).await
     }
 
-    /// Why a policy that ships with no node cannot be applied: the cluster may hold a plugin of this name.
-    async fn held_as(&self, named: Option<String>, error: ClientError) -> anyhow::Error {
+    /// Explains an unknown built-in name if the cluster stores a plugin with that name.
+    async fn explain_unknown(&self, builtin: Option<String>, error: ClientError) -> anyhow::Error {
         let is_unknown = matches!(&error, ClientError::Refused(problem)
             if problem.kind == ProblemKind::NotFound);
-        if let Some(name) = named.filter(|_name| is_unknown)
+        if let Some(name) = builtin.filter(|_name| is_unknown)
             && let Ok(library) = self.client.library().await
-            && let Some(held) = library.releases.iter().rfind(|held| held.name == name)
+            && let Some(release) = library.releases.iter().rfind(|release| release.name == name)
         {
-            let what =
-                format!("no policy `{name}` ships with this node; the cluster holds a plugin");
-            let next = format!("quorate policy apply {name}@{}", held.version);
-            return ended(Exit::NotFound, what, next);
+            let message = format!(
+                "`{name}` is a stored plugin, not a built-in policy, so it needs a version"
+            );
+            let next = format!("quorate policy apply {name}@{}", release.version);
+            return fatal(Exit::NotFound, message, next);
         }
         error.into()
     }
 
-    pub(super) async fn tell_applied(&self, policy: &PolicyView) -> anyhow::Result<()> {
-        tell_unready(policy);
+    pub(super) async fn print_policy(&self, policy: &PolicyView) -> anyhow::Result<()> {
+        warn_unready(policy);
         let versions = self.versions().await;
-        self.output.one(policy, |policy| rows(std::slice::from_ref(policy), &versions))
+        self.output.item(policy, |policy| rows(std::slice::from_ref(policy), &versions))
     }
 
     async fn source(&self, args: &ApplyArgs) -> anyhow::Result<PolicySource> {
@@ -180,29 +181,29 @@ impl Session<'_> {
         self.source_of(args.policy.as_deref().unwrap_or_default(), args.name.as_deref()).await
     }
 
-    /// A plugin that the cluster holds where it is named like one; else as [`source`] says.
+    /// Resolves `NAME@VERSION` to a stored plugin, and anything else as [`source`] does.
     pub(super) async fn source_of(
         &self,
         policy: &str,
         name: Option<&str>,
     ) -> anyhow::Result<PolicySource> {
-        match self.held(policy).await? {
+        match self.stored_plugin(policy).await? {
             Some(release) => Ok(PolicySource::Blob(release.digest, release.name)),
             None => source(policy, name),
         }
     }
 
-    /// The plugin that the cluster holds, where this names one and no file.
-    pub(super) async fn held(&self, named: &str) -> anyhow::Result<Option<Release>> {
-        match named.parse::<Named>() {
-            Ok(plugin) if !Path::new(named).exists() => {
+    /// Looks up a stored plugin, if `name` has the form `NAME@VERSION` and is not a file.
+    pub(super) async fn stored_plugin(&self, name: &str) -> anyhow::Result<Option<Release>> {
+        match name.parse::<PluginRef>() {
+            Ok(plugin) if !Path::new(name).exists() => {
                 library::find(&self.client, &plugin).await.map(Some)
             }
             Ok(_) | Err(_) => Ok(None),
         }
     }
 
-    /// How many calls a version on trial still needs.
+    /// Describes how many more calls the canary analysis needs.
     async fn calls_missing(
         &self,
         (slot, before): (&str, PolicyEpoch),
@@ -211,50 +212,51 @@ impl Session<'_> {
         let arms = self.client.policy_trial(slot).await?.arms;
         let calls = |epoch| arms.iter().find(|arm| arm.epoch == epoch).map_or(0, |arm| arm.calls);
         let limits = &rollout.plan.limits;
-        Ok(told_missing(limits.calls_missing(calls(before), calls(rollout.epoch))))
+        Ok(missing_text(limits.calls_missing(calls(before), calls(rollout.epoch))))
     }
 
-    /// Tells each step of a rollout until it is over.
-    async fn see_through(&self, slot: &str, epoch: PolicyEpoch) -> anyhow::Result<()> {
-        let (mut told, mut stood) = (0, String::new());
+    /// Prints each step of a rollout until it ends.
+    async fn follow_rollout(&self, slot: &str, epoch: PolicyEpoch) -> anyhow::Result<()> {
+        let (mut printed, mut last_status) = (0, String::new());
         loop {
             let policy = self.slot(slot).await?;
             let own: Vec<&Step> =
                 policy.history.iter().filter(|step| step.epoch == epoch).collect();
-            for step in own.iter().skip(told) {
-                self.output.next(*step, |step| format!("{} {}", told_turn(step), step.note))?;
+            for step in own.iter().skip(printed) {
+                self.output.emit(*step, |step| format!("{} {}", step_text(step), step.note))?;
             }
-            told = own.len();
-            let is_kept = own.iter().any(|step| step.turn == Turn::Kept);
+            printed = own.len();
+            let is_final = own.iter().any(|step| step.turn == Turn::Kept);
             if let Some(step) = own.last()
                 && matches!(step.turn, Turn::RolledBack | Turn::Withdrawn)
             {
-                let what = format!("`{}` was taken back: {}", step.name, step.note);
-                return Err(ended(Exit::CheckFailed, what, "quorate policy history"));
+                let message = format!("`{}` was rolled back: {}", step.name, step.note);
+                return Err(fatal(Exit::CheckFailed, message, "quorate policy history"));
             }
             let Some(rollout) = policy.rollout.filter(|rollout| rollout.epoch == epoch) else {
-                if is_kept || policy.epoch == epoch {
+                if is_final || policy.epoch == epoch {
                     return Ok(());
                 }
-                let what = format!("`{}` took its place before it had soaked", policy.name);
-                return Err(ended(Exit::Conflict, what, "quorate policy history"));
+                let message =
+                    format!("superseded by `{}` before the soak period ended", policy.name);
+                return Err(fatal(Exit::Conflict, message, "quorate policy history"));
             };
-            let stands = standing(&rollout);
-            if stands != stood && stands.contains("waits") {
+            let status = stage_text(&rollout);
+            if status != last_status && status.contains("waiting") {
                 let missing = if is_compared(&rollout) {
                     self.calls_missing((slot, policy.epoch), &rollout).await?
                 } else {
                     String::new()
                 };
-                remark(&format!("note: {stands}{missing}; quorate policy promote ends that"));
+                notice(&format!("note: {status}{missing}; to skip: quorate policy promote"));
             }
-            stood = stands;
-            tokio::time::sleep(LOOK_EVERY).await;
+            last_status = status;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Which version of a plugin a component is, and what slots take by a decision of the council.
+/// Stored plugin versions and the council's pins, used to label components in tables.
 #[derive(Default)]
 pub(super) struct Versions {
     releases: Vec<Release>,
@@ -262,64 +264,63 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    /// The name that it was applied under, with the version where the cluster holds it.
-    fn named(&self, name: &str, component: Digest) -> String {
-        let held = self.releases.iter().rfind(|held| held.digest == component && held.name == name);
-        held.map_or(name.to_owned(), |held| format!("{name}@{}", held.version))
+    /// The applied name, with `@VERSION` if the cluster stores that component.
+    fn label(&self, name: &str, component: Digest) -> String {
+        let release = self.releases.iter().rfind(|r| r.digest == component && r.name == name);
+        release.map_or(name.to_owned(), |release| format!("{name}@{}", release.version))
     }
 
-    /// The slots that take one component and no other, each in a line.
+    /// One line of description for each pinned slot.
     pub(super) fn bound(&self) -> impl Iterator<Item = (&str, String)> {
         self.bound.iter().filter_map(|mandate| {
             let (slot, component) = (mandate.slot.as_str(), mandate.component?);
-            let held = self.releases.iter().rfind(|held| held.digest == component);
-            let ships = || {
-                let mut shipped = quorate_node::builtin_balancers();
-                shipped.find(|(_, bytes)| Digest::of(bytes) == component)
+            let release = self.releases.iter().rfind(|release| release.digest == component);
+            let find_builtin = || {
+                let mut builtin = quorate_node::builtin_balancers();
+                builtin.find(|(_, bytes)| Digest::of(bytes) == component)
             };
-            let named = held.map(|held| format!("{}@{}", held.name, held.version));
-            let named = named.or_else(|| ships().map(|(name, _)| name.to_owned()));
-            let named = named.unwrap_or_else(|| component.short());
+            let label = release.map(|release| format!("{}@{}", release.name, release.version));
+            let label = label.or_else(|| find_builtin().map(|(name, _)| name.to_owned()));
+            let label = label.unwrap_or_else(|| component.short());
             let config = &mandate.config;
-            let opened =
+            let config_flag =
                 if config.is_empty() { String::new() } else { format!(" --config '{config}'") };
-            let line =
-                format!("slot {slot} takes {named}{opened} alone, by a decision of the council");
+            let line = format!("slot {slot} is pinned to {label}{config_flag} by the council");
             Some((slot, line))
         })
     }
 }
 
-/// How many calls a rollout waits for, in words; nothing where it waits for something else.
-fn told_missing([before, new]: [u64; 2]) -> String {
+/// Formats the calls that each version still needs. Empty if neither needs any.
+fn missing_text([before, new]: [u64; 2]) -> String {
     match (before, new) {
         (0, 0) => String::new(),
         (0, new) => format!(" ({new} more)"),
-        (before, 0) => format!(" ({before} more by the version before)"),
-        (before, new) => format!(" ({new} more, and {before} by the version before)"),
+        (before, 0) => format!(" ({before} more on the previous version)"),
+        (before, new) => format!(" ({new} more, and {before} on the previous version)"),
     }
 }
 
-fn told_turn(step: &Step) -> String {
+fn step_text(step: &Step) -> String {
     let turn = match step.turn {
-        Turn::OnTrial => "on trial",
+        Turn::OnTrial => "staged",
         Turn::Activated => "activated",
-        Turn::Kept => "kept",
+        Turn::Kept => "finalized",
         Turn::RolledBack => "rolled back",
         Turn::Withdrawn => "withdrawn",
     };
     format!("{} (epoch {}) {turn}", step.name, step.epoch)
 }
 
-fn steps(steps: &[Step], versions: &Versions) -> Table {
-    let mut table = Table::with_heads(&["INDEX", "EPOCH", "POLICY", "DIGEST", "STEP", "NOTE"]);
+fn history_table(steps: &[Step], versions: &Versions) -> Table {
+    let mut table = Table::new(&["INDEX", "EPOCH", "POLICY", "DIGEST", "STEP", "NOTE"]);
     for step in steps {
-        let turn = told_turn(step);
+        let turn = step_text(step);
         let turn = turn.rsplit(") ").next().unwrap_or_default().to_owned();
         table.row([
             step.index.to_string(),
             step.epoch.to_string(),
-            versions.named(&step.name, step.digest),
+            versions.label(&step.name, step.digest),
             step.digest.short(),
             turn,
             step.note.clone(),
@@ -328,18 +329,18 @@ fn steps(steps: &[Step], versions: &Versions) -> Table {
     table
 }
 
-/// How calls went by each version.
-fn sides(policy: &PolicyView, arms: &[ArmView], versions: &Versions) -> Table {
-    let mut table = Table::with_heads(&[
+/// Call statistics per policy version.
+fn stats_table(policy: &PolicyView, arms: &[ArmView], versions: &Versions) -> Table {
+    let mut table = Table::new(&[
         "EPOCH", "POLICY", "CHOICES", "DIFFERED", "TRAPS", "CALLS", "ERRORS", "P50 MS", "P99 MS",
     ]);
     let ms =
         |us: Option<u64>| us.map_or("-".to_owned(), |us| format!("{}.{:03}", us / 1000, us % 1000));
     for arm in arms {
-        let named = policy.history.iter().rfind(|step| step.epoch == arm.epoch);
+        let step = policy.history.iter().rfind(|step| step.epoch == arm.epoch);
         table.row([
             arm.epoch.to_string(),
-            named.map_or("-".to_owned(), |step| versions.named(&step.name, step.digest)),
+            step.map_or("-".to_owned(), |step| versions.label(&step.name, step.digest)),
             arm.choices.to_string(),
             arm.differed.to_string(),
             arm.traps.to_string(),
@@ -352,54 +353,55 @@ fn sides(policy: &PolicyView, arms: &[ArmView], versions: &Versions) -> Table {
     table
 }
 
-/// The stage on trial; none once it is in its slot.
+/// The current shadow or canary stage, or `None` once the policy is active.
 fn stage_of(rollout: &RolloutView) -> Option<&Stage> {
     rollout.plan.stages.get(usize::try_from(rollout.stage).ok()?)
 }
 
-/// Whether its calls are compared with those of the version before.
+/// Whether this stage compares the candidate's calls with the previous version's.
 fn is_compared(rollout: &RolloutView) -> bool {
     let decides = stage_of(rollout).is_none_or(|stage| stage.share_ppm > 0);
     decides && rollout.plan.limits.compare()
 }
 
-/// Where a rollout is, in few words.
-fn standing(rollout: &RolloutView) -> String {
+/// A short description of a rollout's current stage.
+fn stage_text(rollout: &RolloutView) -> String {
     let stage = stage_of(rollout);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let passed = now.saturating_sub(rollout.since.since(Time::ZERO));
-    let stands = match stage {
+    let elapsed = now.saturating_sub(rollout.since.since(Time::ZERO));
+    let status = match stage {
         Some(stage) if stage.share_ppm == 0 => format!("{} in shadow", rollout.name),
-        Some(stage) => format!("{} has {}", rollout.name, share_text(stage.share_ppm)),
-        None => "soaks".to_owned(),
+        Some(stage) => format!("{} canary at {}", rollout.name, share_text(stage.share_ppm)),
+        None => "soaking".to_owned(),
     };
     let span_ms = stage.map_or(rollout.plan.soak_ms, |stage| stage.span_ms);
-    // Its end is a matter of a second where nothing is waited for.
-    if passed <= Duration::from_millis(span_ms) + GRACE {
-        return stands;
+    // A stage that has enough calls ends within about a second of its duration.
+    if elapsed <= Duration::from_millis(span_ms) + GRACE {
+        return status;
     }
-    let calls = if is_compared(rollout) { "calls to be judged by" } else { "a first call" };
-    format!("{stands}, and waits for {calls}")
+    let calls = if is_compared(rollout) { "enough calls to compare" } else { "a first call" };
+    format!("{status}, waiting for {calls}")
 }
 
-/// Says which nodes are not ready for it.
-fn tell_unready(policy: &PolicyView) {
+/// Prints a note for each node that is not ready for the policy.
+fn warn_unready(policy: &PolicyView) {
     for (node, state) in policy.nodes.iter().filter(|(_, state)| *state != "ready") {
-        remark(&format!("note: {node} is not ready for it: {state}"));
+        notice(&format!("note: {node} is not ready for the policy: {state}"));
     }
 }
 
-/// A file if it looks like one or is one, else the name of a policy that ships with the node.
+/// Resolves an argument to a component file if it is or looks like a path, or else to a built-in.
 fn source(policy: &str, name: Option<&str>) -> anyhow::Result<PolicySource> {
     let path = &component_of(policy.into());
-    // A plugin may have been begun under the name of a policy that ships.
-    let ships = || Entrant::built_in().any(|shipped| shipped.name() == policy);
+    // A plugin directory may have the same name as a built-in policy, which then wins.
+    let find_builtin = || Entrant::built_in().any(|builtin| builtin.name() == policy);
     let is_file = path.is_file() || path.as_path() != Path::new(policy);
-    let looks = policy.contains(std::path::MAIN_SEPARATOR) || is_component(Path::new(policy));
-    if !looks && (ships() || !is_file) {
+    let is_path = policy.contains(std::path::MAIN_SEPARATOR) || is_component(Path::new(policy));
+    if !is_path && (find_builtin() || !is_file) {
         if name.is_some() {
-            let what = format!("`{policy}` is no file, and a shipped policy has its own name");
-            return Err(ended(Exit::Usage, what, "leave --name out, or name a component file"));
+            let message =
+                format!("--name applies only to component files, and `{policy}` is not a file");
+            return Err(fatal(Exit::Usage, message, "omit --name, or pass a component file"));
         }
         return Ok(PolicySource::Builtin(policy.to_owned()));
     }
@@ -409,7 +411,7 @@ fn source(policy: &str, name: Option<&str>) -> anyhow::Result<PolicySource> {
 }
 
 fn rows(policies: &[PolicyView], versions: &Versions) -> Table {
-    let mut table = Table::with_heads(&[
+    let mut table = Table::new(&[
         "SLOT",
         "POLICY",
         "EPOCH",
@@ -425,22 +427,22 @@ fn rows(policies: &[PolicyView], versions: &Versions) -> Table {
         let ready = policy.nodes.values().filter(|state| *state == "ready").count();
         table.row([
             policy.slot.clone(),
-            versions.named(&policy.name, policy.digest),
+            versions.label(&policy.name, policy.digest),
             policy.epoch.to_string(),
             policy.index.to_string(),
             policy.digest.short(),
             policy.decisions.get(&policy.epoch).copied().unwrap_or(0).to_string(),
             adopted.collect::<Vec<_>>().join(","),
             match policy.nodes.len() {
-                // Who leads now did not ask them.
+                // The current leader has not polled the nodes.
                 0 => "-".to_owned(),
                 nodes => format!("{ready}/{nodes}"),
             },
-            policy.rollout.as_ref().map_or_else(String::new, standing),
+            policy.rollout.as_ref().map_or_else(String::new, stage_text),
         ]);
     }
-    let listed = |slot| policies.iter().any(|policy| policy.slot == slot);
-    for (_, line) in versions.bound().filter(|(slot, _)| listed(*slot)) {
+    let is_listed = |slot| policies.iter().any(|policy| policy.slot == slot);
+    for (_, line) in versions.bound().filter(|(slot, _)| is_listed(*slot)) {
         table.note(line);
     }
     table

@@ -1,4 +1,4 @@
-//! `quorate task …`
+//! `quorate task`: submits, lists, inspects, watches and cancels tasks.
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -10,11 +10,11 @@ use quorate_types::word::Progress;
 use quorate_types::{TaskId, TaskSpec, TaskState};
 use serde::Serialize;
 
-use super::patience::patiently;
+use super::patience::with_hint;
 use super::{Session, consistency, content, or_dash, read};
-use crate::args::{SubmitArgs, TaskLsArgs, TaskVerb};
-use crate::exit::{Exit, ended};
-use crate::output::{Table, remark};
+use crate::args::{SubmitArgs, TaskCommand, TaskLsArgs};
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, notice};
 
 #[derive(Serialize)]
 struct Cancelled {
@@ -23,38 +23,36 @@ struct Cancelled {
 }
 
 impl Session<'_> {
-    pub(super) async fn task(&self, verb: &TaskVerb) -> anyhow::Result<()> {
-        match verb {
-            TaskVerb::Submit(args) => self.submit(args).await,
-            TaskVerb::Ls(args) => self.list(args).await,
-            TaskVerb::Get { id, stale } => {
-                let answer = self.client.task(*id, consistency(*stale)).await?;
-                if answer.stale {
-                    remark("note: a stale read; what the leader knows may be newer");
+    pub(super) async fn task(&self, cmd: &TaskCommand) -> anyhow::Result<()> {
+        match cmd {
+            TaskCommand::Submit(args) => self.submit(args).await,
+            TaskCommand::Ls(args) => self.list(args).await,
+            TaskCommand::Get { id, stale } => {
+                let response = self.client.task(*id, consistency(*stale)).await?;
+                if response.stale {
+                    notice("note: stale read; the leader may have newer state");
                 }
-                self.output.one(&answer, |answer| fields(&answer.task))
+                self.output.item(&response, |response| fields(&response.task))
             }
-            TaskVerb::Why { id, stale } => {
-                let answer = self.client.why(*id, consistency(*stale)).await?;
-                self.output.one(&answer, |answer| decisions(&answer.why))
+            TaskCommand::Why { id, stale } => {
+                let response = self.client.why(*id, consistency(*stale)).await?;
+                self.output.item(&response, |response| decisions(&response.why))
             }
-            TaskVerb::Progress { id } => {
-                // Of one that nobody has in hand its state says more.
+            TaskCommand::Progress { id } => {
+                // A task that is not leased has no progress, so its state is shown instead.
                 let task = self.client.task(*id, Consistency::Stale).await?.task;
                 let progress = self.client.progress(*id).await?;
-                self.output.next(&progress, |progress| match progress {
+                self.output.emit(&progress, |progress| match progress {
                     Some(Progress { done_ppm, note }) => format!("{} % {note}", done_ppm / 10_000),
-                    None if task.state == TaskState::Leased => {
-                        "its agent says nothing of it".to_owned()
-                    }
+                    None if task.state == TaskState::Leased => "no progress reported".to_owned(),
                     None => format!("{:?}", task.state).to_lowercase(),
                 })
             }
-            TaskVerb::Watch { id } => self.watch(*id).await,
-            TaskVerb::Cancel { id } => {
+            TaskCommand::Watch { id } => self.watch(*id).await,
+            TaskCommand::Cancel { id } => {
                 self.client.cancel(*id).await?;
                 let cancelled = Cancelled { id: *id, cancelled: true };
-                self.output.next(&cancelled, |_| format!("{id} is cancelled"))
+                self.output.emit(&cancelled, |_| format!("{id} cancelled"))
             }
         }
     }
@@ -62,20 +60,20 @@ impl Session<'_> {
     async fn submit(&self, args: &SubmitArgs) -> anyhow::Result<()> {
         let spec = match &args.spec {
             Some(path) => serde_json::from_slice(&read(path)?).map_err(|error| {
-                let what = format!("{} is not a task: {error}", path.display());
-                ended(Exit::Usage, what, "quorate task submit --help")
+                let message = format!("{} is not a valid task spec: {error}", path.display());
+                fatal(Exit::Usage, message, "quorate task submit --help")
             })?,
-            None => self.described(args).await?,
+            None => self.spec_from_flags(args).await?,
         };
         let submitted: Submitted = self.client.submit(spec).await?;
         if !args.wait {
-            return self.output.next(&submitted, |submitted| submitted.id.to_string());
+            return self.output.emit(&submitted, |submitted| submitted.id.to_string());
         }
-        remark(&format!("{} is submitted", submitted.id));
+        notice(&format!("{} submitted", submitted.id));
         self.watch(submitted.id).await
     }
 
-    async fn described(&self, args: &SubmitArgs) -> anyhow::Result<TaskSpec> {
+    async fn spec_from_flags(&self, args: &SubmitArgs) -> anyhow::Result<TaskSpec> {
         let input = content(args.input.as_deref(), args.file.as_deref())?;
         Ok(TaskSpec {
             namespace: self.global.namespace.clone(),
@@ -87,12 +85,12 @@ impl Session<'_> {
             idempotency_key: args.key.clone(),
             labels: args.labels.iter().cloned().collect(),
             deterministic: args.deterministic,
-            liars_max: args.liars,
+            liars_max: args.byzantine,
             ..TaskSpec::default()
         })
     }
 
-    /// Small content as it is, larger content as a blob, stored before the task refers to it.
+    /// Inlines small content. Larger content is stored as a blob before the task refers to it.
     async fn payload(&self, content: Bytes) -> anyhow::Result<Payload> {
         if content.len() <= INLINE_BYTES_MAX {
             return Ok(Payload::Inline(content));
@@ -110,53 +108,52 @@ impl Session<'_> {
             limit: args.limit,
         };
         let page = self.client.tasks(&filter, consistency(args.stale)).await?;
-        self.output.many(&page, &page.tasks, rows)?;
+        self.output.list(&page, &page.tasks, rows)?;
         if !self.output.is_json() {
             let counts = page.counts.iter().map(|(state, count)| format!("{count} {state}"));
-            remark(&format!("in this namespace: {}", counts.collect::<Vec<_>>().join(", ")));
+            notice(&format!("in this namespace: {}", counts.collect::<Vec<_>>().join(", ")));
         }
         if let Some(cursor) = page.cursor.filter(|_| !self.output.is_json()) {
-            remark(&format!("there are more: --cursor {cursor}"));
+            notice(&format!("more: --cursor {cursor}"));
         }
         Ok(())
     }
 
-    /// Each state as it comes; an error unless the last one is `completed`.
+    /// Prints each state change, and fails unless the task completes.
     async fn watch(&self, id: TaskId) -> anyhow::Result<()> {
         let mut states = self.client.watch(id).await?;
         let mut last: Option<TaskView> = None;
-        while let Some(task) = patiently(states.next(), self.tell_waiting(last.as_ref())).await {
+        while let Some(task) = with_hint(states.next(), self.hint_queued(last.as_ref())).await {
             let task = task?;
-            self.output.next(&task, line)?;
+            self.output.emit(&task, line)?;
             last = Some(task);
         }
-        let Some(task) = last else { anyhow::bail!("the watch of {id} showed nothing") };
+        let Some(task) = last else { anyhow::bail!("the watch of {id} ended without a state") };
         if task.state == TaskState::Completed {
             return Ok(());
         }
         let reason = task.error.map_or(String::new(), |error| format!(": {error}"));
-        let what = format!("{id} ended as {}{reason}", task.state);
-        Err(ended(Exit::Failed, what, format!("quorate task why {id}")))
+        let message = format!("{id} ended as {}{reason}", task.state);
+        Err(fatal(Exit::Failed, message, format!("quorate task why {id}")))
     }
 }
 
 fn line(task: &TaskView) -> String {
-    let mut words = vec![task.id.to_string(), task.state.to_string()];
+    let mut parts = vec![task.id.to_string(), task.state.to_string()];
     if let Some(lease) = &task.lease {
-        words.push(format!("by {} in attempt {}", lease.agent, lease.attempt));
+        parts.push(format!("by {} in attempt {}", lease.agent, lease.attempt));
     }
     if let Some(error) = &task.error {
-        words.push(format!("({error})"));
+        parts.push(format!("({error})"));
     }
     if let Some(result) = &task.result {
-        words.push(shown(result));
+        parts.push(payload_text(result));
     }
-    words.join(" ")
+    parts.join(" ")
 }
 
 fn rows(tasks: &[TaskView]) -> Table {
-    let mut table =
-        Table::with_heads(&["ID", "STATE", "QUEUE", "CAPABILITIES", "ATTEMPTS", "AGENT"]);
+    let mut table = Table::new(&["ID", "STATE", "QUEUE", "CAPABILITIES", "ATTEMPTS", "AGENT"]);
     for task in tasks {
         table.row([
             task.id.to_string(),
@@ -171,13 +168,13 @@ fn rows(tasks: &[TaskView]) -> Table {
 }
 
 fn fields(task: &TaskView) -> Table {
-    let mut table = Table::of_fields();
+    let mut table = Table::fields();
     table.field("id", task.id);
     table.field("state", task.state);
     table.field("namespace", &task.spec.namespace);
     table.field("queue", &task.spec.queue);
     table.field("capabilities", task.spec.capabilities.join(", "));
-    table.field("input", shown(&task.spec.input));
+    table.field("input", payload_text(&task.spec.input));
     table.field("priority", task.spec.priority);
     table.field("attempts", task.attempts);
     table.field("failures", task.failures);
@@ -189,12 +186,12 @@ fn fields(task: &TaskView) -> Table {
         table.field(&format!("label {name}"), value);
     }
     if let Some(result) = &task.result {
-        table.field("result", shown(result));
+        table.field("result", payload_text(result));
     }
-    for finding in &task.found {
-        let which = if task.is_outvoted(finding) { ", which is not the result" } else { "" };
-        let found = format!("{}{which}", finding.result.short());
-        table.field(&format!("{} found", finding.witness.node), found);
+    for attested in &task.found {
+        let suffix = if task.is_outvoted(attested) { " (outvoted)" } else { "" };
+        let text = format!("{}{suffix}", attested.result.short());
+        table.field(&format!("result from {}", attested.witness.node), text);
     }
     if let Some(error) = &task.error {
         table.field("error", error);
@@ -203,8 +200,8 @@ fn fields(task: &TaskView) -> Table {
     table
 }
 
-/// Content as fits in a line.
-fn shown(payload: &Payload) -> String {
+/// Formats a payload for one line.
+fn payload_text(payload: &Payload) -> String {
     const LINE_MAX: usize = 120;
     match payload {
         Payload::Blob { digest, size } => format!("blob {digest} of {size} B"),
@@ -212,13 +209,13 @@ fn shown(payload: &Payload) -> String {
             Ok(text) if text.len() <= LINE_MAX && !text.contains(char::is_control) => {
                 text.to_owned()
             }
-            Ok(_) | Err(_) => format!("{} B, see them with -o json", bytes.len()),
+            Ok(_) | Err(_) => format!("{} B (use -o json to see the content)", bytes.len()),
         },
     }
 }
 
 fn decisions(why: &Why) -> Table {
-    let mut table = Table::with_heads(&[
+    let mut table = Table::new(&[
         "ATTEMPT",
         "AGENT",
         "POLICY",
@@ -227,29 +224,29 @@ fn decisions(why: &Why) -> Table {
         "IN FLIGHT",
         "LATENCY US",
         "SUCCESS",
-        "ENDED",
+        "OUTCOME",
     ]);
     for (attempt, decision) in (1_u32..).zip(&why.decisions) {
         table.row(cells(attempt, decision));
     }
     if let Some(waits) = &why.waits {
-        table.note(format!("it waits: {waits}"));
+        table.note(format!("waiting: {waits}"));
     }
     table
 }
 
 fn cells(attempt: u32, decision: &Decision) -> [String; 9] {
     let by = if decision.fallback { " (fallback)" } else { "" };
-    let reading = &decision.reading;
+    let load = &decision.reading;
     [
         attempt.to_string(),
         decision.agent.to_string(),
         format!("{}{by}", decision.policy),
         decision.policy_epoch.to_string(),
         decision.candidates.to_string(),
-        reading.in_flight.to_string(),
-        reading.latency_us.to_string(),
-        format!("{} %", reading.success_ppm / 10_000),
+        load.in_flight.to_string(),
+        load.latency_us.to_string(),
+        format!("{} %", load.success_ppm / 10_000),
         or_dash(decision.ended.as_ref()),
     ]
 }
