@@ -8,30 +8,20 @@
 #![forbid(unsafe_code)]
 
 mod args;
-mod cluster_args;
+mod commands;
 mod context;
-mod demo;
-mod dev;
+mod entry;
 mod exit;
-mod key_args;
+mod keys;
 mod launch;
 pub mod local;
-mod node_run;
 mod output;
 mod plugin;
-mod policy_args;
 pub mod ports;
-mod program;
-mod run_args;
-mod seats;
 mod signals;
-mod sim;
-mod sim_args;
-mod sim_policy;
-mod verbs;
 
+pub use entry::{main, report_error};
 pub use launch::{FaultArgError, Launch};
-pub use program::{main, report_error};
 
 /// The allocator of both binaries. Under 256 B writes, a node spent an eighth of its time in the C
 /// library's allocator.

@@ -79,7 +79,6 @@ impl Output {
         self.format != Format::Table
     }
 
-    /// Prints one item.
     pub(crate) fn item<T: Serialize>(
         self,
         value: &T,

@@ -47,7 +47,7 @@ const C_NAMES: [(World, &str); 12] = [
 ];
 
 /// Builds the plugin in `dir` and returns the path of its component.
-pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
+pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
     let component = project.component();
     match project.lang {
         Lang::Rust => {
@@ -98,7 +98,7 @@ pub(super) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
 }
 
 /// Runs the plugin's own tests, with its language's usual tool.
-pub(super) fn test(dir: &Path, project: &Project) -> anyhow::Result<()> {
+pub(crate) fn test(dir: &Path, project: &Project) -> anyhow::Result<()> {
     match project.lang {
         Lang::Rust => run(program("cargo").arg("test").current_dir(dir)),
         Lang::Js => run(program("node").arg("--test").current_dir(dir)),

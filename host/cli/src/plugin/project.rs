@@ -20,16 +20,16 @@ const NAME_BYTES_MAX: usize = 64;
 /// The contents of `plugin.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Project {
+pub(crate) struct Project {
     /// The component is built as `<name>.wasm`.
-    pub(super) name: String,
-    pub(super) world: World,
-    pub(super) lang: Lang,
+    pub(crate) name: String,
+    pub(crate) world: World,
+    pub(crate) lang: Lang,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum World {
+pub(crate) enum World {
     /// A load-balancing policy, which chooses the agent for each call and task.
     Balancer,
     /// An agent, which handles calls and tasks.
@@ -38,7 +38,7 @@ pub(super) enum World {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Lang {
+pub(crate) enum Lang {
     /// Rust.
     Rust,
     /// JavaScript.
@@ -50,7 +50,7 @@ pub(super) enum Lang {
 }
 
 /// Parses a plugin name, which must also be valid as a directory, crate and package name.
-pub(super) fn name(text: &str) -> Result<String, String> {
+pub(crate) fn name(text: &str) -> Result<String, String> {
     let is_valid = text.starts_with(|first: char| first.is_ascii_lowercase())
         && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
         && text.len() <= NAME_BYTES_MAX;
@@ -78,11 +78,11 @@ pub(crate) fn is_component(path: &Path) -> bool {
 
 impl Project {
     /// The file name of the built component.
-    pub(super) fn component(&self) -> String {
+    pub(crate) fn component(&self) -> String {
         format!("{}.wasm", self.name)
     }
 
-    pub(super) fn read(dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn read(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join(FILE);
         let text = fs::read_to_string(&path).map_err(|error| {
             let message = format!("{} is not a plugin directory: {FILE}: {error}", dir.display());
@@ -98,7 +98,7 @@ impl Project {
     }
 
     /// Creates `dir` with a small working plugin, and returns the files written.
-    pub(super) fn create(&self, dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    pub(crate) fn create(&self, dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
         fs::create_dir(dir).map_err(|error| {
             if error.kind() == ErrorKind::AlreadyExists {
                 let message = format!("{} already exists", dir.display());

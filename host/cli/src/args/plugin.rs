@@ -1,0 +1,183 @@
+//! Arguments of `quorate plugin`.
+
+use std::path::PathBuf;
+
+use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use clap::{Args, Subcommand};
+use quorate_node::Grant;
+use quorate_registry::Registry;
+use quorate_types::plugin::{PublisherKey, Version};
+
+use crate::plugin::PluginRef;
+use crate::plugin::project::{self, Lang, World, component_of};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PluginCommand {
+    /// Create a plugin project with working code, its WIT interface and a test.
+    #[command(after_help = "\
+Examples:
+  quorate plugin new my-plugin
+  quorate plugin new my-agent --world agent --lang python")]
+    New(NewArgs),
+    /// Build a plugin's component. The first build downloads the language's tools.
+    #[command(after_help = "Example:\n  quorate plugin build my-plugin")]
+    Build(DirArgs),
+    /// Run a plugin's unit tests.
+    #[command(after_help = "Example:\n  quorate plugin test my-plugin")]
+    Test(DirArgs),
+    /// Check a component against its interface contract and the node's limits. Exits 7 on failure.
+    #[command(after_help = "\
+Examples:
+  quorate plugin check my-plugin.wasm
+  quorate plugin check my-plugin.wasm -o json
+  quorate plugin check my-agent.wasm --input hello")]
+    Check(CheckArgs),
+    /// Benchmark a component. A policy is compared with the built-in policies and native code.
+    #[command(after_help = "\
+Examples:
+  quorate plugin bench my-plugin.wasm
+  quorate plugin bench my-plugin.wasm --endpoints 1000 -o json
+  quorate plugin bench my-agent.wasm --input hello")]
+    Bench(BenchArgs),
+    /// Sign a component as its publisher. Creates the key file if it is missing.
+    #[command(disable_version_flag = true)]
+    #[command(after_help = "\
+Examples:
+  quorate plugin sign my-plugin.wasm --version 1.0.0
+  quorate plugin sign my-agent.wasm --version 1.0.0 --grant blobs --key acme.key")]
+    Sign(SignArgs),
+    /// Show a component's type, imports and publisher.
+    #[command(after_help = "Example:\n  quorate plugin inspect my-plugin.wasm")]
+    Inspect(InspectArgs),
+    /// Upload a signed plugin to the cluster, under its name and version.
+    #[command(after_help = "Example:\n  quorate plugin push my-plugin.wasm")]
+    Push(InspectArgs),
+    /// Download a plugin from the cluster or from an OCI registry.
+    #[command(after_help = "\
+Examples:
+  quorate plugin pull my-plugin@1.0.0 --to old.wasm
+  quorate plugin pull acme:my-plugin@1.0.0 --registry ghcr.io")]
+    Pull(PullArgs),
+    /// List the plugins stored in the cluster.
+    #[command(visible_alias = "list", after_help = "Example:\n  quorate plugin ls")]
+    Ls,
+    /// Remove a plugin from the cluster. A slot that already uses it is not affected.
+    #[command(visible_alias = "delete")]
+    #[command(after_help = "Example:\n  quorate plugin rm my-plugin@1.0.0")]
+    Rm {
+        /// Plugin to remove.
+        #[arg(value_name = "NAME@VERSION")]
+        plugin: PluginRef,
+    },
+    /// Trust a publisher's plugins.
+    ///
+    /// Grants add to those that the publisher already has. To remove a grant, distrust the
+    /// publisher first.
+    #[command(after_help = "\
+Example:
+  quorate plugin trust 8f0c…64 digits… --name acme --grant log")]
+    Trust {
+        /// Publisher key, as printed by `quorate plugin sign`.
+        key: PublisherKey,
+        /// Display name of the publisher.
+        #[arg(long)]
+        name: String,
+        /// `quorate:host` interface that the publisher's plugins may use. Repeatable.
+        #[arg(long = "grant", value_name = "NAME")]
+        grants: Vec<Grant>,
+    },
+    /// Stop trusting a publisher. Active plugins and their rollback targets are not affected.
+    #[command(after_help = "Example:\n  quorate plugin distrust acme")]
+    Distrust {
+        /// Publisher name or key.
+        publisher: String,
+    },
+    /// List the publishers that the cluster trusts.
+    #[command(after_help = "Example:\n  quorate plugin publishers")]
+    Publishers,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SignArgs {
+    /// Component file or plugin directory. The signature is written into the component.
+    #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
+    pub(crate) file: PathBuf,
+    /// Publisher key file. Defaults to `publisher.key` next to the context file.
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) key: Option<PathBuf>,
+    /// Version, as MAJOR.MINOR.PATCH. It must not be lower than a version already in use.
+    #[arg(long)]
+    pub(crate) version: Version,
+    /// Plugin name. Defaults to an agent's declared name, or the file name without its extension.
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// `quorate:host` interface to request. Repeatable. Defaults to all that the component imports.
+    #[arg(long = "grant", value_name = "NAME")]
+    pub(crate) grants: Vec<Grant>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InspectArgs {
+    /// Component file or plugin directory.
+    #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
+    pub(crate) file: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PullArgs {
+    /// Plugin to download. Use NAMESPACE:NAME@VERSION for a plugin in an OCI registry.
+    #[arg(value_name = "NAME@VERSION")]
+    pub(crate) plugin: PluginRef,
+    /// Output file. Defaults to NAME.wasm.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) to: Option<PathBuf>,
+    /// OCI registry. Defaults to the registry that `wkg` has configured for the namespace.
+    #[arg(long, value_name = "HOST")]
+    pub(crate) registry: Option<Registry>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NewArgs {
+    /// Name of the plugin and its directory: lowercase letters, digits and hyphens.
+    #[arg(value_parser = project::name)]
+    pub(crate) name: String,
+    /// Kind of plugin.
+    #[arg(short, long, value_enum, default_value = "balancer")]
+    pub(crate) world: World,
+    /// Implementation language.
+    #[arg(short, long, value_enum, default_value = "rust")]
+    pub(crate) lang: Lang,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DirArgs {
+    /// Plugin directory, as created by `quorate plugin new`.
+    #[arg(value_name = "DIR", default_value = ".")]
+    pub(crate) dir: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CheckArgs {
+    /// Component file or plugin directory.
+    #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
+    pub(crate) file: PathBuf,
+    /// Configuration to pass to a balancer.
+    #[arg(long, value_name = "JSON", default_value = "")]
+    pub(crate) config: String,
+    /// Text input to pass to an agent.
+    #[arg(short, long, default_value = "hello")]
+    pub(crate) input: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BenchArgs {
+    /// Component file or plugin directory.
+    #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
+    pub(crate) file: PathBuf,
+    /// Number of endpoints that a balancer chooses from.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    pub(crate) endpoints: u16,
+    /// Text input to pass to an agent.
+    #[arg(short, long, default_value = "hello")]
+    pub(crate) input: String,
+}

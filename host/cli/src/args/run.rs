@@ -1,0 +1,156 @@
+//! Arguments of the commands that work on this machine: `node`, `dev`, `demo` and `storage`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+use quorate_types::quorum::check_voters;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// Run a node in this process until SIGTERM or SIGINT.
+    #[command(after_help = "Example:\n  quorate node run -f node.toml")]
+    Run(NodeRunArgs),
+    /// Print the peer id of a node key. Creates the key file if it is missing.
+    #[command(after_help = "Example:\n  quorate node key node.key")]
+    Key {
+        /// Key file.
+        file: PathBuf,
+    },
+    /// Compile a component from stdin. Nodes run this as a subprocess.
+    #[command(hide = true, after_help = "Example: none; nodes run this internally")]
+    Compile {
+        /// Compilation request, encoded by the node.
+        order: String,
+    },
+    /// Print a digest of the choices of a policy from stdin, for the determinism check.
+    #[command(hide = true, after_help = "Example: none; `plugin check` runs this internally")]
+    Answer {
+        /// Policy configuration.
+        #[arg(value_name = "JSON")]
+        config: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NodeRunArgs {
+    /// The node's TOML config file.
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// Shut down when stdin closes, which happens when the parent process exits.
+    #[arg(long, hide = true)]
+    pub(crate) tied: bool,
+    /// Equivocate in the council and forge task results. Used by the demo.
+    #[arg(long, alias = "lies", hide = true)]
+    pub(crate) byzantine: bool,
+}
+
+/// Parses a valid voter count that tolerates the loss of one node.
+fn parse_voter_count(text: &str) -> Result<u8, String> {
+    let nodes: u8 = text.parse().map_err(|error| format!("{error}"))?;
+    check_voters(nodes.into()).map_err(|error| error.to_string())?;
+    if nodes == 1 {
+        return Err("a single node cannot survive a failure; use 3, 5 or 7".to_owned());
+    }
+    Ok(nodes)
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quorate dev
+  quorate dev --nodes 5 --data ./cluster --port 7400
+  quorate dev --plugin ./fewest
+  quorate dev --signed
+  quorate dev --plugin fetch --plugin answer --http example.org")]
+pub(crate) struct DevArgs {
+    /// Number of nodes. 1, 3, 5 or 7 are Raft voters and the rest are learners. 4, 7 or 10 nodes
+    /// also form a council.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=10))]
+    pub(crate) nodes: u8,
+    /// Number of shards, each with its own leader. Fixed when the data directory is created.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub(crate) shards: u16,
+    /// Data directory. Defaults to a temporary directory that is removed on exit.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
+    /// API port of the first node; the others count up from it. Defaults to free ports.
+    #[arg(long)]
+    pub(crate) port: Option<u16>,
+    /// Require plugins to be signed by a trusted publisher, as a production cluster does.
+    #[arg(long)]
+    pub(crate) signed: bool,
+    /// Plugin directory to build, deploy and reload whenever a source changes. Repeatable.
+    #[arg(long = "plugin", value_name = "DIR")]
+    pub(crate) plugins: Vec<PathBuf>,
+    /// Host to which the agents from --plugin may send HTTP requests. Repeatable.
+    #[arg(long = "http", value_name = "HOST", requires = "plugins")]
+    pub(crate) http: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quorate demo
+  quorate demo --corpus ~/src --headless -o json
+  quorate demo --nodes 5 --seed 7
+  quorate demo --chaos kill,byzantine")]
+pub(crate) struct DemoArgs {
+    /// Folder to index. Default: a sample of cargo's downloaded sources, or else generated text.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) corpus: Option<PathBuf>,
+    /// Number of nodes: 3, 5 or 7.
+    #[arg(long, default_value_t = 3, value_parser = parse_voter_count)]
+    pub(crate) nodes: u8,
+    /// Number of shards, each with its own leader.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub(crate) shards: u16,
+    /// Random seed for the file sample and the queries.
+    #[arg(long, default_value_t = 1)]
+    pub(crate) seed: u64,
+    /// Faults to inject. `byzantine` adds one node to --nodes.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "kill")]
+    pub(crate) chaos: Vec<Chaos>,
+    /// Disable the live progress display.
+    #[arg(long)]
+    pub(crate) headless: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Chaos {
+    /// Kill the leader with SIGKILL, then restart it.
+    Kill,
+    /// Add a council member that equivocates and forges task results.
+    #[value(alias = "lie")]
+    Byzantine,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum StorageCommand {
+    /// Verify every checksum and digest in a data directory or backup. Exits 7 on corruption.
+    #[command(after_help = "\
+Examples:
+  quorate storage verify ./cluster/node-1/data
+  quorate storage verify ./data -o json
+  quorate storage verify tuesday.backup")]
+    Verify(VerifyArgs),
+    /// Show log segments, groups, votes, snapshots and sizes.
+    #[command(after_help = "\
+Examples:
+  quorate storage inspect ./cluster/node-1/data
+  quorate storage inspect ./data -o json")]
+    Inspect(DataDirArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    /// A stopped node's `data_dir`, or a backup file. It is not modified.
+    #[arg(value_name = "DIR|FILE")]
+    pub(crate) path: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DataDirArgs {
+    /// A stopped node's `data_dir`. It is not modified.
+    #[arg(value_name = "DIR")]
+    pub(crate) dir: PathBuf,
+}

@@ -1,0 +1,88 @@
+//! `quorate call`: sends a call and prints the reply, whole or as a stream.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_client::CallRequest;
+use quorate_types::task::Payload;
+use quorate_types::{AgentId, PolicyEpoch, TraceId};
+use serde::Serialize;
+
+use super::wait_hint::with_hint;
+use super::{Session, content};
+use crate::args::CallArgs;
+use crate::output::{Table, notice, raw};
+
+#[derive(Serialize)]
+struct Reply {
+    reply: Payload,
+    agent: AgentId,
+    policy_epoch: PolicyEpoch,
+    attempts: u32,
+    trace: TraceId,
+}
+
+#[derive(Serialize)]
+struct ReplyChunk {
+    chunk: Payload,
+}
+
+impl Session<'_> {
+    pub(super) async fn call(&self, args: &CallArgs) -> anyhow::Result<()> {
+        let deadline = args
+            .deadline_ms
+            .map_or(Duration::from_secs(self.global.timeout), Duration::from_millis);
+        let request = CallRequest {
+            namespace: self.global.namespace.clone(),
+            capabilities: args.capabilities.clone(),
+            content_type: args.content_type.clone(),
+            body: content(args.input.as_deref(), args.file.as_deref())?,
+            deadline,
+            idempotent: args.idempotent,
+            key: args.key.clone(),
+        };
+        let calling = async {
+            if args.stream { self.stream(&request).await } else { self.unary(&request).await }
+        };
+        match with_hint(calling, self.hint_no_agent(&request.capabilities)).await {
+            Ok(()) => Ok(()),
+            Err(error) => Err(self.explain_call_error(&request.capabilities, error).await),
+        }
+    }
+
+    async fn unary(&self, request: &CallRequest) -> anyhow::Result<()> {
+        let reply = self.client.call(request).await?;
+        if !self.output.is_json() {
+            raw(&reply.body)?;
+            if std::io::stdout().is_terminal() && !reply.body.ends_with(b"\n") {
+                raw(b"\n")?;
+            }
+            let attempts = if reply.attempts == 1 { "attempt" } else { "attempts" };
+            notice(&format!("answered by {} in {} {attempts}", reply.agent, reply.attempts));
+            return Ok(());
+        }
+        let json = Reply {
+            reply: Payload::Inline(reply.body),
+            agent: reply.agent,
+            policy_epoch: reply.policy_epoch,
+            attempts: reply.attempts,
+            trace: reply.trace,
+        };
+        self.output.item(&json, |_| Table::fields())
+    }
+
+    async fn stream(&self, request: &CallRequest) -> anyhow::Result<()> {
+        let mut parts = self.client.call_stream(request).await?;
+        while let Some(part) = parts.next().await {
+            let part: Bytes = part?;
+            if self.output.is_json() {
+                self.output
+                    .emit(&ReplyChunk { chunk: Payload::Inline(part) }, |_| String::new())?;
+            } else {
+                raw(&part)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! `quorate cluster backup`: downloads a backup, verifies it and publishes the file atomically.
+
+use std::fs::{File, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use quorate_node::storage::{BackedUp, look_at_backup};
+use quorate_node::sync_name;
+
+use crate::args::cluster::BackupArgs;
+use crate::commands::Session;
+use crate::exit::{Exit, fatal};
+use crate::output::Table;
+
+impl Session<'_> {
+    pub(crate) async fn backup(&self, args: &BackupArgs) -> anyhow::Result<()> {
+        let file = &args.file;
+        if file.exists() {
+            let message = format!("{} already exists and will not be overwritten", file.display());
+            let next = "choose another file name, or move the existing file";
+            return Err(fatal(Exit::Conflict, message, next));
+        }
+        let part = PartialFile::create(file)?;
+        let mut stream = self.client.backup(!args.without_blobs).await?;
+        while let Some(chunk) = stream.next().await? {
+            (&part.handle).write_all(&chunk).with_context(|| part.failed("write"))?;
+        }
+        part.handle.sync_all().with_context(|| part.failed("sync"))?;
+        // Verify the copy on disk before giving it its final name.
+        let contents = look_at_backup(&part.path).with_context(|| {
+            format!("the backup received from {:?} is incomplete or corrupt", self.client)
+        })?;
+        if let Some(check) = contents.unsound() {
+            let message = format!("{} in the backup is corrupt: {}", check.what, check.found);
+            return Err(fatal(Exit::CheckFailed, message, "quorate cluster status"));
+        }
+        part.persist(file)?;
+        self.output.item(&contents, |contents| backup_table(file, contents))?;
+        if contents.head.blobs && !contents.missing.is_empty() {
+            let message = format!(
+                "{} referenced blobs were not found on any node; {} is complete except for \
+                 them",
+                contents.missing.len(),
+                file.display()
+            );
+            let next = "check for stopped nodes with `quorate member ls`";
+            return Err(fatal(Exit::CheckFailed, message, next));
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn backup_table(file: &Path, contents: &BackedUp) -> Table {
+    let mut table = Table::fields();
+    table.field("file", file.display());
+    table.field("cluster", &contents.head.cluster);
+    table.field("generation", contents.head.era);
+    table.field("shards", contents.head.shards);
+    table.field("feature level", contents.head.feature_level);
+    for group in &contents.groups {
+        let text = format!(
+            "index {}, term {}, {} bytes, state digest {}",
+            group.index,
+            group.term,
+            group.bytes,
+            group.digest.short()
+        );
+        table.field(&format!("group {}", group.group), text);
+    }
+    let omitted = if contents.head.blobs { "" } else { " (omitted)" };
+    table.field("blobs", format!("{}{omitted}", contents.blobs));
+    table.field("digest", contents.digest);
+    table
+}
+
+/// A partial backup file, which is removed on drop unless it was persisted.
+struct PartialFile {
+    path: PathBuf,
+    handle: File,
+    persisted: bool,
+}
+
+impl PartialFile {
+    fn create(file: &Path) -> anyhow::Result<Self> {
+        let mut name = file.file_name().context("a backup needs a file name")?.to_owned();
+        name.push(format!(".{}.part", std::process::id()));
+        let path = file.with_file_name(name);
+        // Mode 0600, because a backup contains user data.
+        let mut options = OpenOptions::new();
+        let handle = options.write(true).create_new(true).mode(0o600).open(&path);
+        let handle = handle.with_context(|| format!("cannot create {}", path.display()))?;
+        Ok(Self { path, handle, persisted: false })
+    }
+
+    fn failed(&self, operation: &str) -> String {
+        format!("cannot {operation} {}", self.path.display())
+    }
+
+    /// Gives the file its final name, durably. A hard link never overwrites a file created
+    /// meanwhile.
+    fn persist(mut self, file: &Path) -> anyhow::Result<()> {
+        std::fs::hard_link(&self.path, file)
+            .with_context(|| format!("cannot create {}", file.display()))?;
+        std::fs::remove_file(&self.path).with_context(|| self.failed("remove"))?;
+        self.persisted = true;
+        sync_name(file).with_context(|| format!("cannot sync the directory of {}", file.display()))
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        if !self.persisted
+            && let Err(error) = std::fs::remove_file(&self.path)
+        {
+            tracing::warn!(%error, file = %self.path.display(), "cannot remove partial backup");
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Commands that change members, voters, leadership and the feature level, and `quorate node key`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use anyhow::Context as _;
+use quorate_types::http::Cluster;
+use quorate_types::member::NewMember;
+use quorate_types::view::NodeView;
+use quorate_types::{GroupId, NodeId};
+use serde::Serialize;
+
+use crate::args::cluster::{FeatureLevelCommand, LeaderCommand, NewMemberArgs, VotersCommand};
+use crate::commands::Session;
+use crate::commands::wait_hint::with_hint;
+use crate::output::{Output, Table, comma_list, notice};
+
+#[derive(Serialize)]
+struct MemberChanged {
+    node: NodeId,
+    member: bool,
+}
+
+#[derive(Serialize)]
+struct VotersChanged<'a> {
+    group: GroupId,
+    voters: &'a BTreeSet<NodeId>,
+}
+
+#[derive(Serialize)]
+struct LeaderChanged {
+    group: GroupId,
+    leader: Option<NodeId>,
+}
+
+#[derive(Serialize)]
+struct PeerIdReport {
+    peer: String,
+}
+
+impl From<&NewMemberArgs> for NewMember {
+    fn from(args: &NewMemberArgs) -> Self {
+        let id = args.endpoint.id;
+        let name = args.name.clone().unwrap_or_else(|| format!("node-{}", id.0));
+        Self { id, name, peer: args.peer.clone(), address: args.endpoint.address }
+    }
+}
+
+impl Session<'_> {
+    pub(crate) async fn add_member(&self, new: &NewMemberArgs) -> anyhow::Result<()> {
+        let member = NewMember::from(new);
+        self.client.add_member(&member).await?;
+        let node = member.id;
+        self.output.emit(&MemberChanged { node, member: true }, |_| {
+            format!("{node} added; start it, then make it a voter: quorate cluster voters set …")
+        })
+    }
+
+    pub(crate) async fn remove_member(&self, node: NodeId) -> anyhow::Result<()> {
+        self.client.remove_member(node).await?;
+        let removed = MemberChanged { node, member: false };
+        self.output.emit(&removed, |_| format!("{node} removed"))
+    }
+
+    pub(crate) async fn replace_member(
+        &self,
+        old: NodeId,
+        new: &NewMemberArgs,
+    ) -> anyhow::Result<()> {
+        let member = NewMember::from(new);
+        self.client.replace_member(old, &member).await?;
+        let node = member.id;
+        let replaced = MemberChanged { node, member: true };
+        self.output.emit(&replaced, |_| format!("{node} replaced {old}"))
+    }
+
+    pub(crate) async fn voters(&self, cmd: &VotersCommand) -> anyhow::Result<()> {
+        let VotersCommand::Set { voters, group } = cmd;
+        let voters: BTreeSet<NodeId> = voters.iter().copied().collect();
+        let groups = match group {
+            Some(group) => vec![*group],
+            None => self.client.voters().await?.into_keys().collect(),
+        };
+        for group in groups {
+            let hint = "note: waiting for the new voters to connect and catch up";
+            let setting = self.client.set_voters(group, voters.clone());
+            with_hint(setting, async { notice(hint) }).await?;
+            self.output.emit(&VotersChanged { group, voters: &voters }, |_| {
+                format!("{group}: voters are {}", comma_list(&voters))
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn feature_level(&self, cmd: &FeatureLevelCommand) -> anyhow::Result<()> {
+        if let FeatureLevelCommand::Raise { to } = cmd {
+            self.client.raise_feature_level(*to).await?;
+        }
+        let response = Cluster { nodes: self.client.cluster().await? };
+        self.output.list(&response, &response.nodes, levels)
+    }
+
+    pub(crate) async fn leader(&self, cmd: &LeaderCommand) -> anyhow::Result<()> {
+        let LeaderCommand::Transfer { to, group } = cmd;
+        self.client.move_leader(*group, *to).await?;
+        let nodes = self.client.cluster().await?;
+        let views = nodes.iter().flat_map(|node| &node.groups).filter(|view| view.group == *group);
+        let leader = views.max_by_key(|view| view.term).and_then(|view| view.leader);
+        let moved = LeaderChanged { group: *group, leader };
+        self.output.emit(&moved, |_| match leader {
+            Some(leader) => format!("{leader} is the leader of {group}"),
+            None => format!("leadership of {group} transferred"),
+        })
+    }
+}
+
+fn levels(nodes: &[NodeView]) -> Table {
+    let mut table = Table::new(&["NODE", "ACTIVE", "SUPPORTED"]);
+    for node in nodes {
+        let cells = [node.node.to_string(), node.feature_level.to_string()];
+        table.row(cells.into_iter().chain([node.knows_level.to_string()]));
+    }
+    let active = nodes.iter().map(|node| node.feature_level).max();
+    let supported = nodes.iter().map(|node| node.knows_level).min();
+    if active < supported {
+        table.note("to raise it: quorate cluster feature-level raise".to_owned());
+    }
+    table
+}
+
+/// `quorate node key FILE`
+pub(crate) fn key(file: &Path, output: Output) -> anyhow::Result<()> {
+    let key = crate::keys::read_or_create_key(file)
+        .with_context(|| format!("cannot read or create the key file {}", file.display()))?;
+    let peer = quorate_node::peer_id_of(&key)
+        .with_context(|| format!("invalid key file {}: expected 64 hex digits", file.display()))?;
+    output.emit(&PeerIdReport { peer }, |key| key.peer.clone())
+}

@@ -1,0 +1,191 @@
+//! `quorate cluster` and `quorate member`: dispatches the subcommands, and implements the status
+//! and member listings.
+
+mod backup;
+pub(crate) mod membership;
+pub(crate) mod restore;
+
+use std::collections::BTreeMap;
+
+use quorate_types::http::{Cluster, Members};
+use quorate_types::view::{MemberView, NodeView};
+use quorate_types::{Digest, GroupId, Index, NodeId};
+
+use super::{Session, or_dash};
+use crate::args::cluster::{ClusterCommand, MemberCommand};
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, comma_list};
+
+impl Session<'_> {
+    pub(super) async fn cluster(&self, cmd: &ClusterCommand) -> anyhow::Result<()> {
+        match cmd {
+            ClusterCommand::Status => {
+                let response = Cluster { nodes: self.client.cluster().await? };
+                let members = self.client.members().await?;
+                let unresponsive = unresponsive(&response.nodes, &members);
+                self.output
+                    .list(&response, &response.nodes, |nodes| groups(nodes, &unresponsive))?;
+                check_health(&response.nodes)
+            }
+            ClusterCommand::Restore(_) | ClusterCommand::Recover(_) => {
+                unreachable!("restore and recover run offline")
+            }
+            ClusterCommand::Backup(args) => self.backup(args).await,
+            ClusterCommand::Member(cmd) => self.member(cmd).await,
+            ClusterCommand::Voters(cmd) => self.voters(cmd).await,
+            ClusterCommand::Leader(cmd) => self.leader(cmd).await,
+            ClusterCommand::FeatureLevel(cmd) => self.feature_level(cmd).await,
+        }
+    }
+
+    pub(super) async fn member(&self, cmd: &MemberCommand) -> anyhow::Result<()> {
+        match cmd {
+            MemberCommand::Ls => {
+                let response = Members { members: self.client.members().await? };
+                self.output.list(&response, &response.members, members)
+            }
+            MemberCommand::Add(new) => self.add_member(new).await,
+            MemberCommand::Remove { node } => self.remove_member(*node).await,
+            MemberCommand::Replace { old, new } => self.replace_member(*old, new).await,
+        }
+    }
+}
+
+/// Checks that replicas at the same index have the same state, and that every group has a leader.
+fn check_health(nodes: &[NodeView]) -> anyhow::Result<()> {
+    let mut seen: BTreeMap<(GroupId, Index), (NodeId, Digest)> = BTreeMap::new();
+    for node in nodes {
+        for group in &node.groups {
+            let position = (group.group, group.applied_index);
+            let (first, digest) = seen.entry(position).or_insert((node.node, group.state_digest));
+            if *digest != group.state_digest {
+                let message = format!(
+                    "state divergence: {first} and {} differ in {} at index {}",
+                    node.node, group.group, group.applied_index
+                );
+                return Err(fatal(
+                    Exit::CheckFailed,
+                    message,
+                    "keep both data directories; `quorate cluster status -o json` has the full \
+                 digests",
+                ));
+            }
+        }
+    }
+    let mut groups: BTreeMap<GroupId, bool> = BTreeMap::new();
+    for group in nodes.iter().flat_map(|node| &node.groups) {
+        *groups.entry(group.group).or_default() |= group.leader.is_some();
+    }
+    match groups.iter().find(|(_, has_leader)| !**has_leader) {
+        None => Ok(()),
+        Some((group, _)) => {
+            let next = "find stopped nodes with `quorate member ls` and start them; if a majority of \
+             voters is permanently lost, see `quorate cluster recover --help`";
+            Err(fatal(Exit::NoQuorum, format!("{group} has no leader"), next))
+        }
+    }
+}
+
+/// The members that did not respond, with their status.
+fn unresponsive(nodes: &[NodeView], members: &[MemberView]) -> Vec<(NodeId, String)> {
+    let is_missing = |member: &&MemberView| nodes.iter().all(|node| node.node != member.node);
+    members.iter().filter(is_missing).map(|member| (member.node, member.status.clone())).collect()
+}
+
+fn groups(nodes: &[NodeView], unresponsive: &[(NodeId, String)]) -> Table {
+    let mut table = Table::new(&[
+        "NODE",
+        "GROUP",
+        "LEADER",
+        "TERM",
+        "VOTERS",
+        "LEARNERS",
+        "APPLIED",
+        "STATE DIGEST",
+    ]);
+    for node in nodes {
+        for group in &node.groups {
+            let or_none = |nodes: &[NodeId]| match nodes {
+                [] => "-".to_owned(),
+                nodes => comma_list(nodes),
+            };
+            table.row([
+                node.node.to_string(),
+                group.group.to_string(),
+                or_dash(group.leader),
+                group.term.to_string(),
+                or_none(&group.voters),
+                or_none(&group.learners),
+                group.applied_index.to_string(),
+                group.state_digest.short(),
+            ]);
+        }
+    }
+    for (node, status) in unresponsive {
+        let dashes = ["-"; 6].map(str::to_owned);
+        let row = [node.to_string()].into_iter().chain(dashes);
+        table.row(row.chain([format!("no answer: {status}")]));
+    }
+    table
+}
+
+fn members(members: &[MemberView]) -> Table {
+    let mut table =
+        Table::new(&["NODE", "NAME", "STATUS", "INCARNATION", "ADDRESS", "HTTP", "PEER"]);
+    for member in members {
+        table.row([
+            member.node.to_string(),
+            member.name.clone(),
+            member.status.clone(),
+            member.incarnation.to_string(),
+            member.address.clone(),
+            or_dash(member.api.as_ref()),
+            member.peer.clone(),
+        ]);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::Term;
+    use quorate_types::view::GroupView;
+
+    use super::*;
+    use crate::exit::classify;
+
+    fn node(node: u64, leader: Option<u64>, index: u64, state: &[u8]) -> NodeView {
+        let group = GroupView {
+            group: GroupId::SYSTEM,
+            leader: leader.map(NodeId),
+            term: Term(1),
+            voters: vec![NodeId(1), NodeId(2)],
+            learners: Vec::new(),
+            applied_index: Index(index),
+            state_digest: Digest::of(state),
+        };
+        NodeView {
+            node: NodeId(node),
+            groups: vec![group],
+            feature_level: 1,
+            knows_level: 1,
+            policies: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn divergent_replicas_fail_the_check() {
+        let differing = [node(1, Some(1), 7, b"a"), node(2, Some(1), 7, b"b")];
+        let error = check_health(&differing).expect_err("replicas differ");
+        assert_eq!(classify(&error).0, Exit::CheckFailed);
+        assert_eq!(error.to_string(), "state divergence: n1 and n2 differ in g0 at index 7");
+        let behind = [node(1, Some(1), 8, b"a"), node(2, Some(1), 7, b"b")];
+        assert!(check_health(&behind).is_ok(), "a lagging replica is not divergent");
+    }
+
+    #[test]
+    fn leaderless_group_exits_with_no_quorum() {
+        let error = check_health(&[node(1, None, 7, b"a")]).expect_err("no leader");
+        assert_eq!(classify(&error).0, Exit::NoQuorum);
+    }
+}

@@ -1,0 +1,200 @@
+//! `quorate cluster restore` and `recover`: start a new cluster generation in a stopped node's data
+//! directory.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use quorate_node::anew::recover::{RecoverError, Survivor, recover as recover_dir, survey};
+use quorate_node::anew::restore::{RestoreError, restore as restore_dir};
+use quorate_node::anew::{Begun, LayOutError};
+use quorate_node::{FileDiskError, NodeConfig};
+use tokio::runtime::Runtime;
+
+use crate::args::cluster::{RecoverArgs, RestoreArgs};
+use crate::commands::storage::backup_advice;
+use crate::exit::{Exit, fatal};
+use crate::output::{Output, Table, comma_list, notice};
+
+fn runtime() -> anyhow::Result<Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads(1).enable_all().build().context("cannot start the async runtime")
+}
+
+/// `quorate cluster restore BACKUP -f FILE`
+pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> {
+    let config = NodeConfig::read(&args.file)?;
+    config.check_founders(&args.file)?;
+    let restored = runtime()?.block_on(restore_dir(&args.backup, &config, args.generation));
+    let (reset, contents) = restored.map_err(|error| restore_error(error, args, &config))?;
+    output.item(&reset, |reset| {
+        let mut table = reset_table(reset);
+        if !contents.missing.is_empty() {
+            let missing = contents.missing.len();
+            table.note(format!("{missing} referenced blobs are missing from the backup"));
+        }
+        let others = reset.voters.iter().filter(|voter| **voter != reset.node);
+        let others: Vec<String> = others.map(ToString::to_string).collect();
+        if !others.is_empty() {
+            table.note(format!(
+                "on {}: quorate cluster restore {} -f FILE --generation {}",
+                others.join(", "),
+                args.backup.display(),
+                reset.era
+            ));
+        }
+        table.note(format!("then: quorate node run -f {}", args.file.display()));
+        table
+    })
+}
+
+/// `quorate cluster recover -f FILE`
+pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
+    let config = NodeConfig::read(&args.file)?;
+    let runtime = runtime()?;
+    if !args.accept_loss {
+        let survivor = runtime.block_on(survey(&config));
+        let survivor = survivor.map_err(|error| recover_error(error, &args.file, &config))?;
+        output.item(&survivor, survivor_table)?;
+        let message = "nothing was changed: recovering from one survivor permanently loses the writes \
+         that only other nodes have. For each group, compare TERM and then LAST on every \
+         survivor, and choose the most advanced. If different survivors are ahead in \
+         different groups, either choice loses data";
+        let next = format!("quorate cluster recover -f {} --accept-loss", args.file.display());
+        return Err(fatal(Exit::Conflict, message, next));
+    }
+    let reset = runtime.block_on(recover_dir(&config));
+    let reset = reset.map_err(|error| recover_error(error, &args.file, &config))?;
+    let Begun { node, era: generation, .. } = &reset;
+    notice(&format!(
+        "recovered as generation {generation} with {node} as the only voter. Acknowledged \
+         writes that are not in its log are lost. No other node of the previous generation \
+         may vote again: delete their data directories, and add new nodes with new ids"
+    ));
+    output.item(&reset, |reset| {
+        let mut table = reset_table(reset);
+        table.note(format!("then: quorate node run -f {}", args.file.display()));
+        table.note("add nodes: quorate cluster member add ID@IP:PORT --peer PEER_ID".to_owned());
+        table.note("make them voters: quorate cluster voters set ID,ID,…".to_owned());
+        table
+    })
+}
+
+fn reset_table(reset: &Begun) -> Table {
+    let mut table = Table::fields();
+    table.field("node", reset.node);
+    table.field("cluster", &reset.cluster);
+    table.field("generation", reset.era);
+    table.field("voters", comma_list(&reset.voters));
+    for position in &reset.groups {
+        let text = format!("index {}, term {}", position.last, position.term);
+        table.field(&format!("group {}", position.group), text);
+    }
+    table.field("data", reset.dir.display());
+    if let Some(aside) = &reset.aside {
+        table.field("previous data", aside.display());
+    }
+    table
+}
+
+fn survivor_table(survivor: &Survivor) -> Table {
+    let mut table = Table::new(&["GROUP", "LAST", "TERM", "COMMITTED", "VOTERS"]);
+    for group in &survivor.groups {
+        table.row([
+            group.place.group.to_string(),
+            group.place.last.to_string(),
+            group.place.term.to_string(),
+            group.committed.to_string(),
+            comma_list(&group.voters),
+        ]);
+    }
+    let Survivor { node, cluster, era, dir, .. } = survivor;
+    table.note(format!("{node} of `{cluster}`, generation {era}, in {}", dir.display()));
+    table
+}
+
+fn disk_advice(error: &FileDiskError) -> (Exit, String) {
+    match error {
+        FileDiskError::InUse { .. } => {
+            (Exit::Conflict, "stop the node first; it has the directory open".to_owned())
+        }
+        FileDiskError::Io { .. } => (
+            Exit::NotFound,
+            "pass this node's config file, and check that its `data_dir` exists".into(),
+        ),
+    }
+}
+
+fn layout_advice(error: &LayOutError, config: &NodeConfig) -> (Exit, String) {
+    match error {
+        LayOutError::Key(_) => {
+            (Exit::Failed, "create the key with `quorate node key KEY_FILE`".to_owned())
+        }
+        LayOutError::Mounted { dir } => {
+            (Exit::Conflict, format!("set `data_dir = {:?}` in the config file", dir.join("node")))
+        }
+        LayOutError::Write { .. } => {
+            let dir = config.node.data_dir.display();
+            (Exit::Failed, format!("check that {dir} and its parent are writable"))
+        }
+    }
+}
+
+fn restore_error(error: RestoreError, args: &RestoreArgs, config: &NodeConfig) -> anyhow::Error {
+    let dir = config.node.data_dir.display();
+    let (exit, next) = match &error {
+        RestoreError::Backup(error) => {
+            let (exit, next) = backup_advice(error);
+            (exit, next.to_owned())
+        }
+        RestoreError::Unsound { .. } => {
+            (Exit::CheckFailed, format!("quorate storage verify {}", args.backup.display()))
+        }
+        RestoreError::Shards { backup, .. } => {
+            (Exit::Conflict, format!("set `shards = {backup}` in {}", args.file.display()))
+        }
+        RestoreError::Level { .. } => {
+            (Exit::Conflict, "upgrade; see `quorate --version`".to_owned())
+        }
+        RestoreError::Joins => {
+            (Exit::Conflict, format!("quorate node run -f {}", args.file.display()))
+        }
+        RestoreError::Era { .. } => (Exit::Usage, "omit --generation on the first node".to_owned()),
+        RestoreError::OtherBackup { .. } => {
+            (Exit::Conflict, format!("quorate storage verify {}", args.backup.display()))
+        }
+        RestoreError::NotEmpty { .. } => {
+            (Exit::Conflict, format!("stop the cluster, then: mv {dir} {dir}.before"))
+        }
+        RestoreError::Running { .. } => {
+            (Exit::Conflict, "stop all nodes before restoring the backup".to_owned())
+        }
+        RestoreError::Disk(error) => disk_advice(error),
+        RestoreError::LayOut(error) => layout_advice(error, config),
+    };
+    with_advice(error.into(), exit, next)
+}
+
+fn recover_error(error: RecoverError, file: &Path, config: &NodeConfig) -> anyhow::Error {
+    let (exit, next) = match &error {
+        RecoverError::Disk(error) => disk_advice(error),
+        RecoverError::Foreign { .. } => {
+            (Exit::Conflict, "pass the config file of the node that owns the directory".to_owned())
+        }
+        RecoverError::Nothing { .. } => {
+            (Exit::NotFound, "recover from another survivor, or from a backup".to_owned())
+        }
+        RecoverError::Unsound { .. } => (
+            Exit::CheckFailed,
+            format!("quorate storage verify {}", config.node.data_dir.display()),
+        ),
+        RecoverError::Alone { .. } => {
+            (Exit::Conflict, format!("quorate node run -f {}", file.display()))
+        }
+        RecoverError::LayOut(error) => layout_advice(error, config),
+    };
+    with_advice(error.into(), exit, next)
+}
+
+fn with_advice(error: anyhow::Error, exit: Exit, next: String) -> anyhow::Error {
+    fatal(exit, format!("{error:#}"), next)
+}

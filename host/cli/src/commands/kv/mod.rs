@@ -1,0 +1,220 @@
+//! `quorate kv`: reads, writes, lists and watches keys, and runs transactions and batches.
+
+mod elect;
+mod lease;
+mod lock;
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use quorate_client::ClientError;
+use quorate_types::Refusal;
+use quorate_types::http::{KvBatch, KvOutcome, KvOutcomes, TxnDone};
+use quorate_types::kv::{
+    Act, Change, Done, KvRecord, KvWatch, Op, OpDone, Subject, Txn, Value, What,
+};
+use quorate_types::limits::KV_VALUE_BYTES_MAX;
+use quorate_types::problem::Problem;
+
+use super::{Session, consistency, content, or_dash, read};
+use crate::args::kv::KvCommand;
+use crate::output::{Table, notice, raw};
+
+impl Session<'_> {
+    pub(super) async fn kv(&self, cmd: &KvCommand) -> anyhow::Result<()> {
+        match cmd {
+            KvCommand::Get { key, stale } => self.kv_get(key, *stale).await,
+            KvCommand::Put { key, value, file, lease, precondition } => {
+                let value = content(value.as_deref(), file.as_deref())?;
+                check_value(value.len())?;
+                let (key, value, lease) = (key.clone(), Value(value), *lease);
+                self.kv_op(Op::Put { key, value, lease, expect: precondition.expect() }).await
+            }
+            KvCommand::Del { key, prefix: true, .. } => {
+                self.kv_op(Op::DeleteRange { prefix: key.clone() }).await
+            }
+            KvCommand::Del { key, prefix: false, precondition } => {
+                self.kv_op(Op::Delete { key: key.clone(), expect: precondition.expect() }).await
+            }
+            KvCommand::Ls { prefix, limit, cursor, stale } => {
+                self.kv_ls(prefix, *limit, cursor.clone(), *stale).await
+            }
+            KvCommand::Watch { key, prefix, after } => {
+                let subject =
+                    if *prefix { Subject::Prefix(key.clone()) } else { Subject::Key(key.clone()) };
+                let namespace = self.global.namespace.clone();
+                self.kv_watch(KvWatch { namespace, subject, after: *after }).await
+            }
+            KvCommand::Txn { file } => self.kv_txn(file).await,
+            KvCommand::Batch { file } => self.kv_batch(file).await,
+            KvCommand::Lease(cmd) => self.lease(cmd).await,
+        }
+    }
+
+    async fn kv_get(&self, key: &str, stale: bool) -> anyhow::Result<()> {
+        let link = self.client.connect_stream().await?;
+        let namespace = &self.global.namespace;
+        let (found, _as_of) = link.get(namespace, key, consistency(stale)).await?;
+        let missing = || Problem::from(Refusal::NotFound(format!("key `{key}`")));
+        let record = found.ok_or_else(|| ClientError::from(missing()))?;
+        if self.output.is_json() {
+            return self.output.result(&record, |_| Table::fields());
+        }
+        raw(&record.value.0)?;
+        notice(&format!("\nversion {}, revision {}", record.version, record.modified));
+        Ok(())
+    }
+
+    async fn kv_op(&self, op: Op) -> anyhow::Result<()> {
+        let link = self.client.connect_stream().await?;
+        let done = link.op(&self.global.namespace, op).await?;
+        self.output.result(&done, |done| {
+            let mut table = Table::fields();
+            op_fields(&mut table, done);
+            table
+        })
+    }
+
+    async fn kv_ls(
+        &self,
+        prefix: &str,
+        limit: u32,
+        cursor: Option<String>,
+        stale: bool,
+    ) -> anyhow::Result<()> {
+        let link = self.client.connect_stream().await?;
+        let namespace = &self.global.namespace;
+        let page = link.range(namespace, prefix, cursor, limit, consistency(stale)).await?;
+        self.output.list(&page, &page.keys, |keys| {
+            let mut table = Table::new(&["KEY", "VERSION", "MODIFIED", "LEASE", "VALUE"]);
+            keys.iter().for_each(|record| table.row(cells(record)));
+            if let Some(cursor) = &page.cursor {
+                table.note(format!("more: --cursor {cursor}"));
+            }
+            table
+        })
+    }
+
+    async fn kv_watch(&self, watch: KvWatch) -> anyhow::Result<()> {
+        let link = self.client.connect_stream().await?;
+        let mut changes = link.watch(watch).await?;
+        while let Some(change) = changes.next().await {
+            self.output.emit(&change?, line)?;
+        }
+        Ok(())
+    }
+
+    async fn kv_txn(&self, file: &Path) -> anyhow::Result<()> {
+        let bytes = read(file)?;
+        let txn: Txn = serde_json::from_slice(&bytes)
+            .with_context(|| format!("{} is not a valid transaction", file.display()))?;
+        let link = self.client.connect_stream().await?;
+        let Done::Txn { held, results } = link.act(&self.global.namespace, Act::Txn(txn)).await?
+        else {
+            anyhow::bail!("unexpected response type from the node");
+        };
+        self.output.result(&TxnDone { held, results }, |done| {
+            let mut table = Table::fields();
+            table.field("succeeded", done.held);
+            done.results.iter().for_each(|result| op_fields(&mut table, result));
+            table
+        })
+    }
+}
+
+impl Session<'_> {
+    async fn kv_batch(&self, file: &Path) -> anyhow::Result<()> {
+        let bytes = read(file)?;
+        let KvBatch { ops } = serde_json::from_slice(&bytes)
+            .with_context(|| format!("{} is not a valid batch", file.display()))?;
+        let link = self.client.connect_stream().await?;
+        let operations = ops.into_iter().map(Act::Op).collect();
+        let response = link.kv(&self.global.namespace, operations).await?;
+        let results = response.into_iter().map(outcome).collect::<anyhow::Result<_>>()?;
+        let done = KvOutcomes { results };
+        self.output.list(&done, &done.results, |results| {
+            let mut table = Table::fields();
+            for result in results {
+                match result {
+                    KvOutcome::Done(done) => op_fields(&mut table, done),
+                    KvOutcome::Problem(problem) => table.field("error", &problem.detail),
+                }
+            }
+            table
+        })?;
+        let total = done.results.len();
+        let failed = done.results.into_iter().filter_map(|result| match result {
+            KvOutcome::Problem(problem) => Some(problem),
+            KvOutcome::Done(_) => None,
+        });
+        let failed: Vec<Problem> = failed.collect();
+        let count = failed.len();
+        let Some(first) = failed.into_iter().next() else { return Ok(()) };
+        let message = format!("{count} of {total} operations failed");
+        Err(anyhow::Error::from(ClientError::from(first)).context(message))
+    }
+}
+
+fn outcome(result: Result<Done, Refusal>) -> anyhow::Result<KvOutcome> {
+    match result {
+        Ok(Done::Op(done)) => Ok(KvOutcome::Done(done)),
+        Err(error) => Ok(KvOutcome::Problem(error.into())),
+        Ok(Done::Txn { .. } | Done::Granted(_) | Done::Revoked | Done::Seat(_)) => {
+            anyhow::bail!("unexpected response type from the node")
+        }
+    }
+}
+
+fn check_value(bytes: usize) -> anyhow::Result<()> {
+    if bytes <= KV_VALUE_BYTES_MAX {
+        return Ok(());
+    }
+    let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+    let (got, limit) = (to_u64(bytes), to_u64(KV_VALUE_BYTES_MAX));
+    let error = Refusal::TooLarge { what: "the value".to_owned(), got, limit };
+    Err(ClientError::from(Problem::from(error)).into())
+}
+
+fn op_fields(table: &mut Table, done: &OpDone) {
+    match done {
+        OpDone::Got(None) => table.field("found", "no"),
+        OpDone::Got(Some(record)) => table.field(&record.key, value_text(&record.value)),
+        OpDone::Put { revision, version } => {
+            table.field("revision", revision);
+            table.field("version", version);
+        }
+        OpDone::Deleted { count, .. } => table.field("deleted", count),
+    }
+}
+
+fn cells(record: &KvRecord) -> [String; 5] {
+    [
+        record.key.to_string(),
+        record.version.to_string(),
+        record.modified.to_string(),
+        or_dash(record.lease.as_ref()),
+        value_text(&record.value),
+    ]
+}
+
+/// Formats a value for one line.
+pub(super) fn value_text(value: &Value) -> String {
+    /// Longer values are shown as their size.
+    const LINE_MAX: usize = 120;
+    match std::str::from_utf8(&value.0) {
+        Ok(text) if text.len() <= LINE_MAX && !text.contains(char::is_control) => text.to_owned(),
+        Ok(_) | Err(_) => format!("{} B", value.0.len()),
+    }
+}
+
+fn line(change: &Change) -> String {
+    let text = match &change.what {
+        What::Put(record) => {
+            format!("put {} (version {}) {}", record.key, record.version, value_text(&record.value))
+        }
+        What::Deleted { key, expired: true } => format!("expired {key}"),
+        What::Deleted { key, expired: false } => format!("deleted {key}"),
+        What::Seat { kind, name, .. } => format!("{kind} {name}"),
+    };
+    format!("{} {text}", change.revision)
+}

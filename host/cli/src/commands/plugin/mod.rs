@@ -1,0 +1,166 @@
+//! `quorate plugin`: dispatches the subcommands, and implements `new`, `build` and `bench`.
+
+pub(crate) mod catalog;
+mod check;
+mod registry;
+mod sign;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use quorate_client::Client;
+use quorate_node::check::world_of;
+use quorate_node::pace::{pace_agent, pace_balancer};
+use quorate_types::Digest;
+use quorate_types::plugin::{LibraryChange, Publisher};
+use serde::Serialize;
+
+use crate::args::Global;
+use crate::args::plugin::{BenchArgs, DirArgs, NewArgs, PluginCommand, PullArgs};
+use crate::exit::{Exit, fatal};
+use crate::launch::Launch;
+use crate::output::{Output, Table, notice};
+use crate::plugin::project::Project;
+use crate::plugin::{PluginRef, build, read};
+pub(crate) use check::answer;
+
+#[derive(Serialize)]
+struct BuildReport {
+    file: PathBuf,
+    bytes: usize,
+    digest: Digest,
+}
+
+pub(crate) fn run(
+    cmd: &PluginCommand,
+    global: &Global,
+    launch: &Launch,
+    output: Output,
+) -> anyhow::Result<()> {
+    match cmd {
+        PluginCommand::New(args) => create(args, output),
+        PluginCommand::Build(DirArgs { dir }) => {
+            let file = build::build(dir, &Project::read(dir)?)?;
+            let component = read(&file)?;
+            let built =
+                BuildReport { bytes: component.len(), digest: Digest::of(&component), file };
+            output.single(&built, |built| {
+                let mut table = Table::fields();
+                table.field("file", built.file.display());
+                table.field("bytes", built.bytes);
+                table.field("digest", built.digest);
+                table
+            })?;
+            notice(&format!("next: quorate plugin check {}", built.file.display()));
+            Ok(())
+        }
+        PluginCommand::Test(DirArgs { dir }) => build::test(dir, &Project::read(dir)?),
+        PluginCommand::Check(args) => check::run(args, launch, output),
+        PluginCommand::Bench(args) => bench(args, output),
+        PluginCommand::Sign(args) => sign::sign(args, output),
+        PluginCommand::Inspect(args) => sign::inspect(args, output),
+        PluginCommand::Push(_)
+        | PluginCommand::Pull(_)
+        | PluginCommand::Ls
+        | PluginCommand::Rm { .. }
+        | PluginCommand::Trust { .. }
+        | PluginCommand::Distrust { .. }
+        | PluginCommand::Publishers => {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let runtime = runtime.context("cannot start the async runtime")?;
+            if let PluginCommand::Pull(args) = cmd
+                && let Some(package) = registry::package(&args.plugin)
+            {
+                return registry::pull(&package, args, output);
+            }
+            if let PluginCommand::Pull(PullArgs { plugin, registry: Some(registry), .. }) = cmd {
+                let message = format!("`{plugin}` needs a namespace to be pulled from {registry}");
+                let next = format!("quorate plugin pull NAMESPACE:{plugin}");
+                return Err(fatal(Exit::Usage, message, next));
+            }
+            runtime.block_on(run_online(cmd, &crate::commands::client(global)?, output))
+        }
+    }
+}
+
+/// Runs a subcommand that needs a cluster.
+async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> anyhow::Result<()> {
+    let change = match cmd {
+        PluginCommand::Push(args) => return catalog::push(client, &args.file, output).await,
+        PluginCommand::Pull(args) => return catalog::pull(client, args, output).await,
+        PluginCommand::Ls => return catalog::list(client, output).await,
+        PluginCommand::Publishers => return catalog::publishers(client, output).await,
+        PluginCommand::Rm { plugin: PluginRef { name, version } } => {
+            LibraryChange::Remove(name.clone(), *version)
+        }
+        PluginCommand::Trust { key, name, grants } => {
+            let grants = grants.iter().map(|grant| grant.name().to_owned()).collect();
+            let publisher = Publisher { key: *key, name: name.clone(), grants };
+            return catalog::trust(client, publisher, output).await;
+        }
+        PluginCommand::Distrust { publisher } => {
+            LibraryChange::Distrust(catalog::find_key(client, publisher).await?)
+        }
+        PluginCommand::New(_)
+        | PluginCommand::Build(_)
+        | PluginCommand::Test(_)
+        | PluginCommand::Check(_)
+        | PluginCommand::Bench(_)
+        | PluginCommand::Sign(_)
+        | PluginCommand::Inspect(_) => unreachable!("these subcommands run offline"),
+    };
+    catalog::change(client, &change, output).await
+}
+
+fn create(args: &NewArgs, output: Output) -> anyhow::Result<()> {
+    let NewArgs { name, world, lang } = args;
+    let project = Project { name: name.clone(), world: *world, lang: *lang };
+    let files = project.create(Path::new(name))?;
+    output.list(&files, &files, |files| {
+        let mut table = Table::default();
+        files.iter().for_each(|file| table.row([file.display().to_string()]));
+        table
+    })?;
+    notice(&format!("next: cd {name} && quorate plugin test && quorate plugin build"));
+    notice("note: the first test and build download the language's tools, which may take minutes");
+    Ok(())
+}
+
+fn bench(args: &BenchArgs, output: Output) -> anyhow::Result<()> {
+    let component = read(&args.file)?;
+    let failed = |reason: String| {
+        let path = args.file.display();
+        let next = format!("quorate plugin check {path}");
+        fatal(Exit::CheckFailed, format!("cannot benchmark {path}: {reason}"), next)
+    };
+    let world = world_of(&component).map_err(|error| failed(error.to_string()))?;
+    if cfg!(debug_assertions) {
+        notice("note: this is a debug build, so the timings are not representative");
+    }
+    if world == quorate_node::World::Agent {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let input = Bytes::copy_from_slice(args.input.as_bytes());
+        let runtime = runtime.context("cannot start the async runtime")?;
+        let timing = runtime.block_on(pace_agent(&component, input)).map_err(failed)?;
+        return output.single(&timing, |timing| {
+            let mut table = Table::fields();
+            table.field("first request", format!("{:.0} µs", timing.first_us));
+            table.field("p50", format!("{:.0} µs", timing.p50_us));
+            table.field("p99", format!("{:.0} µs", timing.p99_us));
+            table
+        });
+    }
+    let timings = pace_balancer(&component, args.endpoints.into()).map_err(failed)?;
+    output.list(&timings, &timings, |timings| {
+        let mut table = Table::new(&["POLICY", "PICK", "IN NO-OP CALLS", "BATCHED (64)", "NATIVE"]);
+        for timing in timings {
+            let ns = |ns: f64| format!("{ns:.0} ns");
+            let native = timing.native_ns.map_or_else(|| "-".to_owned(), ns);
+            let calls = format!("{:.1}", timing.pick_calls);
+            let [single, batched] = [timing.pick_ns, timing.batched_ns].map(ns);
+            table.row([timing.policy.clone(), single, calls, batched, native]);
+        }
+        table
+    })
+}

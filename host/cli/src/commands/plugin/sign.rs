@@ -1,0 +1,145 @@
+//! `quorate plugin sign` and `inspect`: write and read the signed manifest inside a component.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use anyhow::Context as _;
+use quorate_node::check::{agent_name, world_of};
+use quorate_node::{Class, Outline};
+use quorate_types::Digest;
+use quorate_types::plugin::Manifest;
+use serde::Serialize;
+
+use crate::args::plugin::{InspectArgs, SignArgs};
+use crate::context;
+use crate::exit::{Exit, fatal};
+use crate::output::{Output, Table, notice};
+use crate::plugin::read;
+
+/// Output of `plugin inspect`.
+#[derive(Serialize)]
+struct InspectReport {
+    world: &'static str,
+    class: &'static str,
+    bytes: usize,
+    digest: Digest,
+    imports: Vec<String>,
+    manifest: Option<Manifest>,
+}
+
+fn world_name(component: &[u8], file: &Path) -> anyhow::Result<&'static str> {
+    let world = world_of(component).map_err(|error| {
+        let path = file.display();
+        let next = format!("quorate plugin check {path}");
+        fatal(Exit::CheckFailed, format!("{path}: {error}"), next)
+    })?;
+    Ok(world.name())
+}
+
+/// The default plugin name: an agent's declared name, or else the file stem.
+pub(super) fn default_plugin_name(component: &[u8], file: &Path) -> Option<String> {
+    let stem = file.file_stem().map(|stem| stem.to_string_lossy().into_owned());
+    let is_agent = world_of(component).is_ok_and(|world| world.name() == "agent");
+    let own = if is_agent { agent_name(component).ok() } else { None };
+    own.or(stem)
+}
+
+/// The grants that the component's imports require.
+fn required_grants(component: &[u8]) -> BTreeSet<String> {
+    let imports = Outline::read(component).map(|outline| outline.imports).unwrap_or_default();
+    let interfaces = imports.iter().filter_map(|import| import.strip_prefix("quorate:host/"));
+    interfaces.filter_map(|import| Some(import.split('@').next()?.to_owned())).collect()
+}
+
+pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {
+    let SignArgs { file, key, version, name, grants } = args;
+    let component = read(file)?;
+    let key = match key {
+        Some(key) => key.clone(),
+        // The default key is stored next to the user's context file.
+        None => context::path()?.with_file_name("publisher.key"),
+    };
+    let is_new = !key.exists();
+    let seed = crate::keys::seed(&key)?;
+    let world = world_name(&component, file)?;
+    let (required, grants) =
+        (required_grants(&component), grants.iter().map(|grant| grant.name().to_owned()));
+    let grants: BTreeSet<String> = grants.collect();
+    let missing: Vec<&str> = required.difference(&grants).map(String::as_str).collect();
+    if !grants.is_empty() && !missing.is_empty() {
+        let message = format!(
+            "the component also imports {}, and cannot run without those grants; nothing \
+             was signed",
+            missing.join(", ")
+        );
+        let next = "omit --grant to request everything that it imports";
+        return Err(fatal(Exit::Usage, message, next));
+    }
+    let own = || default_plugin_name(&component, file);
+    let manifest = Manifest {
+        name: name.clone().or_else(own).context("cannot infer the plugin name; pass --name")?,
+        version: *version,
+        world: world.to_owned(),
+        grants: if grants.is_empty() { required } else { grants },
+        publisher: quorate_proof::publisher_of(&seed),
+    };
+    let signed = quorate_proof::seal(&component, manifest.clone(), &seed);
+    fs::write(file, &signed).with_context(|| format!("cannot write {}", file.display()))?;
+    if is_new {
+        notice(&format!(
+            "created the key {}; keep it secret, because anyone who has it can sign as you",
+            key.display()
+        ));
+    }
+    output.item(&manifest, |manifest| {
+        let mut table = fields(Some(manifest));
+        table.field("digest", Digest::of(&signed));
+        table
+    })?;
+    let publisher = manifest.publisher;
+    let grants = manifest.grants.iter().map(|grant| format!(" --grant {grant}"));
+    let grants: String = grants.collect();
+    notice(&format!("next (once): quorate plugin trust {publisher} --name NAME{grants}"));
+    notice(&format!("then: quorate plugin push {}", file.display()));
+    Ok(())
+}
+
+pub(super) fn inspect(args: &InspectArgs, output: Output) -> anyhow::Result<()> {
+    let component = read(&args.file)?;
+    let path = args.file.display();
+    let invalid = |reason: String| fatal(Exit::CheckFailed, format!("{path}: {reason}"), "");
+    let manifest = quorate_proof::open(&component).map_err(|error| invalid(error.to_string()))?;
+    let outline = Outline::read(&component).map_err(|error| invalid(error.to_string()))?;
+    let world = world_name(&component, &args.file)?;
+    let class = if world == "agent" { Class::of_agent } else { Class::of_policy };
+    let class = match class(&component) {
+        Ok(Class::Hot) => "hot",
+        Ok(Class::Interpreted) => "interpreted",
+        Err(_too_large) => "too large for a node",
+    };
+    let (bytes, digest) = (component.len(), Digest::of(&component));
+    let report = InspectReport { world, class, bytes, digest, imports: outline.imports, manifest };
+    output.item(&report, |report| {
+        let mut table = fields(report.manifest.as_ref());
+        table.field("world", report.world);
+        table.field("class", report.class);
+        table.field("bytes", report.bytes);
+        table.field("imports", report.imports.join(", "));
+        table.field("digest", report.digest);
+        table
+    })
+}
+
+fn fields(manifest: Option<&Manifest>) -> Table {
+    let mut table = Table::fields();
+    let Some(manifest) = manifest else {
+        table.field("publisher", "none (unsigned)");
+        return table;
+    };
+    let grants: Vec<&str> = manifest.grants.iter().map(String::as_str).collect();
+    table.field("plugin", format!("{}@{}", manifest.name, manifest.version));
+    table.field("publisher", manifest.publisher);
+    table.field("grants", if grants.is_empty() { "none".to_owned() } else { grants.join(", ") });
+    table
+}

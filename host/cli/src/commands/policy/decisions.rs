@@ -1,0 +1,185 @@
+//! `quorate policy explain` and `replay`: shows recorded routing decisions, and replays them
+//! against another policy.
+
+use std::time::Duration;
+
+use quorate_client::{Client, ClientOptions};
+use quorate_scenario::figures::latency;
+use quorate_scenario::{Entrant, Replay};
+use quorate_types::replay::{Recorded, Seen};
+use serde::Serialize;
+
+use crate::commands::{Session, resolve_context, sim, timeout};
+use crate::context::Context;
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, notice};
+use crate::plugin::project::{component_of, is_component};
+
+/// The slot whose decisions are recorded.
+pub(crate) const SLOT: &str = "balancer";
+/// Request timeout during hot reload. A local node answers much sooner.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Serialize)]
+struct History {
+    url: String,
+    decisions: Vec<Recorded>,
+}
+
+#[derive(Serialize)]
+struct PolicyReplay<'a> {
+    candidate: &'a str,
+    #[serde(flatten)]
+    replay: Replay,
+}
+
+impl Session<'_> {
+    pub(crate) async fn explain(&self, last: u32) -> anyhow::Result<()> {
+        let nodes = self.decisions(last).await?;
+        self.output.list(&nodes, &nodes, explain_table)
+    }
+
+    pub(crate) async fn replay(&self, candidate: &str, since_ms: u64) -> anyhow::Result<()> {
+        let entrant = match self.stored_plugin(candidate).await? {
+            Some(release) => {
+                let component = self.client.get_blob(release.digest).await?;
+                sim::policy::entrant(&component, candidate.to_owned())?
+            }
+            None => entrant(candidate)?,
+        };
+        let nodes = self.decisions(u32::MAX).await?;
+        let Some(replay) = replay(&entrant, nodes, since_ms)? else {
+            let message = "no routing decisions were recorded in that period";
+            let next = "make a call with `quorate call CAPABILITY`, or pass a longer --since";
+            return Err(fatal(Exit::NotFound, message, next));
+        };
+        self.output
+            .policy(&PolicyReplay { candidate, replay }, |replayed| replay_table(&replayed.replay))
+    }
+
+    /// Fetches the latest decisions from each configured URL.
+    async fn decisions(&self, limit: u32) -> anyhow::Result<Vec<History>> {
+        decisions(&resolve_context(self.global)?, timeout(self.global), limit).await
+    }
+}
+
+/// Replays the last ten minutes against `candidate`. Returns `None` if there were no decisions.
+pub(crate) async fn compare(candidate: &str, cluster: &Context) -> anyhow::Result<Option<Replay>> {
+    replay(&entrant(candidate)?, decisions(cluster, LOCAL_TIMEOUT, u32::MAX).await?, u64::MAX)
+}
+
+fn replay(entrant: &Entrant, nodes: Vec<History>, since_ms: u64) -> anyhow::Result<Option<Replay>> {
+    let is_recent = |record: &Recorded| record.ago_ms <= since_ms;
+    let of_node = |node: History| node.decisions.into_iter().filter(is_recent).collect();
+    let nodes: Vec<Vec<Recorded>> = nodes.into_iter().map(of_node).collect();
+    if nodes.iter().all(Vec::is_empty) {
+        return Ok(None);
+    }
+    let replay = entrant.replay(&nodes).map_err(|error| {
+        let message = format!("cannot replay with `{}`: {error}", entrant.name());
+        fatal(Exit::CheckFailed, message, "quorate plugin check FILE")
+    })?;
+    Ok(Some(replay))
+}
+
+async fn decisions(
+    context: &Context,
+    timeout: Duration,
+    limit: u32,
+) -> anyhow::Result<Vec<History>> {
+    let (mut nodes, mut failed) = (Vec::new(), Vec::new());
+    for url in &context.urls {
+        let options =
+            ClientOptions { urls: vec![url.clone()], token: context.token.clone(), timeout };
+        match Client::new(options)?.decisions(SLOT, limit).await {
+            Ok(decisions) => nodes.push(History { url: url.clone(), decisions }),
+            Err(error) => failed.push((url, error)),
+        }
+    }
+    // Fail only if no node responded; partial results are still useful.
+    if let Some((_url, error)) = failed.pop_if(|_failed| nodes.is_empty()) {
+        return Err(error.into());
+    }
+    for (url, error) in failed {
+        notice(&format!("note: skipping {url}: {error}"));
+    }
+    Ok(nodes)
+}
+
+/// Resolves a built-in policy's name, a component file or a plugin directory.
+fn entrant(candidate: &str) -> anyhow::Result<Entrant> {
+    if let Some(found) = Entrant::built_in().find(|entrant| entrant.name() == candidate) {
+        return Ok(found);
+    }
+    let path = component_of(candidate.into());
+    if path.is_file() || is_component(&path) {
+        return sim::policy::candidate(&path);
+    }
+    let known: Vec<String> = Entrant::built_in().map(|policy| policy.name().to_owned()).collect();
+    let next = format!(
+        "pass a component file, a NAME@VERSION from `quorate plugin ls`, or one of {}",
+        known.join(", ")
+    );
+    Err(fatal(Exit::NotFound, format!("unknown built-in policy `{candidate}`"), next))
+}
+
+fn explain_table(nodes: &[History]) -> Table {
+    let headers = [
+        "NODE",
+        "AGO",
+        "EPOCH",
+        "WORK",
+        "CAPABILITIES",
+        "AGENT",
+        "",
+        "IN FLIGHT",
+        "LATENCY",
+        "SUCCESS",
+        "OUTCOME",
+    ];
+    let mut table = Table::new(&headers);
+    for History { url, decisions } in nodes {
+        for record in decisions {
+            for seen in &record.endpoints {
+                table.row(row(url, record, seen));
+            }
+        }
+    }
+    table
+}
+
+fn row(url: &str, record: &Recorded, seen: &Seen) -> [String; 11] {
+    let is_chosen = seen.agent == record.chosen;
+    let outcome = match record.ended {
+        Some(end) if is_chosen => format!("{:?} after {}", end.how, latency(end.took_us)),
+        None if is_chosen => "in flight".to_owned(),
+        Some(_) | None => String::new(),
+    };
+    [
+        url.trim_start_matches("http://").to_owned(),
+        format!("{} ms", record.ago_ms),
+        record.epoch.to_string(),
+        record.work.to_string(),
+        record.pool.clone(),
+        seen.agent.to_string(),
+        if is_chosen { "chosen".to_owned() } else { String::new() },
+        format!("{}/{}", seen.in_flight, seen.capacity),
+        latency(seen.reading.latency_us),
+        format!("{:.1} %", f64::from(seen.reading.success_ppm) / 1e4),
+        outcome,
+    ]
+}
+
+fn replay_table(replay: &Replay) -> Table {
+    let mut table = Table::new(&["", "RECORDED", "CANDIDATE"]);
+    let mut row =
+        |label: String, recorded: String, expected: String| table.row([label, recorded, expected]);
+    row("decisions".to_owned(), replay.decisions.to_string(), format!("{} differ", replay.changed));
+    for (work, took) in &replay.took {
+        row(format!("{work} latency"), latency(took.was_us), latency(took.expected_us));
+    }
+    for (agent, [recorded, expected]) in &replay.shares {
+        row(format!("to {agent}"), recorded.to_string(), expected.to_string());
+    }
+    table
+}

@@ -1,0 +1,445 @@
+//! `quorate policy`: applies policies, follows and controls rollouts, and prints their tables.
+
+pub(crate) mod decisions;
+
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use quorate_client::{ClientError, PolicySource, PolicyTerms};
+use quorate_scenario::Entrant;
+use quorate_types::council::Mandate;
+use quorate_types::door::{Consistency, Steer};
+use quorate_types::http::ArmView;
+use quorate_types::plugin::Release;
+use quorate_types::problem::ProblemKind;
+use quorate_types::rollout::{RolloutView, Stage, Step, Turn, share_text};
+use quorate_types::view::PolicyView;
+use quorate_types::{Digest, PolicyEpoch, Time};
+
+use super::plugin::catalog;
+use super::wait_hint::with_hint;
+use super::{Session, consistency};
+use crate::args::policy::{ApplyArgs, PolicyCommand};
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, notice};
+use crate::plugin::project::{component_of, is_component};
+use crate::plugin::{self, PluginRef};
+
+/// Polling interval of `--wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const COMPILING: &str = "note: waiting for the nodes to compile the component (first use only)";
+/// A stage that overruns its duration by this much is reported as waiting for calls.
+const GRACE: Duration = Duration::from_secs(3);
+
+impl Session<'_> {
+    pub(super) async fn policy(&self, cmd: &PolicyCommand) -> anyhow::Result<()> {
+        match cmd {
+            PolicyCommand::Ls { stale } => {
+                let all = self.client.policies(consistency(*stale)).await?;
+                let versions = self.versions().await;
+                self.output.list(&all, &all.policies, |policies| rows(policies, &versions))
+            }
+            PolicyCommand::Apply(args) => self.apply(args).await,
+            PolicyCommand::History(args) => {
+                let policy = self.slot(&args.slot).await?;
+                let versions = self.versions().await;
+                self.output.list(&policy.history, &policy.history, |all| steps(all, &versions))
+            }
+            PolicyCommand::Diff(args) => {
+                let (policy, trial) =
+                    (self.slot(&args.slot).await?, self.client.policy_trial(&args.slot).await?);
+                let versions = self.versions().await;
+                self.output.list(&trial, &trial.arms, |arms| stats_table(&policy, arms, &versions))
+            }
+            PolicyCommand::Explain { last } => self.explain(*last).await,
+            PolicyCommand::Replay { policy, candidate, since } => {
+                let candidate = policy.as_ref().or(candidate.as_ref());
+                self.replay(candidate.map_or("", String::as_str), *since).await
+            }
+            PolicyCommand::Promote(args) => {
+                let policy = self.slot(&args.slot).await?;
+                let Some(rollout) = &policy.rollout else {
+                    return self.report_settled(&policy).await;
+                };
+                let is_soaking = rollout.epoch == policy.epoch;
+                let steer = if is_soaking { Steer::Keep } else { Steer::Promote };
+                self.steer(&args.slot, rollout.epoch, steer).await
+            }
+            PolicyCommand::Rollback(args) => self.roll_back(&args.slot).await,
+        }
+    }
+
+    /// Fetches plugin versions and pins for tables. On an error, the tables omit them.
+    pub(super) async fn versions(&self) -> Versions {
+        if self.output.is_json() {
+            return Versions::default();
+        }
+        // A stale read is enough, because a release never changes.
+        let library = self.client.library_as(Consistency::Stale).await;
+        library.map_or_else(
+            |_error| Versions::default(),
+            |library| Versions {
+                releases: library.releases,
+                pins: library.council.map(|followed| followed.mandates).unwrap_or_default(),
+            },
+        )
+    }
+
+    /// Handles `promote` when no rollout is in progress: the last one finished or was rolled back.
+    async fn report_settled(&self, policy: &PolicyView) -> anyhow::Result<()> {
+        let newest = policy.history.last().map(|step| step.index);
+        // A rollback and the reactivation of the previous version share one log index.
+        let rollback = policy.history.iter().rfind(|step| {
+            Some(step.index) == newest && matches!(step.turn, Turn::RolledBack | Turn::Withdrawn)
+        });
+        if let Some(rollback) = rollback {
+            let message = format!("`{}` was rolled back: {}", rollback.name, rollback.note);
+            return Err(fatal(Exit::Conflict, message, "quorate policy history"));
+        }
+        notice(&format!("note: `{}` is already promoted; nothing changed", policy.name));
+        self.print_policy(policy).await
+    }
+
+    pub(super) async fn roll_back(&self, slot: &str) -> anyhow::Result<()> {
+        let policy = self.slot(slot).await?;
+        let epoch = policy.rollout.map_or(policy.epoch, |rollout| rollout.epoch);
+        self.steer(slot, epoch, Steer::RollBack).await
+    }
+
+    async fn steer(&self, slot: &str, epoch: PolicyEpoch, steer: Steer) -> anyhow::Result<()> {
+        self.client.steer_policy(slot, epoch, steer).await?;
+        let policy = self.slot(slot).await?;
+        self.print_policy(&policy).await
+    }
+
+    async fn slot(&self, slot: &str) -> anyhow::Result<PolicyView> {
+        let empty = || {
+            let message = format!("no policy has been applied to slot `{slot}`");
+            fatal(Exit::NotFound, message, "quorate policy ls")
+        };
+        self.find_slot(slot).await?.ok_or_else(empty)
+    }
+
+    async fn find_slot(&self, slot: &str) -> anyhow::Result<Option<PolicyView>> {
+        let policies = self.client.policies(Consistency::Linearizable).await?.policies;
+        Ok(policies.into_iter().find(|policy| policy.slot == slot))
+    }
+
+    async fn apply(&self, args: &ApplyArgs) -> anyhow::Result<()> {
+        let ApplyArgs { force, allow_slow, .. } = *args;
+        let config = args.config.clone();
+        let terms = PolicyTerms { force, allow_slow, plan: args.rollout.plan()?, config };
+        let source = self.source(args).await?;
+        let builtin =
+            if let PolicySource::Builtin(name) = &source { Some(name.clone()) } else { None };
+        let before = self.find_slot(&args.slot).await?.map(|policy| policy.epoch);
+        let applied = self.client.apply_policy(&args.slot, source, terms);
+        let policy = match with_hint(applied, async { notice(COMPILING) }).await {
+            Ok(policy) => policy,
+            Err(error) => return Err(self.explain_unknown(builtin, error).await),
+        };
+        let staged = policy.rollout.as_ref().is_some_and(|rollout| rollout.epoch != policy.epoch);
+        if before == Some(policy.epoch) && !staged {
+            let (name, slot) = (&policy.name, &policy.slot);
+            notice(&format!("note: `{name}` is already active in slot {slot}; nothing changed"));
+        }
+        if !args.wait {
+            return self.print_policy(&policy).await;
+        }
+        warn_unready(&policy);
+        let epoch = policy.rollout.as_ref().map_or(policy.epoch, |rollout| rollout.epoch);
+        self.follow_rollout(&args.slot, epoch).await
+    }
+
+    /// Explains an unknown built-in name if the cluster stores a plugin with that name.
+    async fn explain_unknown(&self, builtin: Option<String>, error: ClientError) -> anyhow::Error {
+        let is_unknown = matches!(&error, ClientError::Refused(problem)
+            if problem.kind == ProblemKind::NotFound);
+        if let Some(name) = builtin.filter(|_name| is_unknown)
+            && let Ok(library) = self.client.library().await
+            && let Some(release) = library.releases.iter().rfind(|release| release.name == name)
+        {
+            let message = format!("`{name}` is a stored plugin, so it needs a version");
+            let next = format!("quorate policy apply {name}@{}", release.version);
+            return fatal(Exit::NotFound, message, next);
+        }
+        error.into()
+    }
+
+    pub(super) async fn print_policy(&self, policy: &PolicyView) -> anyhow::Result<()> {
+        warn_unready(policy);
+        let versions = self.versions().await;
+        self.output.item(policy, |policy| rows(std::slice::from_ref(policy), &versions))
+    }
+
+    async fn source(&self, args: &ApplyArgs) -> anyhow::Result<PolicySource> {
+        if let (Some(digest), Some(name)) = (args.digest, &args.name) {
+            return Ok(PolicySource::Blob(digest, name.clone()));
+        }
+        self.source_of(args.policy.as_deref().unwrap_or_default(), args.name.as_deref()).await
+    }
+
+    /// Resolves `NAME@VERSION` to a stored plugin, and anything else as [`source`] does.
+    pub(super) async fn source_of(
+        &self,
+        policy: &str,
+        name: Option<&str>,
+    ) -> anyhow::Result<PolicySource> {
+        match self.stored_plugin(policy).await? {
+            Some(release) => Ok(PolicySource::Blob(release.digest, release.name)),
+            None => source(policy, name),
+        }
+    }
+
+    /// Looks up a stored plugin, if `name` has the form `NAME@VERSION` and is not a file.
+    pub(super) async fn stored_plugin(&self, name: &str) -> anyhow::Result<Option<Release>> {
+        match name.parse::<PluginRef>() {
+            Ok(plugin) if !Path::new(name).exists() => {
+                catalog::find(&self.client, &plugin).await.map(Some)
+            }
+            Ok(_) | Err(_) => Ok(None),
+        }
+    }
+
+    /// Describes how many more calls the canary analysis needs.
+    async fn calls_missing(
+        &self,
+        (slot, before): (&str, PolicyEpoch),
+        rollout: &RolloutView,
+    ) -> anyhow::Result<String> {
+        let arms = self.client.policy_trial(slot).await?.arms;
+        let calls = |epoch| arms.iter().find(|arm| arm.epoch == epoch).map_or(0, |arm| arm.calls);
+        let limits = &rollout.plan.limits;
+        Ok(missing_text(limits.calls_missing(calls(before), calls(rollout.epoch))))
+    }
+
+    /// Prints each step of a rollout until it ends.
+    async fn follow_rollout(&self, slot: &str, epoch: PolicyEpoch) -> anyhow::Result<()> {
+        let (mut printed, mut last_status) = (0, String::new());
+        loop {
+            let policy = self.slot(slot).await?;
+            let own: Vec<&Step> =
+                policy.history.iter().filter(|step| step.epoch == epoch).collect();
+            for step in own.iter().skip(printed) {
+                self.output.emit(*step, |step| format!("{} {}", step_text(step), step.note))?;
+            }
+            printed = own.len();
+            let is_final = own.iter().any(|step| step.turn == Turn::Kept);
+            if let Some(step) = own.last()
+                && matches!(step.turn, Turn::RolledBack | Turn::Withdrawn)
+            {
+                let message = format!("`{}` was rolled back: {}", step.name, step.note);
+                return Err(fatal(Exit::CheckFailed, message, "quorate policy history"));
+            }
+            let Some(rollout) = policy.rollout.filter(|rollout| rollout.epoch == epoch) else {
+                if is_final || policy.epoch == epoch {
+                    return Ok(());
+                }
+                let message = format!("superseded by `{}` while soaking", policy.name);
+                return Err(fatal(Exit::Conflict, message, "quorate policy history"));
+            };
+            let status = stage_text(&rollout);
+            if status != last_status && status.contains("waiting") {
+                let missing = if is_compared(&rollout) {
+                    self.calls_missing((slot, policy.epoch), &rollout).await?
+                } else {
+                    String::new()
+                };
+                notice(&format!("note: {status}{missing}; to skip: quorate policy promote"));
+            }
+            last_status = status;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Stored plugin versions and the council's pins, used to label components in tables.
+#[derive(Default)]
+pub(super) struct Versions {
+    releases: Vec<Release>,
+    pins: Vec<Mandate>,
+}
+
+impl Versions {
+    /// The applied name, with `@VERSION` if the cluster stores that component.
+    fn label(&self, name: &str, component: Digest) -> String {
+        let release = self.releases.iter().rfind(|r| r.digest == component && r.name == name);
+        release.map_or(name.to_owned(), |release| format!("{name}@{}", release.version))
+    }
+
+    /// One line of description for each pinned slot.
+    pub(super) fn pins(&self) -> impl Iterator<Item = (&str, String)> {
+        self.pins.iter().filter_map(|mandate| {
+            let (slot, component) = (mandate.slot.as_str(), mandate.component?);
+            let release = self.releases.iter().rfind(|release| release.digest == component);
+            let find_builtin = || {
+                let mut builtin = quorate_node::builtin_balancers();
+                builtin.find(|(_, bytes)| Digest::of(bytes) == component)
+            };
+            let label = release.map(|release| format!("{}@{}", release.name, release.version));
+            let label = label.or_else(|| find_builtin().map(|(name, _)| name.to_owned()));
+            let label = label.unwrap_or_else(|| component.short());
+            let config = &mandate.config;
+            let config_arg =
+                if config.is_empty() { String::new() } else { format!(" --config '{config}'") };
+            let line = format!("slot {slot} is pinned to {label}{config_arg} by the council");
+            Some((slot, line))
+        })
+    }
+}
+
+/// Formats the calls that each version still needs. Empty if neither needs any.
+fn missing_text([before, new]: [u64; 2]) -> String {
+    match (before, new) {
+        (0, 0) => String::new(),
+        (0, new) => format!(" ({new} more)"),
+        (before, 0) => format!(" ({before} more on the previous version)"),
+        (before, new) => format!(" ({new} more, and {before} on the previous version)"),
+    }
+}
+
+fn step_text(step: &Step) -> String {
+    let turn = match step.turn {
+        Turn::OnTrial => "staged",
+        Turn::Activated => "activated",
+        Turn::Kept => "kept",
+        Turn::RolledBack => "rolled back",
+        Turn::Withdrawn => "withdrawn",
+    };
+    format!("{} (epoch {}) {turn}", step.name, step.epoch)
+}
+
+fn steps(history: &[Step], versions: &Versions) -> Table {
+    let mut table = Table::new(&["INDEX", "EPOCH", "POLICY", "DIGEST", "STEP", "NOTE"]);
+    for step in history {
+        let turn = step_text(step);
+        let turn = turn.rsplit(") ").next().unwrap_or_default().to_owned();
+        table.row([
+            step.index.to_string(),
+            step.epoch.to_string(),
+            versions.label(&step.name, step.digest),
+            step.digest.short(),
+            turn,
+            step.note.clone(),
+        ]);
+    }
+    table
+}
+
+/// Call statistics per policy version.
+fn stats_table(policy: &PolicyView, arms: &[ArmView], versions: &Versions) -> Table {
+    let mut table = Table::new(&[
+        "EPOCH", "POLICY", "CHOICES", "DIFFERED", "TRAPS", "CALLS", "ERRORS", "P50 MS", "P99 MS",
+    ]);
+    let ms =
+        |us: Option<u64>| us.map_or("-".to_owned(), |us| format!("{}.{:03}", us / 1000, us % 1000));
+    for arm in arms {
+        let step = policy.history.iter().rfind(|step| step.epoch == arm.epoch);
+        table.row([
+            arm.epoch.to_string(),
+            step.map_or("-".to_owned(), |step| versions.label(&step.name, step.digest)),
+            arm.choices.to_string(),
+            arm.differed.to_string(),
+            arm.traps.to_string(),
+            arm.calls.to_string(),
+            arm.errors.to_string(),
+            ms(arm.p50_us),
+            ms(arm.p99_us),
+        ]);
+    }
+    table
+}
+
+/// The current shadow or canary stage, or `None` once the policy is active.
+fn stage_of(rollout: &RolloutView) -> Option<&Stage> {
+    rollout.plan.stages.get(usize::try_from(rollout.stage).ok()?)
+}
+
+/// Whether this stage compares the candidate's calls with the previous version's.
+fn is_compared(rollout: &RolloutView) -> bool {
+    let decides = stage_of(rollout).is_none_or(|stage| stage.share_ppm > 0);
+    decides && rollout.plan.limits.compare()
+}
+
+/// A short description of a rollout's current stage.
+fn stage_text(rollout: &RolloutView) -> String {
+    let stage = stage_of(rollout);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let elapsed = now.saturating_sub(rollout.since.since(Time::ZERO));
+    let status = match stage {
+        Some(stage) if stage.share_ppm == 0 => format!("{} in shadow", rollout.name),
+        Some(stage) => format!("{} canary at {}", rollout.name, share_text(stage.share_ppm)),
+        None => "soaking".to_owned(),
+    };
+    let span_ms = stage.map_or(rollout.plan.soak_ms, |stage| stage.span_ms);
+    // A stage that has enough calls ends within about a second of its duration.
+    if elapsed <= Duration::from_millis(span_ms) + GRACE {
+        return status;
+    }
+    let calls = if is_compared(rollout) { "enough calls to compare" } else { "a first call" };
+    format!("{status}, waiting for {calls}")
+}
+
+/// Prints a note for each node that is not ready for the policy.
+fn warn_unready(policy: &PolicyView) {
+    for (node, state) in policy.nodes.iter().filter(|(_, state)| *state != "ready") {
+        notice(&format!("note: {node} is not ready for the policy: {state}"));
+    }
+}
+
+/// Resolves an argument to a component file if it is or looks like a path, or else to a built-in.
+fn source(policy: &str, name: Option<&str>) -> anyhow::Result<PolicySource> {
+    let path = &component_of(policy.into());
+    // A plugin directory may have the same name as a built-in policy, which then wins.
+    let is_builtin = || Entrant::built_in().any(|builtin| builtin.name() == policy);
+    let is_file = path.is_file() || path.as_path() != Path::new(policy);
+    let is_path = policy.contains(std::path::MAIN_SEPARATOR) || is_component(Path::new(policy));
+    if !is_path && (is_builtin() || !is_file) {
+        if name.is_some() {
+            let message = format!("--name needs a component file, but `{policy}` is not a file");
+            return Err(fatal(Exit::Usage, message, "omit --name, or pass a component file"));
+        }
+        return Ok(PolicySource::Builtin(policy.to_owned()));
+    }
+    let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
+    let name = name.map(str::to_owned).or(stem).unwrap_or_else(|| policy.to_owned());
+    Ok(PolicySource::Component(plugin::read(path)?.into(), name))
+}
+
+fn rows(policies: &[PolicyView], versions: &Versions) -> Table {
+    let mut table = Table::new(&[
+        "SLOT",
+        "POLICY",
+        "EPOCH",
+        "INDEX",
+        "DIGEST",
+        "TASKS",
+        "ADOPTED",
+        "NODES READY",
+        "ROLLOUT",
+    ]);
+    for policy in policies {
+        let adopted = policy.adopted.iter().map(|(group, index)| format!("{group}@{index}"));
+        let ready = policy.nodes.values().filter(|state| *state == "ready").count();
+        table.row([
+            policy.slot.clone(),
+            versions.label(&policy.name, policy.digest),
+            policy.epoch.to_string(),
+            policy.index.to_string(),
+            policy.digest.short(),
+            policy.decisions.get(&policy.epoch).copied().unwrap_or(0).to_string(),
+            adopted.collect::<Vec<_>>().join(","),
+            match policy.nodes.len() {
+                // The current leader has not polled the nodes.
+                0 => "-".to_owned(),
+                nodes => format!("{ready}/{nodes}"),
+            },
+            policy.rollout.as_ref().map_or_else(String::new, stage_text),
+        ]);
+    }
+    let is_listed = |slot| policies.iter().any(|policy| policy.slot == slot);
+    for (_, line) in versions.pins().filter(|(slot, _)| is_listed(*slot)) {
+        table.note(line);
+    }
+    table
+}

@@ -1,0 +1,261 @@
+//! `quorate sim`: runs batches of simulator seeds in this process, or replays one seed.
+//!
+//! Injected bugs affect only simulated nodes. The `quorate` binary cannot give one to a real node.
+
+pub(crate) mod policy;
+
+use std::time::Duration;
+
+use quorate_sim::{
+    BUGS, Budget, Bug, COMMIT, Outcome, Plan, Shrunk, Summary, Tally, plant, replay, run_many,
+    run_seed, shrink,
+};
+use quorate_types::Faults;
+use serde::Serialize;
+
+use crate::args::sim::{SimBugsArgs, SimCommand, SimPlanArgs, SimReplayArgs, SimRunArgs};
+use crate::exit::{Exit, fatal};
+use crate::launch::Launch;
+use crate::output::{Output, notice};
+
+/// Seeds that run in parallel, one per thread.
+const THREADS: usize = 2;
+/// Time limit for shrinking the fault schedule of a failing seed.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// JSON output of `sim run`.
+#[derive(Debug, Serialize)]
+struct RunReport {
+    commit: &'static str,
+    seeds: u64,
+    repeated: u64,
+    cluster_hours: f64,
+    faults: u64,
+    #[serde(flatten)]
+    counts: Counts,
+    violations: Vec<Violation>,
+}
+
+#[derive(Debug, Serialize)]
+struct Violation {
+    seed: u64,
+    complaints: Vec<String>,
+    replay: String,
+}
+
+/// JSON output of `sim replay`.
+#[derive(Debug, Serialize)]
+struct ReplayReport {
+    commit: &'static str,
+    seed: u64,
+    simulated_seconds: f64,
+    trace_hash: String,
+    events: u64,
+    faults: u64,
+    #[serde(flatten)]
+    counts: Counts,
+    complaints: Vec<String>,
+    trace: Vec<String>,
+    /// For a failing seed, a smaller set of faults that causes the same failure.
+    shrunk: Option<Schedule>,
+}
+
+/// A shrunk fault schedule. `law` is the violated invariant and `kept` the remaining faults.
+#[derive(Debug, Serialize)]
+struct Schedule {
+    law: String,
+    of: usize,
+    kept: Vec<String>,
+    replay: String,
+}
+
+impl From<Shrunk> for Schedule {
+    fn from(shrunk: Shrunk) -> Self {
+        let kept = shrunk.kept.into_iter().map(|(number, fault)| format!("{number}: {fault}"));
+        Self {
+            law: shrunk.law.to_string(),
+            of: shrunk.faults,
+            kept: kept.collect(),
+            replay: shrunk.command,
+        }
+    }
+}
+
+impl std::fmt::Display for Schedule {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { law, of, kept, replay } = self;
+        write!(f, "{law} is also violated with only {} of the {of} faults:", kept.len())?;
+        kept.iter().try_for_each(|fault| write!(f, "\n  {fault}"))?;
+        write!(f, "\n  {replay}")
+    }
+}
+
+/// Counts of acknowledged operations, keyed by snake_case name.
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+struct Counts(std::collections::BTreeMap<String, u64>);
+
+impl From<Tally> for Counts {
+    fn from(tally: Tally) -> Self {
+        let counts = tally.counts();
+        Self(counts.into_iter().map(|(name, count)| (name.replace(' ', "_"), count)).collect())
+    }
+}
+
+pub(crate) fn run(cmd: &SimCommand, launch: &Launch, output: Output) -> anyhow::Result<()> {
+    match cmd {
+        SimCommand::Run(args) => run_batch(args, &plan(&args.plan, launch.faults())?, output),
+        SimCommand::InjectedBugs(args) => find_bugs(args, output),
+        SimCommand::Policy(args) => policy::run(args, output),
+        SimCommand::Replay(args) => replay_seed(args, &plan(&args.plan, launch.faults())?, output),
+    }
+}
+
+fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
+    let defaults = Plan::default();
+    let mut faults = faults.clone();
+    for name in &args.faults {
+        plant(&mut faults, name)
+            .map_err(|error| fatal(Exit::Usage, error.to_string(), "quorate sim run --help"))?;
+    }
+    Ok(Plan {
+        faults,
+        rate: args.rate,
+        seconds: args.seconds.unwrap_or(defaults.seconds),
+        nodes: args.nodes,
+        shards: args.shards,
+        profile: args.profile,
+        store_only: args.store_only,
+        only: args.only.as_ref().map(|numbers| numbers.0.clone()),
+    })
+}
+
+fn run_batch(args: &SimRunArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
+    let wall = args.minutes.map(|minutes| Duration::from_secs(60 * minutes));
+    let budget = Budget { wall, threads: THREADS };
+    let summary = run_many(args.seeds.0.clone(), plan, budget, |_| false);
+    summary.failed.iter().for_each(|failure| notice(&failure.to_string()));
+    output.emit(&run_report(&summary), |_| summary.to_string())?;
+    if summary.seeds == 0 {
+        let next = "pass a larger range: quorate sim run --seeds 1..1000";
+        return Err(fatal(Exit::Usage, "no seeds were run", next));
+    }
+    match summary.failed.first() {
+        None => Ok(()),
+        Some(first) => {
+            let message = format!("{} of {} seeds failed", summary.failed.len(), summary.seeds);
+            Err(fatal(Exit::CheckFailed, message, first.command.clone()))
+        }
+    }
+}
+
+fn run_report(summary: &Summary) -> RunReport {
+    let violations = summary.failed.iter().map(|failure| Violation {
+        seed: failure.seed,
+        complaints: failure.complaints.iter().map(ToString::to_string).collect(),
+        replay: failure.command.clone(),
+    });
+    RunReport {
+        commit: COMMIT,
+        seeds: summary.seeds,
+        repeated: summary.repeated,
+        cluster_hours: summary.simulated.as_secs_f64() / 3600.0,
+        faults: summary.faults,
+        counts: summary.tally.into(),
+        violations: violations.collect(),
+    }
+}
+
+/// The result of searching for one injected bug.
+#[derive(Debug, Serialize)]
+struct BugReport {
+    bug: &'static str,
+    law: Option<String>,
+    seeds: Option<u64>,
+    replay: Option<String>,
+}
+
+fn find_bugs(args: &SimBugsArgs, output: Output) -> anyhow::Result<()> {
+    let is_known = |name: &&String| BUGS.iter().any(|bug| bug.name == name.as_str());
+    if let Some(unknown) = args.names.iter().find(|name| !is_known(name)) {
+        let known: Vec<_> = BUGS.iter().map(|bug| bug.name).collect();
+        let message = format!("unknown bug `{unknown}`; valid names: {}", known.join(", "));
+        return Err(fatal(Exit::Usage, message, "quorate sim injected-bugs --help"));
+    }
+    let is_selected =
+        |bug: &&Bug| args.names.is_empty() || args.names.iter().any(|name| name == bug.name);
+    let (mut missed, mut recorded) = (Vec::new(), String::new());
+    for bug in &BUGS {
+        if !is_selected(&bug) {
+            recorded.extend(bug.seed().map(|seed| format!("{} {seed}\n", bug.name)));
+            continue;
+        }
+        let found = bug.hunt(args.seeds, THREADS);
+        let seed = found.as_ref().map(|found| found.seed).or_else(|| bug.seed());
+        recorded.extend(seed.map(|seed| format!("{} {seed}\n", bug.name)));
+        if found.is_none() {
+            missed.push(bug.name);
+        }
+        let report = BugReport {
+            bug: bug.name,
+            law: found.as_ref().map(|found| found.law.to_string()),
+            seeds: found.as_ref().map(|found| found.seed),
+            replay: found.map(|found| found.command),
+        };
+        output.emit(&report, |report| match (&report.law, report.seeds, &report.replay) {
+            (Some(law), Some(seeds), Some(replay)) => {
+                format!("{:<26} {law:<22} found in seed {seeds:>4}  {replay}", report.bug)
+            }
+            (_, _, _) => format!("{:<26} not found in {} seeds", report.bug, args.seeds),
+        })?;
+    }
+    if let Some(file) = &args.record {
+        std::fs::write(file, recorded).map_err(|error| {
+            let message = format!("cannot write {}: {error}", file.display());
+            fatal(Exit::Failed, message, "pass a writable path to --record")
+        })?;
+    }
+    if missed.is_empty() {
+        return Ok(());
+    }
+    let message = format!("not found in {} seeds: {}", args.seeds, missed.join(", "));
+    Err(fatal(Exit::CheckFailed, message, "search further with a higher --seeds"))
+}
+
+fn replay_seed(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
+    let (mut outcome, trace) = replay(args.seed, plan);
+    // The failure may be nondeterminism, which only a second run reveals.
+    outcome.compare(&run_seed(args.seed, plan));
+    let Outcome { seed, hash, events, lasted, faults, tally, complaints } = outcome;
+    let complaints: Vec<String> = complaints.iter().map(ToString::to_string).collect();
+    let lasted = lasted.as_secs_f64();
+    let failure = complaints.join("; ");
+    let shrinks = plan.only.is_none() && !failure.is_empty();
+    let shrunk =
+        if shrinks { shrink(seed, plan, SHRINK_TIMEOUT).map(Schedule::from) } else { None };
+    let report = ReplayReport {
+        commit: COMMIT,
+        seed,
+        simulated_seconds: lasted,
+        trace_hash: format!("{hash:016x}"),
+        events,
+        faults,
+        counts: tally.into(),
+        complaints,
+        trace,
+        shrunk,
+    };
+    output.emit(&report, |report| {
+        let shrunk =
+            report.shrunk.as_ref().map_or(String::new(), |schedule| format!("\n{schedule}"));
+        format!(
+            "{}\nseed {seed}: {lasted:.3} simulated seconds, {faults} faults, {events} events, \
+             {tally}, trace {hash:016x}{shrunk}",
+            report.trace.join("\n")
+        )
+    })?;
+    if failure.is_empty() {
+        return Ok(());
+    }
+    Err(fatal(Exit::CheckFailed, failure, plan.command(seed)))
+}
