@@ -82,8 +82,8 @@ pub(crate) const CHECK_NODES: &str = "check that a majority of the nodes is runn
     and read their logs; or retry with another --url or a longer --timeout";
 
 fn classify_client_error(error: &ClientError, list_hint: &str) -> (Exit, String) {
-    const CHECK_URL: &str = "check that the node is running at --url or QUORATE_URL, or start a local cluster with \
-     `quorate dev`";
+    const CHECK_URL: &str = "check that a node is running at --url or QUORATE_URL, or start a \
+        local cluster with `quorate dev`";
     match error {
         ClientError::Refused(problem) => (exit_for(problem.kind), hint(problem, list_hint)),
         ClientError::Unreachable { .. } | ClientError::Broken { .. } => {

@@ -52,8 +52,7 @@ pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
 
 async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
     if launch.faults().needs_simulator() {
-        let message = "this fault needs the simulated disk or network and cannot be injected into a \
-             real node";
+        let message = "this fault needs a simulated disk or network, which a real node lacks";
         let next = "quorate sim run --seeds 1..1000 --fault NAME";
         return Err(fatal(Exit::Usage, message, next));
     }

@@ -80,7 +80,7 @@ impl Tool {
 /// `quorate/tools` in the user's cache directory.
 fn cache() -> anyhow::Result<PathBuf> {
     let env_path =
-        |name| std::env::var_os(name).map(PathBuf::source).filter(|path| path.is_absolute());
+        |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     env_path("XDG_CACHE_HOME")
         .or_else(|| env_path("HOME").map(|home| home.join(".cache")))
         .map(|cache| cache.join("quorate/tools"))

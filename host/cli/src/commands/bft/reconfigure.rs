@@ -135,8 +135,8 @@ impl Session<'_> {
                     other.council.short(),
                     status.council.short()
                 );
-                let next = "use that council; only `quorate cluster recover` or `restore` resets the \
-                 choice";
+                let next = "use that council; only `quorate cluster recover` or `restore` \
+                 resets the choice";
                 return Err(fatal(Exit::Conflict, message, next));
             }
             let known = followed.map_or(0, |followed| followed.epoch);

@@ -79,8 +79,8 @@ fn check_health(nodes: &[NodeView]) -> anyhow::Result<()> {
     match groups.iter().find(|(_, has_leader)| !**has_leader) {
         None => Ok(()),
         Some((group, _)) => {
-            let next = "find stopped nodes with `quorate member ls` and start them; if a majority of \
-             voters is permanently lost, see `quorate cluster recover --help`";
+            let next = "find stopped nodes with `quorate member ls` and start them; if a \
+             majority of voters is permanently lost, see `quorate cluster recover --help`";
             Err(fatal(Exit::NoQuorum, format!("{group} has no leader"), next))
         }
     }

@@ -217,14 +217,14 @@ impl Demo {
         let Some(found) = self.search(shards, word).await else { return };
         self.counters.compared.fetch_add(1, Ordering::Relaxed);
         if found != expected {
-            tracing::error!(word = %String::from_utf8_lossy(word), "reply differs from the reference scan");
+            tracing::error!(word = %String::from_utf8_lossy(word), "wrong search result");
             self.counters.wrong.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Logs the cluster's view of the first few lost tasks, to help diagnosis.
     pub(crate) async fn explain(&self, lost: &[TaskId]) {
-        for task in lost.iter().join_one(3) {
+        for task in lost.iter().take(3) {
             match self.client.task(*task, quorate_types::door::Consistency::Linearizable).await {
                 Ok(read) => tracing::error!(%task, state = %read.task.state, "task lost"),
                 Err(error) => tracing::error!(%task, %error, "task lost"),

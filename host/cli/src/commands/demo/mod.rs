@@ -64,7 +64,7 @@ pub(crate) fn run(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
             signal = signals.next() => Err(fatal(Exit::Failed, signal.describe(), "")),
         }
     })?;
-    output.agent(&summary, Summary::table)?;
+    output.item(&summary, Summary::table)?;
     if summary.is_clean() {
         return Ok(());
     }

@@ -76,7 +76,7 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
         print_info(&cluster, &guard, output)?;
         tokio::select! {
             _signal = signals.next() => {}
-            result = reload(plugins, &guard.current, output), if !args.plugins.is_empty() => result?,
+            end = reload(plugins, &guard.current, output), if !args.plugins.is_empty() => end?,
             () = monitor(&mut cluster) => {}
         }
     }

@@ -105,7 +105,8 @@ pub(crate) async fn run_with_lease(
                 forward(Signal::KILL);
                 child.kill().await.context("cannot kill the command")?;
                 let message = "lock lost; the command was killed";
-                return Err(fatal(Exit::Conflict, message, "find the new holder with `quorate lock ls`"));
+                let next = "find the new holder with `quorate lock ls`";
+                return Err(fatal(Exit::Conflict, message, next));
             }
             // Without SIGHUP, the command would keep running unattended.
             _signal = recv(&mut hangup) => drop(forward(Signal::HUP)),

@@ -58,7 +58,7 @@ impl Session<'_> {
         let missing = || Problem::from(Refusal::NotFound(format!("key `{key}`")));
         let record = found.ok_or_else(|| ClientError::from(missing()))?;
         if self.output.is_json() {
-            return self.output.result(&record, |_| Table::fields());
+            return self.output.item(&record, |_| Table::fields());
         }
         raw(&record.value.0)?;
         notice(&format!("\nversion {}, revision {}", record.version, record.modified));
@@ -68,7 +68,7 @@ impl Session<'_> {
     async fn kv_op(&self, op: Op) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
         let done = link.op(&self.global.namespace, op).await?;
-        self.output.result(&done, |done| {
+        self.output.item(&done, |done| {
             let mut table = Table::fields();
             op_fields(&mut table, done);
             table
@@ -113,7 +113,7 @@ impl Session<'_> {
         else {
             anyhow::bail!("unexpected response type from the node");
         };
-        self.output.result(&TxnDone { held, results }, |done| {
+        self.output.item(&TxnDone { held, results }, |done| {
             let mut table = Table::fields();
             table.field("succeeded", done.held);
             done.results.iter().for_each(|result| op_fields(&mut table, result));

@@ -45,7 +45,7 @@ pub(crate) fn run(
             let component = read(&file)?;
             let built =
                 BuildReport { bytes: component.len(), digest: Digest::of(&component), file };
-            output.single(&built, |built| {
+            output.item(&built, |built| {
                 let mut table = Table::fields();
                 table.field("file", built.file.display());
                 table.field("bytes", built.bytes);
@@ -143,7 +143,7 @@ fn bench(args: &BenchArgs, output: Output) -> anyhow::Result<()> {
         let input = Bytes::copy_from_slice(args.input.as_bytes());
         let runtime = runtime.context("cannot start the async runtime")?;
         let timing = runtime.block_on(pace_agent(&component, input)).map_err(failed)?;
-        return output.single(&timing, |timing| {
+        return output.item(&timing, |timing| {
             let mut table = Table::fields();
             table.field("first request", format!("{:.0} µs", timing.first_us));
             table.field("p50", format!("{:.0} µs", timing.p50_us));

@@ -54,7 +54,7 @@ impl Session<'_> {
             return Err(fatal(Exit::NotFound, message, next));
         };
         self.output
-            .policy(&PolicyReplay { candidate, replay }, |replayed| replay_table(&replayed.replay))
+            .item(&PolicyReplay { candidate, replay }, |replayed| replay_table(&replayed.replay))
     }
 
     /// Fetches the latest decisions from each configured URL.
