@@ -1,252 +1,198 @@
-//! Agents that are at home here: those this node hosts, and outside workers that
-//! wait at its door. The ledger says which leases they hold; this room sees that
-//! the work begins, and that its end is recorded.
+//! The agents on this node: hosted components, and external workers that poll its API.
 //!
-//! A node's life has a number from the log. When the log says that this life has
-//! ended (others held the node for dead), everything here is fenced: the work is
-//! dropped and a new life begins.
+//! The ledger says which leases they hold. This subsystem starts the work, sends heartbeats and
+//! records the results.
+//!
+//! The log also assigns the node an incarnation. When the log ends that incarnation, because peers
+//! declared the node down, everything here is fenced: the node drops its tasks and registers again.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod calls;
+mod external;
+mod hosted;
+mod lifecycle;
+mod running_tasks;
+mod supervision;
+mod tasks;
+mod versions;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_types::view::{LeaseGrant, LeaseView};
-use quorate_types::{
-    AgentId, AgentSpec, EventKind, GroupId, Incarnation, NodeId, Refusal, Reply, Request,
-    TaskState, Time,
-};
+use quorate_types::rng::Rng;
+use quorate_types::word::Word;
+use quorate_types::{EventKind, GroupId, Incarnation, NodeId, Refusal, Reply, TaskState, Time};
 
-use crate::asks::{Ask, Origin, Own, Target, misfit};
-use crate::employed::Employed;
-use crate::frame::{Control, Done, Errand, Setback};
-use crate::io::{Effect, KernelConfig, Now, WorkId, WorkOrder};
-use crate::kernel::Kernel;
-use crate::outside::Outsiders;
-use crate::residents::Residents;
-use crate::works::{LeaseKey, Works};
+pub(crate) use self::calls::CallKey;
+use self::calls::HostedCalls;
+use self::external::Workers;
+use self::hosted::HostedAgents;
+use self::lifecycle::Lifecycle;
+use self::running_tasks::{LeaseKey, RunningTasks};
+use self::versions::AgentVersions;
+use crate::context::{Ctx, INTERNAL_TIMEOUT};
+use crate::frame::{ControlFrame, OpResult, Operation, OperationError, Response, unexpected};
+use crate::io::{Effect, KernelConfig, WorkId, WorkResult};
+use crate::message::{Message, PendingId, Purpose, Target, ToAgents, ToCluster};
 
-/// Own errands end when this span passes without an answer.
-pub(crate) const OWN_WITHIN: Duration = Duration::from_secs(30);
-/// What this node asks of the log for itself is begun again this long after it came to nothing,
-/// not at once: what refuses at once would go round for ever. An election's time.
-pub(crate) const OWN_AGAIN: Duration = Duration::from_millis(200);
-/// Leases of agents at home are renewed this often: a tenth of the default term.
-const ALIVE_EVERY: Duration = Duration::from_secs(1);
-/// An attempt ends after this span where its task says nothing: a stuck agent frees its slot.
-const RUN_MAX: Duration = Duration::from_secs(600);
-/// Starts told in one frame: at about 20 B each it stays below 128 KiB.
+/// The pause before a failed registration or report is retried: about one election. Without it, an
+/// immediate rejection would cause a busy loop.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The minimum delay before work is redelivered to an agent, also to prevent a busy loop.
+const REDELIVERY_DELAY_MIN: Duration = Duration::from_millis(20);
+/// A tenth of the default lease TTL.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Started tasks per frame. At about 20 B each, a frame stays below 128 KiB.
 const STARTS_BATCH: usize = 4096;
 
-/// Who is at home.
-#[derive(Debug)]
-pub(crate) struct Home {
-    pub(crate) incarnation: Option<Incarnation>,
-    pub(crate) residents: Residents,
-    pub(crate) works: Works,
-    pub(crate) outside: Outsiders,
+pub(crate) struct Agents {
+    node_incarnation: Option<Incarnation>,
     boot: u64,
-    next_work: u64,
-    /// When this life's number is asked for again, and a record of each local agent by its place.
-    announce_at: Option<Time>,
-    pub(crate) register_at: BTreeMap<usize, Time>,
-    alive_at: Time,
-    /// Leases with a start timeout whose agents have begun, still to be told.
+    /// The source of a new `boot` id after this node is fenced.
+    rng: Rng,
+    register_node_at: Option<Time>,
+    hosted: HostedAgents,
+    lifecycle: Lifecycle,
+    versions: AgentVersions,
+    tasks: RunningTasks,
+    calls: HostedCalls,
+    workers: Workers,
+    last_work: u64,
+    heartbeat_at: Time,
+    /// Started tasks with a start timeout, still to be reported to the leaders.
     started: Vec<LeaseKey>,
-    pub(crate) employed: Employed,
 }
 
-impl Home {
-    pub(crate) fn new(config: &KernelConfig) -> Self {
+impl Agents {
+    pub(crate) fn new(config: &KernelConfig, rng: Rng) -> Self {
         Self {
-            incarnation: None,
-            residents: Residents::new(config.agents.iter().map(|agent| agent.slots)),
-            works: Works::default(),
-            outside: Outsiders::default(),
+            node_incarnation: None,
             boot: config.boot,
-            next_work: 0,
-            announce_at: None,
-            register_at: BTreeMap::new(),
-            alive_at: Time::ZERO,
+            rng,
+            register_node_at: None,
+            hosted: HostedAgents::new(config.agents.iter().map(|agent| agent.slots)),
+            lifecycle: Lifecycle::new(config),
+            versions: AgentVersions::new(config),
+            tasks: RunningTasks::default(),
+            calls: HostedCalls::default(),
+            workers: Workers::default(),
+            last_work: 0,
+            heartbeat_at: Time::ZERO,
             started: Vec::new(),
-            employed: Employed::new(config),
         }
     }
 
-    pub(crate) fn work_id(&mut self) -> WorkId {
-        self.next_work += 1;
-        WorkId(self.next_work)
+    pub(crate) fn node_incarnation(&self) -> Option<Incarnation> {
+        self.node_incarnation
     }
 
-    /// A new leader knows nothing of offers and heartbeats yet.
-    pub(crate) fn tell_leader_again(&mut self) {
-        self.alive_at = Time::ZERO;
-        self.outside.repeat_at = Time::ZERO;
+    pub(crate) fn versions(&self) -> &AgentVersions {
+        &self.versions
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        let again = self.register_at.values().copied().chain(self.announce_at).min();
-        let times =
-            [self.outside.poll_timeout(), self.works.next_due(), again, Some(self.alive_at)];
-        let times = times.into_iter().chain([self.employed.poll_timeout()]);
-        times.flatten().min()
-    }
-}
-
-impl Kernel {
-    /// Asks the log for this life's number.
-    pub(crate) fn announce(&mut self, now: Now) {
-        let errand = Errand::NodeUp {
-            api: self.config.api.clone(),
-            shards: self.config.layout.shards_count(),
-            boot: self.home.boot,
-        };
-        let leader = Target::Leader(GroupId::SYSTEM);
-        self.begin(now, Origin::Own(Own::NodeUp), leader, errand, OWN_WITHIN);
+        let timeouts = [
+            self.register_node_at,
+            self.lifecycle.poll_timeout(),
+            self.versions.poll_timeout(),
+            self.tasks.next_due(),
+            self.calls.poll_timeout(),
+            self.workers.poll_timeout(),
+        ];
+        timeouts.into_iter().flatten().chain([self.heartbeat_at]).min()
     }
 
-    pub(crate) fn register(&mut self, now: Now, at: usize) {
-        let lives = self.home.residents.lives_at(at);
-        if lives || self.home.incarnation.is_none() || !self.may_begin(now, at) {
-            return;
-        }
-        let (Some(local), Some(life)) = (self.config.agents.get(at), self.home.incarnation) else {
-            return;
-        };
-        let spec = AgentSpec {
-            namespace: local.namespace.clone(),
-            name: local.name.clone(),
-            node: self.config.node,
-            node_incarnation: life,
-            capabilities: self.capabilities_of(at),
-            slots: local.slots,
-            hosted: true,
-        };
-        let errand = Errand::Door(Box::new(Request::Register(spec)));
-        let leader = Target::Leader(GroupId::SYSTEM);
-        self.begin(now, Origin::Own(Own::Register(at)), leader, errand, OWN_WITHIN);
-    }
-
-    /// An errand of this node's own ended.
-    pub(crate) fn own_finished(
-        &mut self,
-        now: Now,
-        own: Own,
-        ask: &Ask,
-        result: Result<Done, Setback>,
-    ) {
-        match own {
-            Own::NodeUp => match result {
-                Ok(Done::NodeUp(incarnation)) => self.life_begins(now, incarnation),
-                Ok(other @ (Done::Door(_) | Done::Barrier(_) | Done::Unused(_))) => {
-                    self.not_numbered(now, Setback::Refused(misfit(&other)));
+    pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, message: ToAgents) {
+        match message {
+            ToAgents::Poll(poll) => self.on_poll(cx, poll),
+            ToAgents::Progress(id, task) => {
+                cx.reply(id, Reply::Progress(self.tasks.progress(task)))
+            }
+            ToAgents::ComponentReady(slot, digest, capabilities) => {
+                self.versions.add_prepared((slot, digest), capabilities);
+            }
+            ToAgents::VersionPrepared(digest, result) => {
+                if let Err(error) = result {
+                    self.versions.on_fetch_failed(cx, digest, &error);
                 }
-                Err(setback) => self.not_numbered(now, setback),
-            },
-            Own::Register(at) => match result {
-                Ok(Done::Door(reply)) => {
-                    let Reply::Registered(agent, incarnation) = *reply else {
-                        self.not_registered(now, at, Setback::Refused(misfit(&reply)));
-                        return;
-                    };
-                    self.home.residents.begin_life(at, agent, incarnation);
-                    self.tell_weight(at, agent);
-                    self.registered(now, at, &ask.errand);
-                    self.follow_lives();
-                    self.reconcile_home(now);
-                    self.life_of_agent_begun(now, at);
+                self.sync_versions(cx);
+            }
+            ToAgents::NodeRegistered(result) => self.on_node_registered(cx, result),
+            ToAgents::Registered(index, sent, result) => {
+                self.on_registered(cx, index, &sent, result)
+            }
+            ToAgents::Reported(sent, result) => self.on_reported(cx, sent, result),
+            ToAgents::ResultRecorded(work, result) => self.on_result_recorded(cx, work, result),
+        }
+    }
+
+    pub(crate) fn on_request_closed(&mut self, id: PendingId) {
+        self.workers.close_poll(id);
+    }
+
+    fn next_work_id(&mut self) -> WorkId {
+        self.last_work += 1;
+        WorkId(self.last_work)
+    }
+
+    /// Asks the log for an incarnation.
+    pub(crate) fn register_node(&self, cx: &mut Ctx<'_>) {
+        let (api, shards) = (cx.config.api.clone(), cx.config.layout.shards_count());
+        let operation = Operation::NodeUp { api, shards, boot: self.boot };
+        cx.request(Purpose::RegisterNode, Target::SYSTEM, operation, INTERNAL_TIMEOUT);
+    }
+
+    fn on_node_registered(&mut self, cx: &mut Ctx<'_>, result: OpResult) {
+        let error = match result {
+            Ok(Response::NodeUp(incarnation)) => {
+                if self.node_incarnation.replace(incarnation) != Some(incarnation) {
+                    tracing::info!(node = %cx.config.node, %incarnation, "node registered");
+                    (0..cx.config.agents.len()).for_each(|index| self.register(cx, index));
                 }
-                Ok(other @ (Done::NodeUp(_) | Done::Barrier(_) | Done::Unused(_))) => {
-                    self.not_registered(now, at, Setback::Refused(misfit(&other)));
-                }
-                Err(setback) => self.not_registered(now, at, setback),
-            },
-            Own::Tell => self.log_told(now, ask.errand.clone(), result),
-            Own::Finish(work) => self.end_recorded(now, work, result),
-            Own::Leave(id) => self.member_may_leave(now, id, ask.target, result),
-            Own::Prepare(swap) => self.peer_prepared(now, swap, ask.target, result),
-            Own::Status(gathering) => self.status_gathered(now, gathering, result),
-            Own::Arms(peer) => self.arms_told(now, peer, result),
-            Own::Collect => self.unused_answered(result),
-            Own::Barrier(group) => self.barrier_told(now, group, result),
-            Own::Reserve(of) => self.voters_reserved(now, of, result),
-            Own::Settle(of) => self.voters_settled(now, of, &result),
-            Own::Raise => self.founding_raised(now, &result),
-            Own::Share(of, share) => self.share_ended(now, of, share, result),
+                return;
+            }
+            Ok(other) => OperationError::Refused(unexpected(&other)),
+            Err(error) => error,
+        };
+        if let Some(reason) = permanent(&error) {
+            // An unregistered node can serve nothing, and a retry cannot help.
+            return cx.emit(Effect::Stop(format!("node registration was rejected: {reason}")));
         }
+        tracing::debug!(?error, "node registration failed; retrying");
+        self.register_node_at = Some(cx.now.mono + RETRY_DELAY);
     }
 
-    fn not_numbered(&mut self, now: Now, setback: Setback) {
-        if let Some(why) = last_word(&setback) {
-            // It could serve nobody, and asking again changes nothing.
-            self.effects.push_back(Effect::Stop(format!("the log refused this node: {why}")));
-            return;
-        }
-        tracing::debug!(?setback, "this life has no number yet");
-        self.home.announce_at = Some(now.mono + OWN_AGAIN);
+    fn is_fenced(&self, cx: &Ctx<'_>) -> bool {
+        let Some(own) = self.node_incarnation else { return false };
+        cx.view.node(cx.config.node).is_some_and(|node| {
+            node.incarnation > own || node.incarnation == own && node.down.is_some()
+        })
     }
 
-    fn not_registered(&mut self, now: Now, at: usize, setback: Setback) {
-        if let Some(why) = last_word(&setback) {
-            // It is not fit, or another life of this node, or of the agent elsewhere, came first.
-            let agent = self.config.agents.get(at).map(|agent| agent.name.as_str());
-            tracing::error!(agent, %why, "a hosted agent was not registered");
-            return;
-        }
-        tracing::debug!(?setback, agent = at, "a hosted agent is not registered yet");
-        self.home.register_at.insert(at, now.mono + OWN_AGAIN);
+    fn on_fenced(&mut self, cx: &mut Ctx<'_>) {
+        tracing::warn!(node = %cx.config.node, "this node was declared down; registering again");
+        let running: Vec<WorkId> = self.tasks.leases().map(|(_lease, work)| work).collect();
+        running.into_iter().for_each(|work| self.drop_task(cx, work));
+        self.hosted.unregister_all();
+        self.lifecycle.cancel_registrations();
+        self.node_incarnation = None;
+        self.boot = self.rng.next_u64();
+        self.register_node(cx);
     }
 
-    /// Begins again what this node asked for itself in vain, once its pause is over.
-    fn ask_again(&mut self, now: Now) {
-        if self.home.announce_at.take_if(|at| *at <= now.mono).is_some() {
-            self.announce(now);
+    /// Starts and stops work according to the entries that a group applied.
+    pub(crate) fn on_applied(&mut self, cx: &mut Ctx<'_>, group: GroupId, events: &[EventKind]) {
+        if group == GroupId::SYSTEM && self.is_fenced(cx) {
+            self.on_fenced(cx);
         }
-        let due = self.home.register_at.iter().filter(|(_place, at)| **at <= now.mono);
-        let due: Vec<usize> = due.map(|(place, _at)| *place).collect();
-        for place in due {
-            self.home.register_at.remove(&place);
-            self.register(now, place);
-        }
-    }
-
-    fn life_begins(&mut self, now: Now, incarnation: Incarnation) {
-        if self.home.incarnation == Some(incarnation) {
-            return;
-        }
-        tracing::info!(node = %self.config.node, %incarnation, "life numbered");
-        self.home.incarnation = Some(incarnation);
-        for at in 0..self.config.agents.len() {
-            self.register(now, at);
-        }
-    }
-
-    /// The log has ended this life: nothing that runs here counts any more.
-    fn life_ended(&mut self, now: Now) {
-        tracing::warn!(node = %self.config.node, "held for dead by the log; beginning a new life");
-        let running: Vec<WorkId> = self.home.works.leases().map(|(_lease, work)| work).collect();
-        for work in running {
-            self.drop_task_work(work);
-        }
-        self.home.residents.end_lives();
-        self.home.incarnation = None;
-        self.home.register_at.clear();
-        self.home.boot = self.rng.next_u64();
-        self.announce(now);
-    }
-
-    /// Entries of a group were applied that told these events.
-    pub(crate) fn follow_leases(&mut self, now: Now, group: GroupId, events: &[EventKind]) {
-        if group == GroupId::SYSTEM && self.is_life_over() {
-            self.life_ended(now);
-        }
-        let here = self.config.node;
-        let came =
-            |event: &EventKind| matches!(event, EventKind::AgentUp { node, .. } if *node == here);
+        let own = cx.config.node;
+        let is_local_agent =
+            |event: &EventKind| matches!(event, EventKind::AgentUp { node, .. } if *node == own);
         if events.is_empty() {
-            // A snapshot may have taken the entries' place.
-            self.follow_lives();
-            self.reconcile_home(now);
-        } else if events.iter().any(came) && self.follow_lives() {
-            self.reconcile_home(now);
+            // A snapshot may have replaced the entries.
+            self.sync_incarnations(cx);
+            self.reconcile_leases(cx);
+        } else if events.iter().any(is_local_agent) && self.sync_incarnations(cx) {
+            self.reconcile_leases(cx);
         }
         for event in events {
             let EventKind::Task { task, state, agent: Some(agent), token: Some(token), .. } = event
@@ -255,226 +201,109 @@ impl Kernel {
             };
             let lease = (*task, *token);
             if *state == TaskState::Leased {
-                self.lease_given(now, *agent, lease);
+                self.on_lease_granted(cx, *agent, lease);
             } else {
-                self.home.outside.lease_ended(*agent, lease);
-                if let Some(work) = self.home.works.of_lease(lease) {
-                    self.drop_task_work(work);
+                self.workers.on_lease_ended(*agent, lease);
+                if let Some(work) = self.tasks.of_lease(lease) {
+                    self.drop_task(cx, work);
                 }
             }
         }
     }
 
-    /// Takes on the lives that the log gave this node's agents beyond those that it was told of:
-    /// a registration that is sent again may be committed twice, each copy numbers a life, and the
-    /// answer to the first may be the one that arrives. True where there was one.
-    fn follow_lives(&mut self) -> bool {
-        let Some(life) = self.home.incarnation else { return false };
-        let (view, node) = (&self.view, self.config.node);
-        let newer: Vec<_> = self
-            .home
-            .residents
-            .lives()
-            .filter_map(|(at, agent, told)| {
-                let record = view.agent(agent)?;
-                let spec = &record.spec;
-                let ours = spec.hosted && spec.node == node && spec.node_incarnation == life;
-                (ours && record.retired.is_none() && record.incarnation > told).then_some((
-                    at,
-                    agent,
-                    record.incarnation,
-                ))
-            })
-            .collect();
-        for (at, agent, incarnation) in &newer {
-            tracing::info!(%agent, %incarnation, "a hosted agent was registered more than once");
-            self.home.residents.begin_life(*at, *agent, *incarnation);
-        }
-        !newer.is_empty()
-    }
-
-    fn is_life_over(&self) -> bool {
-        let Some(life) = self.home.incarnation else { return false };
-        self.view.node(self.config.node).is_some_and(|node| {
-            node.incarnation > life || node.incarnation == life && node.down.is_some()
-        })
-    }
-
-    fn lease_given(&mut self, now: Now, agent: AgentId, (task, token): LeaseKey) {
-        // The view may be ahead of the event; what ended the lease meanwhile is told next.
-        let Some(lease) = self.view.lease(task).filter(|lease| lease.token == token) else {
-            return;
-        };
-        if let Some(at) = self.home.residents.place_of(agent, lease.incarnation) {
-            self.start_task(now, at, &lease);
-        } else if self.home.outside.lease_given(agent, lease.incarnation, (task, token)) {
-            self.answer_worker(now, agent);
-        }
-    }
-
-    /// Brings what runs here in line with the leases of record, all at once.
-    fn reconcile_home(&mut self, now: Now) {
-        let lives: Vec<_> = self.home.residents.lives().collect();
-        for (at, agent, incarnation) in lives {
-            let held: Vec<LeaseView> = self
-                .view
-                .leases_of(agent)
-                .filter(|lease| lease.incarnation == incarnation)
-                .collect();
-            for lease in held {
-                self.start_task(now, at, &lease);
-            }
-        }
-        let current = |(task, token): LeaseKey| {
-            self.view.lease(task).is_some_and(|lease| lease.token == token)
-        };
-        let works = self.home.works.leases();
-        let ended: Vec<WorkId> =
-            works.filter(|(lease, _work)| !current(*lease)).map(|(_lease, work)| work).collect();
-        for work in ended {
-            self.drop_task_work(work);
-        }
-        self.reconcile_outside(now);
-    }
-
-    /// Gives an agent the task of its lease, unless it has it.
-    fn start_task(&mut self, now: Now, at: usize, lease: &LeaseView) {
-        let key = (lease.task, lease.token);
-        if self.home.works.of_lease(key).is_some() {
-            return;
-        }
-        let Some(grant) = self.view.grant(lease.task) else { return };
-        let work = self.home.work_id();
-        self.home.works.give(work, at, key, now.mono);
-        self.home.residents.task_begun(at);
-        self.hand_in(work, at, grant);
-    }
-
-    /// The agent could not do it, and is asked again.
-    pub(crate) fn hand_in_again(&mut self, work: WorkId) {
-        let Some(running) = self.home.works.get(work) else { return };
-        let (at, (task, token)) = (running.agent, running.lease);
-        let grant = self.view.grant(task).filter(|grant| grant.lease.token == token);
-        // Where the lease is over, word of that is on its way here.
-        let Some(grant) = grant else { return };
-        self.home.works.resume(work);
-        self.hand_in(work, at, grant);
-    }
-
-    fn hand_in(&mut self, work: WorkId, at: usize, LeaseGrant { lease, spec }: LeaseGrant) {
-        let task = lease.task;
-        let order = WorkOrder {
-            agent: at,
-            version: self.version_for(at, spec.capabilities.first()),
-            life: lease.incarnation,
-            task: Some(task),
-            id: task.to_string(),
-            attempt: lease.attempt,
-            capability: spec.capabilities.first().cloned().unwrap_or_default(),
-            content_type: spec.content_type,
-            input: spec.input,
-            trace: spec.trace,
-        };
-        self.effects.push_back(Effect::StartWork(work, Box::new(order)));
-    }
-
-    /// An agent has begun a task that waited for its turn until now: its time runs from here.
-    pub(crate) fn task_begun(&mut self, now: Now, work: WorkId) {
-        let Some(running) = self.home.works.get(work) else { return };
-        let lease @ (task, _token) = running.lease;
-        let asked = self.view.timeouts(task).and_then(|timeouts| timeouts.run_ms);
-        let ends = now.mono + asked.map_or(RUN_MAX, Duration::from_millis);
-        if self.home.works.begun(work, ends) {
-            self.note_starts(&[lease]);
-        }
-    }
-
-    pub(crate) fn settle_home(&mut self, now: Now) {
-        self.ask_again(now);
-        self.settle_employed(now);
-        self.move_works_on(now);
-        self.end_polls(now);
-        self.tell_alive(now);
-        self.tell_starts(now);
-        self.tell_offers(now);
-        for (agent, reading) in self.home.residents.news() {
-            self.members.publish_reading(agent, reading);
-            self.readings_changed.insert(agent);
-        }
-    }
-
-    fn tell_alive(&mut self, now: Now) {
-        if self.home.alive_at > now.mono {
-            return;
-        }
-        self.home.alive_at = now.mono + ALIVE_EVERY;
-        let busy = self.home.residents.busy();
-        if !busy.is_empty() {
-            self.tell_leaders(now, &Control::Alive(busy));
-        }
-        let hosted = self.home.works.begun_leases();
-        let held: Vec<_> = hosted.chain(self.home.outside.delivered().copied()).collect();
-        self.note_starts(&held);
-    }
-
-    /// The agents that hold these leases have begun.
-    pub(crate) fn note_starts(&mut self, leases: &[LeaseKey]) {
-        let view = &self.view;
-        let awaited = leases.iter().filter(|(task, _token)| {
-            view.timeouts(*task).is_some_and(|timeouts| timeouts.start_ms.is_some())
-        });
-        self.home.started.extend(awaited);
-    }
-
-    fn tell_starts(&mut self, now: Now) {
-        let started = std::mem::take(&mut self.home.started);
-        for some in started.chunks(STARTS_BATCH) {
-            self.tell_leaders(now, &Control::Started(some.to_vec()));
-        }
-    }
-
-    /// Tells every node that leads a shard. Where no leader is known it is told again when one is.
-    pub(crate) fn tell_leaders(&mut self, now: Now, frame: &Control) {
-        let shards = self.config.layout.shards();
-        let leaders: BTreeSet<NodeId> = shards.filter_map(|shard| self.leader(shard)).collect();
-        for node in leaders {
-            if node != self.config.node {
-                self.send_control(node, frame);
-                continue;
-            }
-            match frame {
-                Control::Alive(agents) => self.renew_agents(now, agents),
-                Control::Started(leases) => self.stop_start_clocks(leases),
-                Control::Offer { agent, incarnation, open, as_of } => {
-                    self.take_offer(now, *agent, *incarnation, *open, as_of);
-                }
-                Control::Ask { .. } | Control::Answer { .. } | Control::Put(_) => {
-                    unreachable!("not told to all leaders")
+    pub(crate) fn on_work_update(&mut self, cx: &mut Ctx<'_>, work: WorkId, update: Word) {
+        match update {
+            Word::Begun => {
+                if !self.calls.mark_started(work) {
+                    self.on_task_started(cx, work);
                 }
             }
+            Word::Progress(progress) => self.tasks.set_progress(work, progress),
+            Word::Part(chunk) => self.calls.send_chunk(cx, work, chunk),
         }
+    }
+
+    /// Sends a task's result to the log, or a call's result to its caller.
+    pub(crate) fn on_work_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
+        let result = result.map_err(tasks::truncate_message);
+        if self.tasks.get(work).is_some() {
+            self.on_task_finished(cx, work, result);
+        } else {
+            self.on_call_finished(cx, work, result);
+        }
+    }
+
+    /// Runs due retries and timeouts.
+    pub(crate) fn tick(&mut self, cx: &mut Ctx<'_>) {
+        if self.register_node_at.take_if(|at| *at <= cx.now.mono).is_some() {
+            self.register_node(cx);
+        }
+        self.tick_lifecycle(cx);
+        self.tick_tasks(cx);
+        self.workers.expire_polls(cx);
+    }
+
+    /// Makes heartbeats and offers due now, because a new leader knows neither.
+    pub(crate) fn resend_updates(&mut self) {
+        self.heartbeat_at = Time::ZERO;
+        self.workers.resend_offers();
+    }
+
+    /// Sends heartbeats, task starts and offers to the shard leaders, and load samples to gossip.
+    pub(crate) fn send_updates(&mut self, cx: &mut Ctx<'_>) {
+        if self.heartbeat_at <= cx.now.mono {
+            self.heartbeat_at = cx.now.mono + HEARTBEAT_INTERVAL;
+            let busy = self.hosted.with_tasks();
+            if !busy.is_empty() {
+                send_to_shard_leaders(cx, &ControlFrame::Alive(busy));
+            }
+            let held: Vec<_> = self.tasks.started().chain(self.workers.delivered()).collect();
+            self.queue_starts(cx, &held);
+        }
+        for batch in std::mem::take(&mut self.started).chunks(STARTS_BATCH) {
+            send_to_shard_leaders(cx, &ControlFrame::Started(batch.to_vec()));
+        }
+        self.send_offers(cx);
+        for (agent, load) in self.hosted.take_load_changes() {
+            cx.post(ToCluster::PublishLoad(agent, load));
+            cx.post(Message::LoadChanged(agent));
+        }
+    }
+
+    fn queue_starts(&mut self, cx: &Ctx<'_>, leases: &[LeaseKey]) {
+        self.started.extend(leases.iter().filter(|(task, _token)| {
+            cx.view.timeouts(*task).is_some_and(|timeouts| timeouts.start_ms.is_some())
+        }));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn forget_workers(&mut self) {
+        self.workers = Workers::default();
     }
 }
 
-/// A refusal that asking again would not change.
-pub(crate) fn last_word(setback: &Setback) -> Option<&Refusal> {
-    match setback {
-        Setback::Refused(
-            why @ (Refusal::Invalid(_)
-            | Refusal::Across(_)
-            | Refusal::Denied(_)
-            | Refusal::Conflict(_)
-            | Refusal::Full { .. }
-            | Refusal::TooLarge { .. }),
-        ) => Some(why),
-        Setback::Refused(
-            Refusal::NotFound(_)
-            | Refusal::Busy { .. }
-            | Refusal::Unavailable(_)
-            | Refusal::Timeout(_)
-            | Refusal::Agent(_)
-            | Refusal::Compacted(_),
-        )
-        | Setback::NotLeader(_) => None,
+/// Skips shards without a known leader; the frame is sent again when they get one.
+fn send_to_shard_leaders(cx: &mut Ctx<'_>, frame: &ControlFrame) {
+    let shards = cx.config.layout.shards();
+    let leaders: BTreeSet<NodeId> = shards.filter_map(|shard| cx.state.leader(shard)).collect();
+    leaders.into_iter().for_each(|node| cx.send_control(node, frame));
+}
+
+/// Returns the error if a retry would not change it.
+fn permanent(error: &OperationError) -> Option<&Refusal> {
+    let OperationError::Refused(error) = error else { return None };
+    match error {
+        Refusal::Invalid(_)
+        | Refusal::Across(_)
+        | Refusal::Denied(_)
+        | Refusal::Conflict(_)
+        | Refusal::Full { .. }
+        | Refusal::TooLarge { .. } => Some(error),
+        Refusal::NotFound(_)
+        | Refusal::Busy { .. }
+        | Refusal::Unavailable(_)
+        | Refusal::Timeout(_)
+        | Refusal::Agent(_)
+        | Refusal::Compacted(_) => None,
     }
 }

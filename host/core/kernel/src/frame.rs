@@ -1,8 +1,9 @@
-//! The kernel's envelopes on the lanes `Call` and `Control`: a version, then CBOR.
+//! Frames on the `Control` and `Call` lanes, encoded as the CBOR pair `(version, body)`.
 
 use bytes::Bytes;
 use quorate_dispatch::Delivery;
 use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::member::MemberRequest;
 use quorate_types::view::CallSpec;
 use quorate_types::{
     AgentId, CallId, Digest, GroupId, Incarnation, Index, NodeId, Refusal, Reply, Request, TaskId,
@@ -11,116 +12,145 @@ use quorate_types::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The version of the kernel's frames: the only one there is yet. A frame begins with it.
+/// The protocol version at the start of every kernel frame.
 pub const FRAME_VERSION: u16 = 1;
-/// How far an answer stays below the largest frame.
+/// Margin between the largest response and the largest frame.
 const FRAME_SPARE_BYTES: usize = 1 << 10;
 
-/// What one node asks another to do: what a door may ask, and what nodes ask for themselves.
+/// The body of a pending request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Errand {
-    /// On behalf of a door.
-    Door(Box<Request>),
-    /// This node began a life; number it.
-    NodeUp {
-        /// Its API.
-        api: Option<String>,
-        /// How many shards it is set up with.
-        shards: u16,
-        /// Drawn when it started.
-        boot: u64,
-    },
-    /// How far must a node have applied the group's log to know all that was acknowledged?
+pub(crate) enum Operation {
+    /// A request of the node API.
+    #[serde(rename = "Door")]
+    Api(Box<Request>),
+    /// Register the sender, and assign it an incarnation.
+    NodeUp { api: Option<String>, shards: u16, boot: u64 },
+    /// Return the read index: the index that covers every acknowledged write.
     Barrier,
-    /// Which of these blobs does no record refer to? A node asks itself.
+    /// Return those of these blobs that no record refers to. A node sends this only to itself.
     Unused(Vec<Digest>),
-    /// A node is about to be removed: does the cluster keep all content that it has without it?
+    /// Check that the cluster retains all of the recipient's blobs once it is removed.
     Leave,
 }
 
-/// The answer.
+impl Operation {
+    pub(crate) fn as_request(&self) -> Option<&Request> {
+        if let Self::Api(request) = self { Some(request) } else { None }
+    }
+
+    pub(crate) fn as_member_request(&self) -> Option<&MemberRequest> {
+        if let Request::Membership(request) = self.as_request()? { Some(request) } else { None }
+    }
+}
+
+impl From<Request> for Operation {
+    fn from(request: Request) -> Self {
+        Self::Api(Box::new(request))
+    }
+}
+
+/// The successful result of the [`Operation`] of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Done {
-    /// To a door's request.
-    Door(Box<Reply>),
-    /// The life's number.
+pub(crate) enum Response {
+    #[serde(rename = "Door")]
+    Api(Box<Reply>),
     NodeUp(Incarnation),
-    /// So far.
     Barrier(Index),
-    /// Those.
     Unused(Vec<Digest>),
 }
 
-/// Why there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Setback {
-    /// It was carried out, and refused.
+pub(crate) enum OperationError {
     Refused(Refusal),
-    /// Ask the leader; this is who it is, as far as known here.
+    /// The recipient does not lead the group. Carries the leader that it knows of.
     NotLeader(Option<NodeId>),
 }
 
-/// The answer to a door's request.
-pub(crate) fn reply(reply: Reply) -> Result<Done, Setback> {
-    Ok(Done::Door(Box::new(reply)))
+pub(crate) type OpResult = Result<Response, OperationError>;
+
+pub(crate) fn reply(reply: Reply) -> OpResult {
+    Ok(Response::Api(Box::new(reply)))
 }
 
-/// Lane `Control`.
+pub(crate) fn reject(error: Refusal) -> OpResult {
+    Err(OperationError::Refused(error))
+}
+
+/// Logs a response of the wrong kind, and returns a retryable error in its place.
+pub(crate) fn unexpected(response: &impl std::fmt::Debug) -> Refusal {
+    tracing::warn!(?response, "unexpected response type from a peer");
+    Refusal::Unavailable("a peer sent an unexpected response".to_owned())
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Control {
-    /// Do this, as the leader of the group, where one is named, or as any node.
-    Ask { id: u64, group: Option<GroupId>, errand: Errand, within_ms: u64 },
-    /// It is done, or not.
-    Answer { id: u64, result: Result<Done, Setback> },
-    /// To a shard's leader: these agents of mine live; renew their leases.
+pub(crate) enum ControlFrame {
+    /// Execute an operation: as the leader of `group` if one is given, and otherwise locally.
+    #[serde(rename = "Ask")]
+    Request {
+        id: u64,
+        group: Option<GroupId>,
+        #[serde(rename = "errand")]
+        operation: Operation,
+        #[serde(rename = "within_ms")]
+        timeout_ms: u64,
+    },
+    #[serde(rename = "Answer")]
+    Response { id: u64, result: OpResult },
+    /// To shard leaders: a heartbeat that renews the leases of these agents.
     Alive(Vec<(AgentId, Incarnation)>),
-    /// To a shard's leader: agents of mine have started these tasks, which have a start timeout. Told when
-    /// it happens, and with each sign of life again, since a frame may be lost and a leader change.
+    /// To shard leaders: these tasks, which have a start timeout, have started. Repeated with every
+    /// heartbeat, because the frame may be lost and the leader may change.
     Started(Vec<(TaskId, Token)>),
-    /// To a shard's leader: an outside agent of mine waits for this many leases beyond those that
-    /// were committed up to these indices. Replaces every earlier offer of the agent.
+    /// To shard leaders: an external worker accepts `open` leases beyond those committed up to the
+    /// indexes `as_of`. Replaces the worker's previous offer.
     Offer { agent: AgentId, incarnation: Incarnation, open: u32, as_of: Vec<(GroupId, Index)> },
-    /// To a group's new leader: it was put there by command.
-    Put(GroupId),
+    /// To a group's new leader: an operator requested the transfer, so do not rebalance the group.
+    #[serde(rename = "Put")]
+    Pin(GroupId),
 }
 
-/// Lane `Call`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Routed {
-    /// Do this.
-    Begin {
+pub(crate) enum CallFrame {
+    #[serde(rename = "Begin")]
+    Start {
         call: CallId,
         attempt: u32,
         agent: AgentId,
         incarnation: Incarnation,
-        within_ms: u64,
+        #[serde(rename = "within_ms")]
+        timeout_ms: u64,
         spec: Box<CallSpec>,
     },
-    /// Nobody waits for it any more.
+    /// The caller no longer waits for this attempt.
     Abandon { call: CallId, attempt: u32 },
-    /// What became of it.
-    Said { call: CallId, attempt: u32, said: Said },
+    #[serde(rename = "Said")]
+    Update {
+        call: CallId,
+        attempt: u32,
+        #[serde(rename = "said")]
+        update: CallUpdate,
+    },
 }
 
-/// `Delivery` on the wire.
+/// The serialized form of [`Delivery`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Said {
+pub(crate) enum CallUpdate {
     Chunk(Bytes),
-    /// With the length of the whole reply, since a chunk before it may be lost.
+    /// Carries the length of the whole reply, so that the caller can detect a lost chunk.
     Done(u64),
     Busy,
     Unknown,
     Failed(String),
 }
 
-impl From<Said> for Delivery {
-    fn from(said: Said) -> Self {
-        match said {
-            Said::Chunk(bytes) => Self::Chunk(bytes),
-            Said::Done(bytes) => Self::Done(bytes),
-            Said::Busy => Self::Busy,
-            Said::Unknown => Self::Unknown,
-            Said::Failed(why) => Self::Failed(why),
+impl From<CallUpdate> for Delivery {
+    fn from(update: CallUpdate) -> Self {
+        match update {
+            CallUpdate::Chunk(bytes) => Self::Chunk(bytes),
+            CallUpdate::Done(bytes) => Self::Done(bytes),
+            CallUpdate::Busy => Self::Busy,
+            CallUpdate::Unknown => Self::Unknown,
+            CallUpdate::Failed(reason) => Self::Failed(reason),
         }
     }
 }
@@ -129,26 +159,26 @@ pub(crate) fn encode<T: Serialize>(body: &T) -> Bytes {
     cbor::encode(&(FRAME_VERSION, body)).into()
 }
 
-/// The frame that answers an ask. Where the answer is too large for one, it says that instead: a
-/// frame that is refused unsent would leave the asker without any. Answers to acts on keys never are,
-/// or what is done would be called wrong: their leader leaves values out.
-pub(crate) fn encode_answer(id: u64, result: Result<Done, Setback>) -> Bytes {
-    let frame = encode(&Control::Answer { id, result });
-    let (got, limit) = (frame.len(), FRAME_BYTES_MAX - FRAME_SPARE_BYTES);
-    if got <= limit {
+/// Encodes a response, or an error if the response exceeds a frame: the transport would drop it and
+/// leave the requester waiting. KV writes never hit this limit, which would report a committed
+/// write as invalid, because their leader omits values first.
+pub(crate) fn encode_response(id: u64, result: OpResult) -> Bytes {
+    let frame = encode(&ControlFrame::Response { id, result });
+    let (size, limit) = (frame.len(), FRAME_BYTES_MAX - FRAME_SPARE_BYTES);
+    if size <= limit {
         return frame;
     }
-    let why = format!(
-        "the answer has {got} bytes, and {limit} is what one node sends another; ask for fewer, \
-         by a limit, a namespace or capabilities, or ask the node that leads"
+    let reason = format!(
+        "response too large to forward: {size} bytes, limit {limit}; narrow the request with a \
+         limit, a namespace or capabilities, or send it to the leader"
     );
-    encode(&Control::Answer { id, result: Err(Setback::Refused(Refusal::Invalid(why))) })
+    encode(&ControlFrame::Response { id, result: reject(Refusal::Invalid(reason)) })
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, String> {
     match cbor::decode::<(u16, T)>(frame, FRAME_BYTES_MAX) {
         Ok((FRAME_VERSION, body)) => Ok(body),
-        Ok((other, _body)) => Err(format!("version {other} is not known here")),
+        Ok((other, _body)) => Err(format!("unsupported frame version {other}")),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -1,4 +1,4 @@
-//! What goes into a node's kernel and what comes out of it.
+//! The kernel's interface: its configuration, inputs and effects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,357 +16,423 @@ use quorate_types::{
     NodeId, Payload, Refusal, Reply, Request, TaskId, Term, Time, TraceId, WireEvent,
 };
 
-use crate::supervision::Supervisor;
-
-/// Both clocks, read once for a step.
+/// Both clocks, read once per step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// Monotonic, since the node's start: all waiting is by this one.
+    /// Monotonic time since the node started. All timers use it.
     pub mono: Time,
-    /// Since 1970-01-01 UTC: stamped into commands, never waited for.
+    /// Time since the Unix epoch. Stamped on commands and never used for timers.
     pub wall: Time,
 }
 
-/// A request at this node's door.
+/// Identifies a request received by this node's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME: ApiRequestId
 pub struct AskId(pub u64);
 
-/// A proposal or a barrier under way at the log.
+/// Pairs an effect with the input that reports its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
-/// A piece of work in the hands of an agent of this node.
+/// Identifies a task or call given to a hosted agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WorkId(pub u64);
 
-/// A member as the cluster file has it.
+/// A cluster member's name, identity and address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its libp2p peer id.
+    /// The libp2p peer id.
     pub peer: String,
-    /// Where it listens.
+    /// The address for peer connections.
     pub address: String,
 }
 
-/// The weight of an agent of which nobody says another.
+/// The weight of an agent that has none configured.
 pub const WEIGHT_DEFAULT: u32 = 1;
 
-/// An agent that this node hosts.
+/// The configuration of an agent that this node hosts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalAgent {
-    /// Its name, unique in its namespace over the cluster.
+    /// The agent's name, unique in its namespace across the cluster.
     pub name: String,
-    /// Whose it is.
+    /// The namespace that the agent serves.
     pub namespace: String,
-    /// What it can do.
+    /// The capabilities of the configured component.
     pub capabilities: CapabilitySet,
-    /// How many pieces of work it takes at once.
+    /// The number of tasks and calls that the agent runs concurrently.
     pub slots: u32,
-    /// Its share of the work beside others', for policies that go by weights.
+    /// The agent's relative share of work under weighted policies.
     pub weight: u32,
-    /// What its component calls itself, after which its slot is named.
+    /// The name that the component declares. The agent's slot is named after it.
     pub plugin: String,
-    /// Who vouches for that component.
+    /// The signature status of the component.
+    // RENAME: signature
     pub seal: Seal,
-    /// Whether it can do just that, whatever another version of its component says.
+    /// Whether `capabilities` also applies to later versions, whatever they declare.
+    // RENAME: fixed_capabilities
     pub limited: bool,
 }
 
-/// What a kernel is made with.
+/// The agents that restart when one agent of a supervision group keeps crashing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RestartRule {
+    /// Only the agent that crashed (OTP's `one_for_one`).
+    #[default]
+    One,
+    /// The whole group (`one_for_all`).
+    All,
+    /// The agent that crashed and those started after it (`rest_for_one`).
+    Rest,
+}
+
+/// A group of agents that are supervised together.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Supervisor {
+    /// Indexes into `KernelConfig::agents`, in start order.
+    pub agents: Vec<usize>,
+    /// The restart strategy.
+    pub rule: RestartRule,
+    /// Consecutive crashes that restart an agent. Crashes on one task, or on the calls of one
+    /// caller, count once.
+    pub crashes_max: u32,
+    /// The period over which crashes are counted.
+    // RENAME: window
+    pub within: Duration,
+}
+
+/// The default of `Supervisor::crashes_max`.
+pub const CRASHES_MAX: u32 = 5;
+/// The default of `Supervisor::window`.
+// RENAME: CRASH_WINDOW
+pub const CRASHES_WITHIN: Duration = Duration::from_secs(10);
+
+/// The configuration of a kernel.
 #[derive(Clone, Debug)]
 pub struct KernelConfig {
-    /// Which node.
+    /// This node's id.
     pub node: NodeId,
-    /// How the cluster's groups share its work; the same on every node, for good.
+    /// The sharding layout, which is the same on every node and never changes.
     pub layout: Layout,
-    /// Every member, this node included.
+    /// All members, including this node. The member list in the log replaces it once applied.
     pub members: BTreeMap<NodeId, MemberInfo>,
-    /// Where this node's API listens, told to others.
+    /// The API address that this node advertises.
     pub api: Option<String>,
-    /// Drawn anew at each start; names this life until the ledger numbers it.
+    /// A random id, new at each start, that identifies this run until it has an incarnation.
     pub boot: u64,
-    /// For every random choice.
+    /// The seed of every random choice.
     pub seed: u64,
-    /// Agents hosted here.
+    /// The hosted agents.
     pub agents: Vec<LocalAgent>,
-    /// Those of them that are looked after together.
+    /// Supervision groups. An agent in no group is supervised alone.
     pub supervisors: Vec<Supervisor>,
-    /// A lease ends this long after its last sign of life, unless its task says otherwise.
+    /// A task lease expires this long after its last heartbeat, unless the task sets its own TTL.
+    // RENAME: lease_ttl
     pub lease_term: Duration,
-    /// Whether members are up to 300 ms apart, there and back, and not in one site.
+    /// Whether members are in different sites, with round trips of up to 300 ms.
     pub spans_sites: bool,
-    /// Whether the leader that begins a cluster raises its feature level to what all members know.
+    /// Whether a new cluster's first leader raises the feature level to what all members support.
+    // RENAME: raise_level_on_bootstrap
     pub raises_when_founding: bool,
-    /// Whether a leader of clearly more groups than another voter hands one over.
+    /// Whether a node that leads at least two groups more than another voter transfers one.
+    // RENAME: balance_leaders
     pub spreads_leaders: bool,
-    /// Whether it is kept for a while who was chosen for what, for people and for other policies.
+    /// Whether recent balancer decisions are recorded for inspection and replay.
     pub records_decisions: bool,
-    /// Signs what this node's agents have found, with the key that the node's peer id is made of.
+    /// Signs attested results with the key behind this node's peer id.
     pub signer: Signer,
-    /// What policies had learnt in an earlier life, as `Effect::KeepLearnt` gave it; may be empty.
+    /// The last `Effect::SavePolicyState` of the previous run, or empty.
+    // RENAME: policy_state
     pub learnt: Vec<u8>,
-    /// Those of its ledgers: a node says what feature level it knows before it has applied anything.
+    /// The ledgers' injected bugs: a node reports its feature level before it applies any entry.
     pub faults: Faults,
 }
 
-/// Ten seconds: three lost heartbeats of three seconds, and shorter than a person's patience.
+/// The default lease TTL: survives three missed 3 s heartbeats, and is still a tolerable wait.
+// RENAME: LEASE_TTL_DEFAULT
 pub const LEASE_TERM: Duration = Duration::from_secs(10);
 
-/// What an agent is asked to do.
+/// One attempt of a task or call, for a hosted agent to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkOrder {
-    /// Which local agent, by its place in `KernelConfig::agents`.
+    /// The agent's index in `KernelConfig::agents`.
     pub agent: usize,
-    /// The component that it works by; all zeros is what the node file names.
+    /// The component to run. All zeros means the component in the config file.
     pub version: Digest,
-    /// Which life of the agent; what an instance remembers of an earlier one is over.
+    /// The agent's incarnation. An instance's state from an earlier one must be discarded.
+    // RENAME: incarnation
     pub life: Incarnation,
-    /// Whether it is a logged task; a routed call otherwise.
+    /// The task, or `None` for a call.
     pub task: Option<TaskId>,
-    /// The same for every delivery of one attempt.
+    /// An id that is the same for every delivery of one attempt.
     pub id: String,
-    /// Which attempt, from 1.
+    /// The attempt number, from 1.
     pub attempt: u32,
-    /// The capability that led here.
+    /// The capability that selected the agent.
     pub capability: String,
-    /// Media type of the input.
+    /// The media type of the input.
     pub content_type: String,
     /// The input.
     pub input: Payload,
-    /// The trace.
+    /// The trace id.
     pub trace: TraceId,
 }
 
-/// Why work failed.
+/// The failure of a task or call on a hosted agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: WorkFailure
 pub struct WorkFault {
-    /// For people.
+    /// A human-readable description.
     pub message: String,
-    /// Whether another attempt makes sense.
+    /// Whether another attempt may succeed.
     pub retry: bool,
-    /// Whether the agent itself broke.
+    /// Whether the agent crashed.
     pub crashed: bool,
-    /// Nothing was done, and the same attempt may be handed in again after this span.
+    /// Set if nothing was done: the same attempt may be delivered again after this delay.
+    // RENAME: retry_after
     pub again_after: Option<Duration>,
-    /// Whether its node had no room for it, and another may.
+    /// Whether this node lacked the capacity, which another node may have.
+    // RENAME: overloaded
     pub crowded: bool,
 }
 
 impl WorkFault {
-    /// A failure that says nothing of the agent, and after which another attempt makes sense.
+    /// Creates a retryable failure that does not count against the agent.
+    // RENAME: retryable
     pub const fn passing(message: String) -> Self {
         Self { message, retry: true, crashed: false, again_after: None, crowded: false }
     }
 }
 
-/// Why a proposal or a barrier came to nothing.
+/// The failure of a proposal or read barrier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: LogFailure
 pub enum LogSetback {
-    /// This node does not lead. Nothing was proposed.
+    /// This node is not the leader. Nothing was proposed.
     NotLeader,
-    /// Too much is under way. Nothing was proposed.
+    /// Too many proposals are in flight. Nothing was proposed.
     Busy,
     /// The leader's disk is full. Nothing was proposed.
     DiskFull,
-    /// Larger than a command may be. Nothing was proposed, and never will be.
+    /// The command exceeds the size limit. Nothing was proposed, and a retry cannot succeed.
     TooLarge,
-    /// It may be committed yet, or not.
+    /// The entry may or may not commit.
     Unknown,
 }
 
-/// A change of who belongs to a group.
+/// A change to a Raft group's membership or leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupChange {
-    /// Let a node follow it.
+    /// Add a learner.
     AddLearner(NodeId),
-    /// End a learner's part in it.
+    /// Remove a learner.
     RemoveLearner(NodeId),
-    /// Make exactly these its voters.
+    /// Replace the set of voters.
     Voters(BTreeSet<NodeId>),
-    /// Hand its leadership to this voter, if it is caught up.
+    /// Transfer leadership to this voter, but only if it is caught up.
+    // RENAME: Rebalance
     HandOver(NodeId),
-    /// Hand its leadership over; to the voter with most of the log where none is named.
+    /// Transfer leadership to this voter, or else to the voter with the longest log.
+    // RENAME: TransferLeadership
     Lead(Option<NodeId>),
-    /// This node is about to be removed: see that all content that it keeps is kept without it.
+    /// Make sure that other nodes store all of this node's blobs, before it is removed.
     Leave,
 }
 
-/// Why a group did not change.
+/// The failure of a [`GroupChange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+// RENAME: GroupChangeError
 pub enum GroupSetback {
-    /// This node does not lead it (any more).
+    /// This node is not the group's leader.
     NotLeader,
-    /// It may be possible in a moment.
+    /// The change may be possible shortly.
     NotYet(Refusal),
-    /// It is not possible.
+    /// The change is not possible.
     Refused(Refusal),
 }
 
-/// A component that shall be fit for a slot.
+/// A request to fetch, check and compile a component for a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preparation {
-    /// The slot.
+    /// The slot's name.
     pub slot: String,
-    /// The component, a blob.
+    /// The component's blob.
     pub digest: Digest,
-    /// Whether it may carry a language's engine and be slow.
+    /// Whether to accept a slow component, such as one that embeds a language runtime.
     pub allow_slow: bool,
-    /// Whose plugins the cluster takes; none before it has agreed to ask.
+    /// The trusted publishers, or `None` below the feature level that introduces them.
     pub trust: Option<Trust>,
-    /// What it has to go through before it may come; none where the log has put it into a slot: the others
-    /// have judged it, while this node was away.
+    /// The test that the component must pass. `None` if the log already has the component in a
+    /// slot, because other nodes tested it while this one was away.
+    // RENAME: dry_run
     pub rehearsal: Option<Rehearsal>,
-    /// What is in the slot or may come back to it, and what agents here work by until then. Of what
-    /// else was prepared for the slot, only the newest `PREPARED_KEPT` need to be kept.
+    /// Components that must stay cached: those in the slot, those it may roll back to, and those
+    /// that hosted agents still run. Of the rest, the newest `PREPARED_CACHE_SIZE` are enough.
     pub in_use: BTreeSet<Digest>,
 }
 
 impl Preparation {
-    /// Whether the log has put it into a slot.
+    /// Whether the log already has the component in a slot.
+    // RENAME: is_committed
     pub const fn is_agreed(&self) -> bool {
         self.rehearsal.is_none()
     }
 }
 
-/// What a component is tried with that is meant for the balancer's slot.
+/// The inputs for testing a balancer component before it is activated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME: DryRun
 pub struct Rehearsal {
-    /// What it will be opened with.
+    /// The configuration to open the component with.
     pub config: Bytes,
-    /// What the one in the slot has learnt here, which it may go on from.
+    /// The active policy's state on this node, which the component may resume from.
+    // RENAME: policy_state
     pub learnt: Option<Snapshot>,
 }
 
-/// Components that are kept beside those in use: one may be on its way into the slot.
+/// Prepared components to cache besides those in use, since their activation may be in flight.
+// RENAME: PREPARED_CACHE_SIZE
 pub const PREPARED_KEPT: usize = 4;
 
-/// What was found of a component that is fit.
+/// The properties of a component that passed its checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME: PreparedComponent
 pub struct Fit {
-    /// Whose plugin it is, where it is signed.
+    /// The publisher, name and version, if the component is signed.
     pub origin: Option<PluginOrigin>,
-    /// What it can do, where it is an agent.
+    /// The capabilities, if the component is an agent.
     pub capabilities: CapabilitySet,
 }
 
-/// Why a component is not fit.
+/// The failure of a [`Preparation`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: PreparationError
 pub enum Unfit {
-    /// The cluster does not trust it, whatever it can do.
+    /// The cluster does not trust the component.
     #[error("{0}")]
     Denied(String),
-    /// It cannot be had here, so that nobody has judged it.
+    /// The component could not be fetched, so it was not checked.
     #[error("{0}")]
     Absent(String),
-    /// It does not take the configuration that it is to be opened with, here or anywhere.
-    #[error("it does not take its configuration: {0}")]
+    /// The component rejects its configuration, and would on any node.
+    #[error("the component rejected its configuration: {0}")]
     Misconfigured(String),
-    /// It cannot be compiled or run here.
+    /// The component cannot be compiled or run on this node.
     #[error("{0}")]
     NotReady(String),
 }
 
-/// What arrives.
+pub(crate) type WorkResult = Result<Payload, WorkFault>;
+pub(crate) type ProposalResult = Result<(Index, Outcome), LogSetback>;
+pub(crate) type ChangeResult = Result<(), GroupSetback>;
+
+/// An event for the kernel to process.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A request at this node's door.
+    /// A request from this node's API.
+    // RENAME: Request
     Ask {
-        /// To answer it by.
+        /// The id that the response will carry.
         id: AskId,
         /// The request.
         request: Request,
-        /// An answer is due within this span.
+        /// The time allowed for a response.
+        // RENAME: timeout
         within: Duration,
     },
-    /// Nobody waits for the answer any more.
+    /// The client stopped waiting for a request.
+    // RENAME: CancelRequest
     Forget(AskId),
-    /// A call at this node's door.
+    /// A call from this node's API.
     Call {
-        /// To answer it by.
+        /// The id that the call's events will carry.
         id: CallId,
         /// The call.
         spec: Box<CallSpec>,
     },
-    /// The caller went away.
+    /// The client stopped waiting for a call.
     CancelCall(CallId),
-    /// From the wire: lanes `Gossip`, `Call` and `Control`, and peers that come and go.
+    /// A peer connected, disconnected, or sent a frame on the `Gossip`, `Call` or `Control` lane.
+    // RENAME: Network
     Wire(WireEvent),
-    /// Entries were applied.
+    /// A group applied entries or installed a snapshot.
     Applied {
-        /// By this group.
+        /// The group.
         group: GroupId,
-        /// Up to here.
+        /// The last applied index.
         index: Index,
-        /// What happened in them.
+        /// The events that the entries produced.
         events: Vec<EventKind>,
-        /// The state after them.
+        /// The state at `index`.
         view: Arc<Ledger>,
     },
-    /// The group has another leader or term, as this node knows.
+    /// A group's leader or term changed.
     Leadership {
         /// The group.
         group: GroupId,
-        /// Who leads.
+        /// The leader, if this node knows one.
         leader: Option<NodeId>,
-        /// In which term.
+        /// The current term.
         term: Term,
     },
-    /// A proposal ended.
+    /// The result of `Effect::Propose`.
     Proposed(Ticket, Result<(Index, Outcome), LogSetback>),
-    /// A read barrier ended; the view that was applied before it is recent enough.
+    /// The result of `Effect::Barrier`. The view delivered before it is recent enough to read.
     Barrier(Ticket, Result<Index, LogSetback>),
-    /// A change of a group ended.
+    /// The result of `Effect::ChangeGroup`.
     GroupChanged(Ticket, Result<(), GroupSetback>),
-    /// A group has other members.
+    /// A group's Raft membership changed.
     GroupMembers {
         /// The group.
         group: GroupId,
-        /// Those with a vote.
+        /// The voting members.
         voters: Vec<NodeId>,
-        /// Those without.
+        /// The non-voting members.
         learners: Vec<NodeId>,
     },
-    /// An agent says something of its work, which goes on.
+    /// Running work started, made progress, or produced part of its reply.
+    // RENAME: WorkUpdate
     WorkSaid(WorkId, Word),
-    /// An agent ended a piece of work.
+    /// The result of `Effect::StartWork`.
     WorkEnded(WorkId, Result<Payload, WorkFault>),
-    /// A component was compiled and checked for a slot, or is not fit.
+    /// The result of `Effect::Prepare`.
     Prepared(Ticket, Digest, Result<Fit, Unfit>),
-    /// Blobs of this node that have seemed unused for longer than their grace: may they go?
+    /// Local blobs that have looked unreferenced for their whole grace period.
+    // RENAME: UnusedBlobs
     Unused(Vec<Digest>),
 }
 
-/// What must be done. Order within one `settle` is the order of sending; nothing in it waits for
-/// a disk: what must be durable first goes through `Propose`.
+/// An action for the event loop to execute, in order. No effect waits for a disk: state that must
+/// be durable first goes through `Propose`.
 #[derive(Clone, Debug)]
 #[must_use]
 pub enum Effect {
-    /// Answer a request at the door.
+    /// Respond to an API request.
+    // RENAME: Respond
     Answer(AskId, Result<Reply, Refusal>),
-    /// Tell the caller of a call; `Done` or a refusal is the last.
+    /// Send an event to a call's client. `Done` or an error is the last event.
+    // RENAME: CallEvent
     Tell(CallId, Result<CallEvent, Refusal>),
-    /// Send a frame. If it is lost, it is lost.
+    /// Send a frame, with no guarantee of delivery.
     Send(NodeId, Lane, Bytes),
-    /// Propose this command; `Input::Proposed` comes back.
+    /// Propose a command, and report `Input::Proposed`.
     Propose(Ticket, GroupId, Bytes),
-    /// Ask for a read barrier; `Input::Barrier` comes back.
+    /// Run a read barrier, and report `Input::Barrier`.
     Barrier(Ticket, GroupId),
-    /// Change who belongs to a group; `Input::GroupChanged` comes back.
+    /// Change a group, and report `Input::GroupChanged`.
     ChangeGroup(Ticket, GroupId, GroupChange),
-    /// Hand work to a local agent; `Input::WorkEnded` comes back.
+    /// Give work to a hosted agent, and report `Input::WorkEnded`.
     StartWork(WorkId, Box<WorkOrder>),
-    /// Nobody wants this work any more; nothing comes back.
+    /// Cancel work, and report nothing.
     CancelWork(WorkId),
-    /// Fetch, check and compile this component; `Input::Prepared` comes back.
+    /// Fetch, check and compile a component, and report `Input::Prepared`.
     Prepare(Ticket, Preparation),
-    /// This node cannot go on: stop it, with the reason.
+    /// Stop the node for this reason.
     Stop(String),
-    /// Nothing refers to these blobs: drop them, unless they were stored again since they were
-    /// named as unused.
+    /// Delete these unreferenced blobs, unless they were stored again since `Input::UnusedBlobs`.
     DropBlobs(Vec<Digest>),
-    /// What policies have learnt, in place of what was kept before, for `KernelConfig::learnt`. Nothing
-    /// depends on it but that they need not learn it anew.
+    /// Replace the saved `KernelConfig::policy_state`. Losing it only makes policies start cold.
+    // RENAME: SavePolicyState
     KeepLearnt(Bytes),
 }

@@ -1,308 +1,234 @@
-//! The kernel itself: its parts, and where each input goes.
+//! The kernel: owns the subsystems, and routes inputs and messages to them.
+//!
+//! This file alone decides the order in which subsystems run. That order determines the order of
+//! effects, so changing it changes the run that a simulator seed produces.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_dispatch::{
-    CallEffect, Calls, PolicyRef, PolicySource, Pools, Recorder, Registry, Versions,
-};
-use quorate_ledger::{Command, Ledger, Views};
-use quorate_membership::Membership;
-use quorate_types::replay::Work;
+use quorate_dispatch::{CallEffect, PolicySource};
+use quorate_ledger::{Ledger, Views};
 use quorate_types::rng::Rng;
-use quorate_types::{
-    AgentId, CallId, Digest, EventKind, GroupId, Index, Lane, NodeId, PolicyEpoch, Term, Time,
-    WireEvent,
-};
+use quorate_types::view::NodeView;
+use quorate_types::{EventKind, Gone, GroupId, Index, Lane, NodeId, Reply, Time, WireEvent};
 
-use crate::asks::Asks;
-use crate::frame::{self, Control, Routed};
-use crate::home::Home;
-use crate::hosting::Hosting;
-use crate::io::{Effect, Input, KernelConfig, Now, Ticket};
-use crate::kv::KvDesk;
-use crate::leading::Leading;
-use crate::member::MemberDesk;
-use crate::offers::Offers;
-use crate::partings::Partings;
-use crate::reads::Reads;
-use crate::rollouts::Rollouts;
-use crate::spread::Spread;
-use crate::status::Gathering;
-use crate::swap::Swaps;
+use crate::agents::{Agents, CallKey};
+use crate::cluster::Cluster;
+use crate::context::{Ctx, Leadership, LedgerClock, NodeState, Outbox};
+use crate::frame::{self, CallFrame, ControlFrame};
+use crate::io::{Effect, Input, KernelConfig, Now};
+use crate::leader::Leader;
+use crate::message::Message;
+use crate::metrics::Counts;
+use crate::plugins::Plugins;
+use crate::request::Requests;
+use crate::routing::Routing;
 
-/// The policy that answers before any is activated: the default of DESIGN section 6.
-pub(crate) const POLICY_DEFAULT: &str = "peak-ewma";
-
-/// Who leads a group, as this node knows.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Leadership {
-    pub(crate) leader: Option<NodeId>,
-    pub(crate) term: Term,
+/// The state machine of one node.
+pub struct Kernel {
+    state: NodeState,
+    outbox: Outbox,
+    subsystems: Subsystems,
 }
 
-/// One node.
-pub struct Kernel {
-    pub(crate) config: KernelConfig,
-    pub(crate) rng: Rng,
-    pub(crate) view: Views,
-    /// How far each group's log is applied here.
-    pub(crate) applied: BTreeMap<GroupId, Index>,
-    pub(crate) leadership: BTreeMap<GroupId, Leadership>,
-    pub(crate) members: Membership,
-    /// Peers that frames can be sent to.
-    pub(crate) up: BTreeSet<NodeId>,
-    pub(crate) registry: Registry,
-    pub(crate) registry_stale: bool,
-    /// Agents whose readings the registry does not have yet, and when it takes them in.
-    pub(crate) readings_changed: BTreeSet<AgentId>,
-    pub(crate) readings_at: Time,
-    pub(crate) calls: Calls,
-    pub(crate) asks: Asks,
-    pub(crate) reads: Reads,
-    pub(crate) partings: Partings,
-    pub(crate) kv: KvDesk,
-    pub(crate) members_desk: MemberDesk,
-    pub(crate) spread: Spread,
-    pub(crate) home: Home,
-    pub(crate) hosting: Hosting,
-    /// The groups that this node leads.
-    pub(crate) leading: BTreeMap<GroupId, Leading>,
-    /// By what it chooses for the tasks of all of them.
-    pub(crate) task_pools: Pools,
-    /// Who got which task.
-    pub(crate) placed: Recorder,
-    /// Proposals of its own as a leader, by the group that they went to.
-    pub(crate) proposing: BTreeMap<Ticket, GroupId>,
-    /// What agents wait with, told to whoever leads a shard.
-    pub(crate) offers: Offers,
-    /// What it routes by.
-    pub(crate) versions: Versions,
-    pub(crate) rollouts: Rollouts,
-    pub(crate) swaps: Swaps,
-    /// Who asks how all nodes stand.
-    pub(crate) gatherings: BTreeMap<u64, Gathering>,
-    pub(crate) source: Box<dyn PolicySource>,
-    pub(crate) effects: VecDeque<Effect>,
-    next_ticket: u64,
+struct Subsystems {
+    requests: Requests,
+    agents: Agents,
+    leader: Leader,
+    cluster: Cluster,
+    plugins: Plugins,
+    routing: Routing,
 }
 
 impl std::fmt::Debug for Kernel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Kernel")
-            .field("node", &self.config.node)
-            .field("applied", &self.applied)
-            .field("leadership", &self.leadership)
+            .field("node", &self.state.config.node)
+            .field("applied", &self.state.applied)
+            .field("leadership", &self.state.leadership)
             .finish_non_exhaustive()
     }
 }
 
 impl Kernel {
-    /// A node that begins a life. Its first inputs come from the log and the wire.
-    pub fn new(config: KernelConfig, source: Box<dyn PolicySource>, now: Now) -> Self {
+    /// Creates the kernel of a starting node, which registers as soon as it knows a leader.
+    pub fn new(mut config: KernelConfig, source: Box<dyn PolicySource>, now: Now) -> Self {
         let mut rng = Rng::new(config.seed);
-        let policy = PolicyRef {
-            name: POLICY_DEFAULT.to_owned(),
-            digest: Digest::default(),
-            epoch: PolicyEpoch(0),
-            config: Vec::new(),
+        let policy_state = std::mem::take(&mut config.learnt);
+        let plugins = Plugins::new();
+        let subsystems = Subsystems {
+            requests: Requests::new(config.boot),
+            cluster: Cluster::new(&config, now, rng.next_u64()),
+            routing: Routing::new(&config, plugins.versions(), rng.next_u64(), &policy_state),
+            leader: Leader::new(&config, plugins.versions()),
+            agents: Agents::new(&config, rng),
+            plugins,
         };
-        let members = crate::presence::membership(&config, now, rng.next_u64());
-        let mut kernel = Self {
-            calls: Calls::new(policy.clone(), rng.next_u64()),
-            home: Home::new(&config),
-            hosting: Hosting::default(),
-            rng,
+        let state = NodeState {
             view: Views::with(config.layout, &config.faults),
+            config,
+            source,
             applied: BTreeMap::new(),
             leadership: BTreeMap::new(),
-            members,
-            up: BTreeSet::new(),
-            registry: Registry::default(),
-            registry_stale: true,
-            readings_changed: BTreeSet::new(),
-            readings_at: Time::ZERO,
-            asks: Asks::begin(config.boot),
-            reads: Reads::default(),
-            partings: Partings::default(),
-            kv: KvDesk::default(),
-            members_desk: MemberDesk::default(),
-            spread: Spread::default(),
-            leading: BTreeMap::new(),
-            task_pools: Versions::from(policy.clone()).into(),
-            placed: Recorder::of(Work::Task),
-            proposing: BTreeMap::new(),
-            offers: Offers::default(),
-            versions: policy.into(),
-            rollouts: Rollouts::default(),
-            swaps: Swaps::default(),
-            gatherings: BTreeMap::new(),
-            source,
-            effects: VecDeque::new(),
-            next_ticket: 0,
-            config,
+            ledger_clocks: BTreeMap::new(),
+            connected: BTreeSet::new(),
         };
-        let learnt = std::mem::take(&mut kernel.config.learnt);
-        if !learnt.is_empty()
-            && let Err(error) = kernel.calls.remember(&learnt)
-        {
-            tracing::warn!(%error, "what policies had learnt cannot be read; they begin anew");
-        }
-        if !kernel.config.records_decisions {
-            kernel.calls.recorder.switch_off();
-            kernel.placed.switch_off();
-        }
-        kernel.announce(now);
+        let mut kernel = Self { state, outbox: Outbox::default(), subsystems };
+        kernel.run(now, |s, cx| s.agents.register_node(cx));
         kernel
     }
 
-    /// Takes one input.
+    /// Processes one input.
     pub fn handle(&mut self, now: Now, input: Input) {
         match input {
-            Input::Ask { id, request, within } => self.ask_from_door(now, id, request, within),
-            Input::Forget(id) => self.forget_door(id),
-            Input::Call { id, spec } => {
-                self.refresh_registry(now);
-                self.calls.start(now.mono, id, *spec, &self.registry, self.source.as_ref());
+            Input::Ask { id, request, within: timeout } => self.run(now, |s, cx| {
+                let request = s.agents.complete_request(cx, request);
+                s.requests.on_client_request(cx, id, request, timeout);
+            }),
+            Input::Forget(id) => self.run(now, |s, cx| s.requests.cancel(cx, id)),
+            Input::Call { id, spec } => self.run(now, |s, cx| {
+                s.routing.refresh(cx, &s.cluster);
+                s.routing.start(cx, id, *spec);
+            }),
+            Input::CancelCall(id) => self.run(now, |s, cx| s.routing.cancel(cx, id)),
+            Input::Wire(WireEvent::PeerUp(peer)) => self.on_peer_up(now, peer),
+            Input::Wire(WireEvent::PeerGone(peer, how)) => self.on_peer_gone(now, peer, how),
+            Input::Wire(WireEvent::Frame { from, lane, frame }) => {
+                self.run(now, |s, cx| on_frame(s, cx, from, lane, &frame));
             }
-            Input::CancelCall(id) => self.calls.cancel(now.mono, id),
-            Input::Wire(event) => self.take_from_wire(now, event),
             Input::Applied { group, index, events, view } => {
-                self.applied(now, group, index, &events, view);
+                self.on_applied(now, group, index, &events, view);
             }
             Input::Leadership { group, leader, term } => {
-                self.set_leadership(now, group, Leadership { leader, term });
+                self.on_leadership(now, group, Leadership { leader, term });
             }
-            Input::Proposed(ticket, result) => self.proposed(now, ticket, result),
-            Input::Barrier(ticket, result) => self.barrier_passed(now, ticket, result),
-            Input::GroupChanged(ticket, result) => self.group_changed(now, ticket, result),
+            Input::Proposed(ticket, result) => self.run(now, |s, cx| {
+                if s.requests.owns(ticket) {
+                    s.requests.on_proposed(cx, ticket, result);
+                } else if !s.cluster.on_proposed(cx, ticket, &result) {
+                    s.leader.on_proposed(cx, ticket, result);
+                }
+            }),
+            Input::Barrier(ticket, result) => {
+                self.run(now, |s, cx| s.requests.on_barrier(cx, ticket, result));
+            }
+            Input::GroupChanged(ticket, result) => {
+                self.run(now, |s, cx| match s.requests.unbind(ticket) {
+                    Some(id) => s.cluster.on_requested_change(cx, &s.requests, id, result),
+                    None => s.cluster.on_own_change(cx, ticket, result),
+                })
+            }
             Input::GroupMembers { group, voters, learners } => {
-                self.spread.unsettle(now);
-                self.group_members(group, voters, learners);
+                self.subsystems.cluster.on_group_members(now, group, voters, learners);
             }
-            Input::WorkSaid(work, word) => self.work_said(now, work, word),
-            Input::WorkEnded(work, result) => self.work_ended(now, work, result),
-            Input::Prepared(ticket, digest, result) => self.prepared(now, ticket, digest, result),
-            Input::Unused(blobs) => self.ask_unused(now, blobs),
+            Input::WorkSaid(work, update) => {
+                self.run(now, |s, cx| s.agents.on_work_update(cx, work, update));
+            }
+            Input::WorkEnded(work, result) => {
+                self.run(now, |s, cx| s.agents.on_work_finished(cx, work, result));
+            }
+            Input::Prepared(ticket, digest, result) => {
+                self.run(now, |s, cx| s.plugins.on_prepared(cx, &s.agents, ticket, digest, result));
+            }
+            Input::Unused(blobs) => self.run(now, |s, cx| s.requests.check_unused(cx, blobs)),
         }
     }
 
-    /// Does what is due, after the inputs of a step.
+    /// Runs due timers and flushes batches. Call it after the inputs of each step.
+    // RENAME: tick
     pub fn settle(&mut self, now: Now) {
-        self.refresh_registry(now);
-        // The log waits as long as policies need to open, so no more than one does in a step.
-        if !self.calls.tick(now.mono, &self.registry, self.source.as_ref()) {
-            self.task_pools.settle(now.mono, |policy, learnt| {
-                self.source.open(policy, self.config.seed, learnt)
-            });
+        self.run(now, |s, cx| {
+            s.routing.refresh(cx, &s.cluster);
+            // Opening a policy instance delays the log, so each step opens at most one.
+            if !s.routing.tick(cx) {
+                s.leader.tick_pools(cx);
+            }
+        });
+        while self.run(now, |s, cx| s.requests.handle_next_due(cx)) {}
+        self.run(now, |s, cx| s.requests.request_read_indexes(cx));
+        self.run(now, |s, cx| s.agents.tick(cx));
+        self.run(now, |s, cx| s.agents.send_updates(cx));
+        self.run(now, |s, cx| s.plugins.tick_fetch(cx, &s.agents));
+        self.run(now, |s, cx| s.plugins.tick_rollout(cx, &s.routing));
+        self.run(now, |s, cx| s.requests.flush_kv(cx));
+        self.run(now, |s, cx| s.cluster.tick_bootstrap(cx));
+        self.run(now, |s, cx| s.cluster.reconcile(cx));
+        self.run(now, |s, cx| s.leader.tick(cx, &s.cluster, &mut s.routing));
+        self.run(now, |s, cx| s.cluster.balance_leaders(cx));
+        self.run(now, |s, cx| s.cluster.tick_gossip(cx));
+        while let Some(effect) = self.subsystems.routing.poll_effect() {
+            self.run(now, |s, cx| on_call_effect(s, cx, effect));
         }
-        self.settle_asks(now);
-        self.settle_reads(now);
-        self.settle_home(now);
-        self.settle_catch_up(now);
-        self.settle_rollouts(now);
-        self.settle_kv(now);
-        self.settle_members(now);
-        self.settle_leading(now);
-        self.settle_spread(now);
-        self.settle_presence(now);
-        self.drain_calls(now);
-        self.settle_hosting(now);
-        let learnt = self.calls.learnt(now.mono).map(|learnt| Effect::KeepLearnt(learnt.into()));
-        self.effects.extend(learnt);
+        self.run(now, |s, cx| s.agents.tick_calls(cx));
+        self.run(now, |s, cx| s.routing.save_policy_state(cx));
     }
 
-    /// What must be done, until none.
+    /// Returns the next effect to execute.
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.effects.pop_front()
+        self.outbox.next_effect()
     }
 
-    /// When `settle` is due even if nothing arrives.
+    /// Returns the time of the next `tick` if no input arrives before it.
     pub fn poll_timeout(&self) -> Option<Time> {
-        [
-            self.calls.poll_timeout(),
-            self.task_pools.poll_timeout(),
-            self.asks.poll_timeout(),
-            self.reads.poll_timeout(),
-            self.home.poll_timeout(),
-            self.hosting.poll_timeout(),
-            self.spread.poll_timeout(),
-            self.swaps.catch_up.poll_timeout(),
-            self.rollouts.poll_timeout(),
-            self.leading.values().filter_map(Leading::poll_timeout).min(),
-            self.members.poll_timeout(),
-            self.members_desk.poll_timeout(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        let s = &self.subsystems;
+        let timeouts = [
+            s.requests.poll_timeout(),
+            s.agents.poll_timeout(),
+            s.leader.poll_timeout(),
+            s.cluster.poll_timeout(),
+            s.plugins.poll_timeout(),
+            s.routing.poll_timeout(),
+        ];
+        timeouts.into_iter().flatten().min()
     }
 
-    /// The state that this node has applied.
+    /// The replicated state that this node has applied.
     pub fn view(&self) -> &Views {
-        &self.view
+        &self.state.view
     }
 
-    /// Whether requests can be served: each group's leader is known, this node has a numbered life,
-    /// and it routes by what the others route by.
+    /// Takes a snapshot of the kernel's metrics.
+    // RENAME: metrics
+    pub fn counts(&self) -> Counts {
+        let s = &self.subsystems;
+        Counts::collect(&self.state, &s.routing, &s.leader, s.plugins.versions().active.epoch)
+    }
+
+    /// Checks that this node can serve requests: every group has a known leader, the node is
+    /// registered, and it routes with the same policy as its peers. The error gives the reason.
     pub fn ready(&self) -> Result<(), String> {
-        if self.is_removed() {
-            return Err("this node was removed from the cluster".to_owned());
+        let (state, s) = (&self.state, &self.subsystems);
+        let leaderless = state.config.layout.groups().find(|group| state.leader(*group).is_none());
+        Err(if state.is_removed() {
+            "this node was removed from the cluster".to_owned()
+        } else if let Some(group) = leaderless {
+            format!("no leader of group {group} is known")
+        } else if s.agents.node_incarnation().is_none() {
+            "this node's registration is not committed yet".to_owned()
+        } else if !s.plugins.is_caught_up() {
+            "this node is catching up: it has not loaded the active policy yet".to_owned()
+        } else if s.cluster.is_bootstrapping(state) {
+            "the cluster is bootstrapping and waits for its remaining members".to_owned()
+        } else {
+            return Ok(());
+        })
+    }
+
+    /// Calls into the subsystems, then delivers every message that results.
+    fn run<T>(&mut self, now: Now, step: impl FnOnce(&mut Subsystems, &mut Ctx<'_>) -> T) -> T {
+        let Self { state, outbox, subsystems } = self;
+        let result = step(subsystems, &mut Ctx::new(now, state, outbox));
+        while let Some(message) = outbox.next_message() {
+            deliver(subsystems, &mut Ctx::new(now, state, outbox), message);
         }
-        if let Some(group) = self.config.layout.groups().find(|group| self.leader(*group).is_none())
-        {
-            return Err(format!("no leader of group {group} is known"));
-        }
-        if self.home.incarnation.is_none() {
-            return Err("this node's life has not been numbered by the log yet".to_owned());
-        }
-        if !self.swaps.catch_up.is_over {
-            return Err(
-                "this node is catching up: it does not have the policy in use yet".to_owned()
-            );
-        }
-        if self.is_founding() {
-            return Err("the cluster has just begun, and some members are still to come".to_owned());
-        }
-        Ok(())
+        result
     }
 
-    pub(crate) fn leader(&self, group: GroupId) -> Option<NodeId> {
-        self.leadership.get(&group)?.leader
-    }
-
-    pub(crate) fn leads(&self, group: GroupId) -> bool {
-        self.leader(group) == Some(self.config.node)
-    }
-
-    pub(crate) fn ticket(&mut self) -> Ticket {
-        self.next_ticket += 1;
-        Ticket(self.next_ticket)
-    }
-
-    pub(crate) fn propose(
-        &mut self,
-        now: Now,
-        group: GroupId,
-        command: impl Into<Command>,
-    ) -> Ticket {
-        let ticket = self.ticket();
-        let entry: Bytes = command.into().encode(self.stamped(now, group).wall);
-        self.effects.push_back(Effect::Propose(ticket, group, entry));
-        ticket
-    }
-
-    pub(crate) fn send_control(&mut self, to: NodeId, frame: &Control) {
-        self.effects.push_back(Effect::Send(to, Lane::Control, frame::encode(frame)));
-    }
-
-    pub(crate) fn send_routed(&mut self, to: NodeId, frame: &Routed) {
-        self.effects.push_back(Effect::Send(to, Lane::Call, frame::encode(frame)));
-    }
-
-    fn applied(
+    fn on_applied(
         &mut self,
         now: Now,
         group: GroupId,
@@ -310,126 +236,199 @@ impl Kernel {
         events: &[EventKind],
         view: Arc<Ledger>,
     ) {
-        let before = self.applied.insert(group, index).unwrap_or(Index(0));
-        assert!(index >= before, "entries are applied in order");
-        let same_agents = self.view.group(group).is_some_and(|before| before.has_agents_of(&view));
-        self.view.set(group, view);
-        // A snapshot tells no events, nor do entries that are about keys alone.
+        let previous = self.state.applied.insert(group, index).unwrap_or(Index(0));
+        assert!(index >= previous, "entries must be applied in order");
+        let same_agents = self.state.view.group(group).is_some_and(|old| old.has_agents_of(&view));
+        self.state.view.set(group, view);
+        // Snapshots and entries that only change keys carry no events.
         let agents_changed = events
             .iter()
             .any(|event| matches!(event, EventKind::AgentUp { .. } | EventKind::AgentDown { .. }))
             || events.is_empty() && !same_agents;
-        self.registry_stale |= agents_changed;
-        if group == GroupId::SYSTEM {
-            self.follow_roster(now);
-            self.follow_versions(now);
+        if agents_changed {
+            self.subsystems.routing.invalidate();
         }
-        self.follow_policy(now);
-        self.observe_as_leader(now, (group, index), events, agents_changed);
-        self.follow_leases(now, group, events);
-        self.reads_applied(now, group);
+        if group == GroupId::SYSTEM {
+            if let Some(members) = self.run(now, |s, cx| s.cluster.sync_members(cx)) {
+                self.state.config.members = members;
+            }
+            self.run(now, |s, cx| s.agents.sync_versions(cx));
+        }
+        self.run(now, |s, cx| s.plugins.sync_policy(cx, &s.agents));
+        self.run(now, |s, cx| s.leader.on_applied(cx, (group, index), events, agents_changed));
+        self.observe_ledger_time(now, group);
+        self.run(now, |s, cx| s.agents.on_applied(cx, group, events));
+        self.run(now, |s, cx| s.requests.serve_reads(cx, group));
     }
 
-    fn set_leadership(&mut self, now: Now, group: GroupId, leadership: Leadership) {
-        let before = self.leadership.insert(group, leadership);
-        if before == Some(leadership) {
+    fn observe_ledger_time(&mut self, now: Now, group: GroupId) {
+        let NodeState { ledger_clocks, view, .. } = &mut self.state;
+        if let (Some(clock), Some(ledger)) = (ledger_clocks.get_mut(&group), view.group(group)) {
+            clock.observe(now, ledger.time());
+        }
+    }
+
+    fn on_leadership(&mut self, now: Now, group: GroupId, leadership: Leadership) {
+        let was_leader = self.state.leads(group);
+        if self.state.leadership.insert(group, leadership) == Some(leadership) {
             return;
         }
-        self.leader_moved(now, group);
-        let led = before.is_some_and(|before| before.leader == Some(self.config.node));
-        if self.leads(group) && !led {
-            self.begin_leading(now, group);
-        } else if led && !self.leads(group) {
-            self.end_leading(now, group);
+        self.run(now, |s, cx| s.cluster.on_leader_changed(cx, group));
+        if self.state.leads(group) && !was_leader {
+            self.state.ledger_clocks.insert(group, LedgerClock::default());
+            self.observe_ledger_time(now, group);
+            self.run(now, |s, cx| s.leader.step_up(cx, group, leadership.term));
+        } else if was_leader && !self.state.leads(group) {
+            self.state.ledger_clocks.remove(&group);
+            self.run(now, |s, cx| s.leader.step_down(cx, group));
+            if group == GroupId::SYSTEM {
+                self.run(now, |s, cx| s.plugins.step_down(cx));
+            }
         }
-        self.redirect_asks(now);
-        self.home.tell_leader_again();
+        self.redirect_requests(now);
+        self.subsystems.agents.resend_updates();
     }
 
-    fn take_from_wire(&mut self, now: Now, event: WireEvent) {
-        match event {
-            WireEvent::PeerUp(peer) => self.peer_up(now, peer),
-            WireEvent::PeerGone(peer, how) => self.peer_gone(now, peer, how),
-            WireEvent::Frame { from, lane, frame } => match lane {
-                Lane::Gossip => self.gossip_frame(now, from, &frame),
-                Lane::Control => match frame::decode(&frame) {
-                    Ok(control) => self.control(now, from, control),
-                    Err(error) => tracing::warn!(%from, error, "a control frame cannot be read"),
-                },
-                Lane::Call => match frame::decode(&frame) {
-                    Ok(routed) => self.routed(now, from, routed),
-                    Err(error) => tracing::warn!(%from, error, "a call frame cannot be read"),
-                },
-                Lane::Append | Lane::Vote | Lane::Snapshot | Lane::Blob => {
-                    unreachable!("frames of {lane:?} go to the raft and blob rooms")
-                }
-            },
+    fn redirect_requests(&mut self, now: Now) {
+        for id in self.subsystems.requests.prepare_redirect(&self.state) {
+            self.run(now, |s, cx| s.requests.dispatch(cx, id));
         }
     }
 
-    fn control(&mut self, now: Now, from: NodeId, frame: Control) {
-        match frame {
-            Control::Ask { id, group, errand, within_ms } => {
-                self.ask_from_peer(now, from, (id, group), errand, within_ms);
-            }
-            Control::Answer { id, result } => self.answer_from_peer(now, from, id, result),
-            Control::Alive(agents) => self.renew_agents(now, &agents),
-            Control::Started(leases) => self.stop_start_clocks(&leases),
-            Control::Offer { agent, incarnation, open, as_of } => {
-                self.take_offer(now, agent, incarnation, open, &as_of);
-            }
-            Control::Put(group) => self.hold(now, group),
+    fn on_peer_up(&mut self, now: Now, peer: NodeId) {
+        self.state.connected.insert(peer);
+        self.run(now, |s, cx| s.cluster.on_peer_up(cx, peer));
+        self.redirect_requests(now);
+        self.subsystems.plugins.on_peer_up(now);
+        if self.state.leadership.values().any(|known| known.leader == Some(peer)) {
+            self.subsystems.agents.resend_updates();
         }
     }
 
-    fn routed(&mut self, now: Now, from: NodeId, frame: Routed) {
-        match frame {
-            Routed::Begin { call, attempt, agent, incarnation, within_ms, spec } => {
-                let within = Duration::from_millis(within_ms);
-                self.host_call(now, from, (call, attempt), (agent, incarnation), within, *spec);
-            }
-            Routed::Abandon { call, attempt } => self.drop_hosted(from, call, attempt),
-            Routed::Said { call, attempt, said } => {
-                self.deliver_call(now, from, (call, attempt), said.into());
-            }
+    fn on_peer_gone(&mut self, now: Now, peer: NodeId, how: Gone) {
+        tracing::info!(node = %self.state.config.node, %peer, ?how, "peer disconnected");
+        self.state.connected.remove(&peer);
+        self.run(now, |s, cx| s.cluster.on_peer_gone(cx, peer, how));
+        self.run(now, |s, cx| {
+            s.routing.refresh(cx, &s.cluster);
+            s.agents.cancel_calls_from(cx, peer);
+            s.routing.on_peer_gone(cx, peer);
+        });
+        for id in self.subsystems.requests.sent_to(peer) {
+            self.run(now, |s, cx| s.requests.on_target_gone(cx, id, peer));
+        }
+        self.run(now, |s, cx| s.requests.cancel_from(cx, peer));
+    }
+}
+
+/// Hands a message to its recipient, and lends it the subsystems that it depends on.
+fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
+    let own = cx.config.node;
+    match message {
+        Message::Requests(message) => s.requests.receive(cx, message),
+        Message::Agents(message) => s.agents.receive(cx, message),
+        Message::Leader(message) => s.leader.receive(cx, message),
+        Message::Cluster(message) => s.cluster.receive(cx, &s.requests, message),
+        Message::Plugins(message) => s.plugins.receive(cx, &s.agents, &mut s.routing, message),
+        Message::Effect(effect) => cx.emit(effect),
+        Message::Control(frame) => on_control_frame(s, cx, own, frame),
+        Message::Call(frame) => on_call_frame(s, cx, own, frame),
+        Message::RequestClosed(id) => {
+            s.agents.on_request_closed(id);
+            s.plugins.on_request_closed(id);
+        }
+        Message::ReachabilityChanged => {
+            s.routing.invalidate();
+            s.leader.invalidate_placement();
+        }
+        Message::LoadChanged(agent) => s.routing.on_load_changed(agent),
+        Message::PolicyChanged => {
+            s.routing.set_versions(cx, s.plugins.versions());
+            s.leader.set_versions(cx, s.plugins.versions());
+        }
+        Message::PolicyLoaded => {
+            s.routing.reopen_pools();
+            s.leader.reopen_pools();
+        }
+        Message::NodeStatus(id) => cx.reply(id, Reply::Node(node_status(s, cx))),
+        Message::ClusterStatus(id) => {
+            let local = node_status(s, cx);
+            s.cluster.gather_status(cx, &s.requests, id, local);
+        }
+        Message::ListDecisions(id, limit) => {
+            let decisions = s.routing.decisions(cx, s.leader.recorder(), limit);
+            cx.reply(id, Reply::Decisions(decisions));
         }
     }
+}
 
-    pub(crate) fn deliver_call(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        (call, attempt): (CallId, u32),
-        said: quorate_dispatch::Delivery,
-    ) {
-        let (registry, source) = (&self.registry, self.source.as_ref());
-        self.calls.deliver(now.mono, from, (call, attempt), said, registry, source);
+fn node_status(s: &Subsystems, cx: &Ctx<'_>) -> NodeView {
+    s.cluster.node_status(cx, s.plugins.slot_status(cx, &s.agents))
+}
+
+fn on_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, lane: Lane, bytes: &[u8]) {
+    match lane {
+        Lane::Gossip => s.cluster.on_gossip(cx, from, bytes),
+        Lane::Control => match frame::decode(bytes) {
+            Ok(frame) => on_control_frame(s, cx, from, frame),
+            Err(error) => tracing::warn!(%from, error, "dropping a malformed control frame"),
+        },
+        Lane::Call => match frame::decode(bytes) {
+            Ok(frame) => on_call_frame(s, cx, from, frame),
+            Err(error) => tracing::warn!(%from, error, "dropping a malformed call frame"),
+        },
+        Lane::Append | Lane::Vote | Lane::Snapshot | Lane::Blob => {
+            unreachable!("the runtime sends {lane:?} frames to Raft or the blob service")
+        }
     }
+}
 
-    fn drain_calls(&mut self, now: Now) {
-        while let Some(effect) = self.calls.poll_effect() {
-            match effect {
-                CallEffect::Tell { call, event } => {
-                    self.effects.push_back(Effect::Tell(call, event))
-                }
-                CallEffect::Abandon { call, attempt, node } if node == self.config.node => {
-                    self.drop_hosted(node, call, attempt);
-                }
-                CallEffect::Abandon { call, attempt, node } => {
-                    self.send_routed(node, &Routed::Abandon { call, attempt });
-                }
-                CallEffect::Dispatch { call, attempt, agent, incarnation, node, within, spec } => {
-                    if node == self.config.node {
-                        let (attempt, life) = ((call, attempt), (agent, incarnation));
-                        self.host_call(now, node, attempt, life, within, *spec);
-                    } else {
-                        let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
-                        let begin =
-                            Routed::Begin { call, attempt, agent, incarnation, within_ms, spec };
-                        self.send_routed(node, &begin);
-                    }
-                }
+fn on_control_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: ControlFrame) {
+    match frame {
+        ControlFrame::Request { id, group, operation, timeout_ms } => {
+            s.requests.on_peer_request(cx, (from, id), group, operation, timeout_ms);
+        }
+        ControlFrame::Response { id, result } => s.requests.on_response(cx, from, id, result),
+        ControlFrame::Alive(agents) => s.leader.on_heartbeat(cx, &agents),
+        ControlFrame::Started(leases) => s.leader.on_started(cx, &leases),
+        ControlFrame::Offer { agent, incarnation, open, as_of } => {
+            s.leader.on_offer(cx, agent, (incarnation, open), &as_of);
+        }
+        ControlFrame::Pin(group) => s.cluster.pin_leadership(cx, group),
+    }
+}
+
+fn on_call_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: CallFrame) {
+    match frame {
+        CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec } => {
+            let (key, timeout) =
+                (CallKey { from, call, attempt }, Duration::from_millis(timeout_ms));
+            s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
+        }
+        CallFrame::Abandon { call, attempt } => {
+            s.agents.cancel_call(cx, CallKey { from, call, attempt });
+        }
+        CallFrame::Update { call, attempt, update } => {
+            s.routing.deliver(cx, from, (call, attempt), update.into());
+        }
+    }
+}
+
+fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallEffect) {
+    match effect {
+        CallEffect::Tell { call, event } => cx.emit(Effect::Tell(call, event)),
+        CallEffect::Abandon { call, attempt, node } => {
+            cx.send_call(node, CallFrame::Abandon { call, attempt });
+        }
+        CallEffect::Dispatch { call, attempt, agent, incarnation, node, within: timeout, spec } => {
+            // A local call bypasses the frame, which would round its timeout to milliseconds.
+            if node == cx.config.node {
+                let key = CallKey { from: node, call, attempt };
+                return s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
             }
+            let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+            let start = CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec };
+            cx.send_call(node, start);
         }
     }
 }

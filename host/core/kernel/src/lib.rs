@@ -1,79 +1,46 @@
-//! One node: `Input` in, `Effect` out.
+//! The sans-I/O core of one node: [`Input`]s go in and [`Effect`]s come out.
 //!
-//! The kernel composes membership, dispatch and what a node does with the
-//! replicated log: it forwards requests to whoever leads, routes calls, gives
-//! leases while it leads and works them off where its agents live. It holds no
-//! clock, socket or file, and it never applies an entry: the log is a service
-//! beside it that hands it an immutable view.
+//! The kernel forwards requests to leaders, routes calls, assigns tasks while it leads, and runs
+//! the tasks leased to its own agents. It has no clock, socket or file, and it never applies a log
+//! entry: Raft runs beside it and hands it an immutable view of the ledger.
 //!
-//! Order of use, once a step: `handle(now, input)` for each input that is there,
-//! then `settle(now)`, then `poll_effect()` until none, then arm one timer for
-//! `poll_timeout()`.
+//! Each step of the event loop calls `handle` for every pending input, then `tick`, then
+//! `poll_effect` until it returns `None`, and finally arms one timer for `poll_timeout`.
 //!
-//! * [`io`]: inputs and effects.
-//! * `asks`: requests under way, here or at another node; `target`: who answers them;
-//!   `reads`: those that wait for what was acknowledged; `partings`: those of several
-//!   groups.
-//! * `errands`: what each request becomes while this node leads.
-//! * `leading`: what only a leader does: leases, adoptions, the dead.
-//! * `placement`: which agent gets which task.
-//! * `offers`: slots that outside agents wait with.
-//! * `home`: agents that live here: `residents`, whom this node hosts, with their
-//!   `works`, and `outside`, workers that wait at its door.
-//! * `ends`: what becomes of the end of a piece of work.
-//! * `hosting`: calls that agents of this node are asked to do.
-//! * `collect`: blobs that no record refers to.
-//! * `swap`: policies as the log activates them; `catch_up`: where the one in use is not here;
-//!   `trust`: whose are taken.
-//! * `member`: who belongs to the cluster, and what follows from it.
-//! * `kv`: keys, leases and seats while this node leads.
-//! * `figures`: what it says of itself in numbers.
-//! * `presence`: what gossip and the wire say of others.
+//! | Subsystem | State that it owns |
+//! |---|---|
+//! | `request` | Pending requests, with their retries, reads and batches |
+//! | `agents` | This node's registration, its hosted agents and its external workers |
+//! | `leader` | Lease timers and task placement for the groups that this node leads |
+//! | `cluster` | Gossip, membership changes, the feature level and leader balancing |
+//! | `plugins` | Activation, download and staged rollout of components |
+//! | `routing` | Calls made at this node, and the index of agents that can serve them |
+//!
+//! Subsystems borrow a `context` and ask each other for work with a `message`. Only `kernel`
+//! knows all of them.
 
 #![forbid(unsafe_code)]
 
-mod asks;
-mod catch_up;
-mod collect;
-mod employed;
-mod ends;
-mod errands;
-mod figures;
+mod agents;
+mod cluster;
+mod context;
 mod frame;
-mod home;
-mod hosting;
 pub mod io;
 mod kernel;
-mod kv;
-mod leading;
-mod levels;
-mod member;
-mod offers;
-mod outside;
-mod partings;
-mod placement;
-mod presence;
-mod reads;
-mod reserving;
-mod residents;
-mod rollouts;
-mod spread;
-mod status;
-mod supervision;
-mod swap;
-mod target;
-#[cfg(test)]
-mod tests;
-mod trust;
-mod works;
+mod leader;
+mod message;
+mod metrics;
+mod plugins;
+mod request;
+mod routing;
 
-pub use figures::{Counts, Figure};
 pub use frame::FRAME_VERSION;
 pub use io::{
-    AskId, Effect, Fit, GroupChange, GroupSetback, Input, KernelConfig, LEASE_TERM, LocalAgent,
-    LogSetback, MemberInfo, Now, PREPARED_KEPT, Preparation, Rehearsal, Ticket, Unfit,
-    WEIGHT_DEFAULT, WorkFault, WorkId, WorkOrder,
+    AskId, CRASHES_MAX, CRASHES_WITHIN, Effect, Fit, GroupChange, GroupSetback, Input,
+    KernelConfig, LEASE_TERM, LocalAgent, LogSetback, MemberInfo, Now, PREPARED_KEPT, Preparation,
+    Rehearsal, RestartRule, Supervisor, Ticket, Unfit, WEIGHT_DEFAULT, WorkFault, WorkId,
+    WorkOrder,
 };
 pub use kernel::Kernel;
+pub use metrics::{Counts, Figure};
 pub use quorate_membership::FRAME_VERSION as GOSSIP_VERSION;
-pub use supervision::{CRASHES_MAX, CRASHES_WITHIN, RestartRule, Supervisor};

@@ -1,90 +1,95 @@
-//! What a kernel says of itself in numbers.
+//! The kernel's metrics, with their names and help texts.
 
 use quorate_dispatch::Toll;
 use quorate_types::{GroupId, PolicyEpoch};
 
-use crate::kernel::Kernel;
+use crate::context::NodeState;
+use crate::leader::Leader;
+use crate::routing::Routing;
 
-/// A number for operators. Monotonic within a life where its name ends in `_total`.
+/// One sample. A metric whose name ends in `_total` is a counter that resets on restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: KernelMetric
 pub struct Figure {
-    /// Its name.
+    /// The Prometheus name.
     pub name: &'static str,
-    /// What it counts.
+    /// The help text.
     pub help: &'static str,
-    /// The version of the policy that it is about, where there is one figure for each.
+    /// The policy version, for metrics with one sample per version.
     pub epoch: Option<PolicyEpoch>,
-    /// It.
+    /// The current value.
     pub value: u64,
 }
 
-/// What a kernel has counted up to one moment. Taken after every step and read now and then, so it
-/// gets its names only in `list`.
+/// A snapshot of all metrics. It is taken after every step but rarely read, so names are attached
+/// only in `list`.
 #[derive(Clone, Debug)]
+// RENAME: KernelMetrics
 pub struct Counts {
-    /// In the order of `PLAIN`.
-    plain: [u64; PLAIN.len()],
-    tolls: Vec<(PolicyEpoch, Toll)>,
+    /// Values in the order of `UNLABELLED`.
+    unlabelled: [u64; UNLABELLED.len()],
+    by_version: Vec<(PolicyEpoch, Toll)>,
 }
 
-/// Of each figure that there is once its name, and what it counts.
-const PLAIN: [(&str, &str); 9] = [
-    ("quorate_calls_total", "Calls begun at this node's door."),
-    ("quorate_call_retries_total", "Attempts of calls beyond their first."),
-    ("quorate_calls_in_flight", "Calls at this node's door without an end."),
-    ("quorate_raft_term", "The system group's term, as this node knows."),
-    ("quorate_raft_applied_index", "Entries that the kernel has seen applied, over all groups."),
-    ("quorate_raft_is_leader", "Whether this node leads the system group, 1 or 0."),
+const UNLABELLED: [(&str, &str); 9] = [
+    ("quorate_calls_total", "Calls received by this node's API."),
+    ("quorate_call_retries_total", "Call attempts after the first."),
+    ("quorate_calls_in_flight", "Calls received by this node's API that have not finished."),
+    ("quorate_raft_term", "Raft term of the system group, as known to this node."),
+    ("quorate_raft_applied_index", "Sum of the applied indexes of all groups."),
+    ("quorate_raft_is_leader", "1 if this node leads the system group, otherwise 0."),
     ("quorate_raft_groups_led", "Groups that this node leads."),
-    ("quorate_assignments_total", "Leases given since this node began to lead."),
-    ("quorate_policy_epoch", "The activation of the balancer that this node routes by."),
+    ("quorate_assignments_total", "Task leases granted since this node became leader."),
+    ("quorate_policy_epoch", "Epoch of the balancer policy that this node routes with."),
 ];
 
-impl Kernel {
-    /// What it has counted up to this moment.
-    pub fn counts(&self) -> Counts {
-        let system = self.leadership.get(&GroupId::SYSTEM).copied().unwrap_or_default();
-        let plain = [
-            self.calls.begun,
-            self.calls.retried,
-            u64::try_from(self.calls.in_flight()).unwrap_or(u64::MAX),
-            system.term.0,
-            self.applied.values().map(|index| index.0).sum(),
-            u64::from(self.leads(GroupId::SYSTEM)),
-            u64::try_from(self.leading.len()).unwrap_or(u64::MAX),
-            self.leading.values().map(|leading| leading.assigned).sum(),
-            self.versions.active.epoch.0,
-        ];
-        let tolls = self.calls.arms.tolls().iter().map(|(epoch, toll)| (*epoch, *toll)).collect();
-        Counts { plain, tolls }
-    }
-}
-
 impl Counts {
-    /// Each with its name; those of one name follow each other.
+    pub(crate) fn collect(
+        state: &NodeState,
+        routing: &Routing,
+        leader: &Leader,
+        epoch: PolicyEpoch,
+    ) -> Self {
+        let calls = routing.calls();
+        let unlabelled = [
+            calls.begun,
+            calls.retried,
+            u64::try_from(calls.in_flight()).unwrap_or(u64::MAX),
+            state.leadership.get(&GroupId::SYSTEM).map_or(0, |system| system.term.0),
+            state.applied.values().map(|index| index.0).sum(),
+            u64::from(state.leads(GroupId::SYSTEM)),
+            u64::try_from(state.groups_led()).unwrap_or(u64::MAX),
+            leader.leases_granted(),
+            epoch.0,
+        ];
+        let by_version = calls.arms.tolls().iter().map(|(epoch, counters)| (*epoch, *counters));
+        Self { unlabelled, by_version: by_version.collect() }
+    }
+
+    /// Lists all samples. Samples of the same metric are adjacent.
     pub fn list(&self) -> Vec<Figure> {
-        let plain = PLAIN.iter().zip(self.plain);
+        let plain = UNLABELLED.iter().zip(self.unlabelled);
         let plain = plain.map(|((name, help), value)| Figure { name, help, epoch: None, value });
-        let of_versions = [
+        let labelled = [
             (
                 "quorate_policy_decisions_total",
-                "Choices of the balancer for calls and tasks, by the version that made them.",
-                (|toll| toll.decisions) as fn(&Toll) -> u64,
+                "Balancer decisions for calls and tasks, by policy version.",
+                (|counters| counters.decisions) as fn(&Toll) -> u64,
             ),
             (
                 "quorate_policy_call_errors_total",
-                "Calls that failed or ran out of time, by the version that chose their agents.",
-                |toll| toll.errors,
+                "Calls that failed or timed out, by the policy version that chose the agent.",
+                |counters| counters.errors,
             ),
         ];
-        let of_versions = of_versions.into_iter().flat_map(|(name, help, value)| {
-            self.tolls.iter().map(move |(epoch, toll)| Figure {
+        let labelled = labelled.into_iter().flat_map(|(name, help, value)| {
+            self.by_version.iter().map(move |(epoch, counters)| Figure {
                 name,
                 help,
                 epoch: Some(*epoch),
-                value: value(toll),
+                value: value(counters),
             })
         });
-        plain.chain(of_versions).collect()
+        plain.chain(labelled).collect()
     }
 }

@@ -1,397 +1,392 @@
-//! Requests under way. Whoever must answer is found here: this node, another by
-//! name, or whoever leads; when the leader changes or is lost, the request goes to
-//! the next one, which is safe because every request is idempotent.
+//! Pending requests: forwarding, retries and deadlines.
+//!
+//! Each request has a target, either a named node or a group's leader. When the leader changes or
+//! disconnects, the request goes to the next one. That is safe because every request is idempotent.
 
-mod table;
+mod blob_gc;
+mod execute;
+mod fan_out;
+mod kv;
+mod pending;
+mod read_index;
+mod route;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_ledger::Outcome;
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::limits::COMMAND_BYTES_MAX;
-use quorate_types::{GroupId, Index, Lane, NodeId, Refusal, Reply, Request};
+use quorate_types::member::MemberRequest;
+use quorate_types::{GroupId, Index, Lane, NodeId, Refusal, Reply, Request, Time};
 
-use crate::frame::{self, Control, Done, Errand, Setback};
-use crate::io::{AskId, Effect, LogSetback, Now, Ticket};
-use crate::kernel::Kernel;
-pub(crate) use crate::target::Target;
-pub(crate) use table::{Ask, Asks, Origin, Own, Stage};
+use self::fan_out::FanOut;
+use self::kv::KvBatches;
+use self::pending::{BACKOFF_INITIAL, Origin, Pending, PendingTable, Stage};
+use self::read_index::Reads;
+use crate::context::{Ctx, NodeState};
+use crate::frame::{
+    self, ControlFrame, OpResult, Operation, OperationError, Response, reject, reply,
+};
+use crate::io::{AskId, Effect, LogSetback, ProposalResult, Ticket};
+use crate::message::{Message, PendingId, Purpose, Target, ToRequests};
 
-/// Requests under way at a node. A batch of 1,024 submissions of 64 KiB each would be the worst;
-/// the doors bound bodies, this bounds their number. What the node asks for itself is not refused:
-/// it is one ask for its life, each agent, each piece of work in hand and each member of a swap or
-/// a gathering, all of which are bounded where they begin.
-pub(crate) const ASKS_MAX: usize = 16_384;
-/// A request that waits for a leader, or whose frame may be lost, is tried again after this span.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// Where a leader can be reached that does not take it: it has just been elected, or has just gone,
-/// which is mostly over in a round trip or two. Where an election has to be waited for, the span
-/// grows by half with each try, up to the one above.
-const RETRY_LEADER_AFTER: Duration = Duration::from_millis(3);
-const RESEND_AFTER: Duration = Duration::from_millis(1000);
-/// Longest that a peer's request is kept, whatever deadline it names.
-const WITHIN_MAX: Duration = Duration::from_millis(DEADLINE_MS_MAX);
+/// Requests beyond this number are rejected as busy. The API bounds their size; the worst case is
+/// a batch of 1,024 submissions of 64 KiB. Internal requests are exempt because their sources bound
+/// them: one for the node, each agent, each running task, and each member in a broadcast.
+pub(crate) const PENDING_MAX: usize = 16_384;
+/// The retry delay while no leader is reachable, and the limit of the backoff while one is.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// A request that is not possible yet is retried only while it has more than this much time left.
+const RETRY_MARGIN: Duration = Duration::from_millis(500);
+/// The cap on any request's timeout, whatever a peer specifies.
+const TIMEOUT_MAX: Duration = Duration::from_millis(DEADLINE_MS_MAX);
 
-impl Kernel {
-    pub(crate) fn ask_from_door(
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    pending: PendingTable,
+    /// The request behind each proposal, barrier or group change in flight.
+    tickets: BTreeMap<Ticket, PendingId>,
+    reads: Reads,
+    fan_outs: BTreeMap<PendingId, FanOut>,
+    kv: KvBatches,
+}
+
+impl Requests {
+    pub(crate) fn new(boot: u64) -> Self {
+        Self { pending: PendingTable::new(boot), ..Self::default() }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        self.pending.next_due().into_iter().chain(self.reads.poll_timeout()).min()
+    }
+
+    pub(crate) fn time_left(&self, cx: &Ctx<'_>, id: PendingId) -> Option<Duration> {
+        Some(self.pending.get(id)?.deadline.since(cx.now.mono))
+    }
+
+    pub(crate) fn member_request(&self, id: PendingId) -> Option<&MemberRequest> {
+        self.pending.get(id)?.operation.as_member_request()
+    }
+
+    pub(crate) fn has_purpose(&self, id: PendingId, purpose: Purpose) -> bool {
+        self.pending.get(id).is_some_and(|pending| pending.origin == Origin::Internal(purpose))
+    }
+
+    pub(crate) fn owns(&self, ticket: Ticket) -> bool {
+        self.tickets.contains_key(&ticket) || self.kv.owns(ticket)
+    }
+
+    pub(crate) fn unbind(&mut self, ticket: Ticket) -> Option<PendingId> {
+        self.tickets.remove(&ticket)
+    }
+
+    pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, message: ToRequests) {
+        match message {
+            ToRequests::Start(purpose, target, operation, timeout) => {
+                self.start(cx, Origin::Internal(purpose), target, operation, timeout);
+            }
+            ToRequests::Finish(id, result) => self.finish(cx, id, result),
+            ToRequests::Bind(ticket, id) => _ = self.tickets.insert(ticket, id),
+            ToRequests::NotLeader(id) => self.on_log_failure(cx, id, LogSetback::NotLeader),
+            ToRequests::RetryOrReject(id, error) => match self.time_left(cx, id) {
+                Some(left) if left > RETRY_MARGIN => self.park(cx, id),
+                Some(_) | None => self.finish(cx, id, reject(error)),
+            },
+            ToRequests::RejectAtDeadline(id, error) => {
+                self.pending.update(id, |pending| pending.error_at_deadline = Some(error));
+            }
+            ToRequests::RejectOnCommit(id, error) => {
+                self.pending.update(id, |pending| pending.error_on_commit = Some(error));
+            }
+        }
+    }
+
+    pub(crate) fn on_client_request(
         &mut self,
-        now: Now,
-        door: AskId,
+        cx: &mut Ctx<'_>,
+        id: AskId,
         request: Request,
-        within: Duration,
+        timeout: Duration,
     ) {
-        if self.is_removed() {
-            return self.effects.push_back(Effect::Answer(door, Err(removed())));
-        }
-        let request = self.complete_request(request);
-        let origin = Origin::Door(door);
-        match self.target_of(&request) {
-            Ok(target) => self.begin(now, origin, target, Errand::Door(Box::new(request)), within),
-            Err(refusal) => self.effects.push_back(Effect::Answer(door, Err(refusal))),
+        let target =
+            if cx.state.is_removed() { Err(removed()) } else { route::target_of(cx, &request) };
+        match target {
+            Ok(target) => self.start(cx, Origin::Client(id), target, request.into(), timeout),
+            Err(error) => cx.emit(Effect::Answer(id, Err(error))),
         }
     }
 
-    pub(crate) fn ask_from_peer(
+    pub(crate) fn on_peer_request(
         &mut self,
-        now: Now,
-        from: NodeId,
-        (id, group): (u64, Option<GroupId>),
-        errand: Errand,
-        within_ms: u64,
+        cx: &mut Ctx<'_>,
+        (from, remote_id): (NodeId, u64),
+        group: Option<GroupId>,
+        operation: Operation,
+        timeout_ms: u64,
     ) {
-        // Sent again because it takes long: begun twice it would be a second entry, of which one could be
-        // refused and the other done.
-        if self.asks.askers.contains_key(&(Some(from), id)) {
-            return;
-        }
-        let within = Duration::from_millis(within_ms);
-        let target = group.map_or(Target::Node(self.config.node), Target::Leader);
-        self.begin(now, Origin::Peer(from, id), target, errand, within);
-    }
-
-    pub(crate) fn forget_door(&mut self, door: AskId) {
-        if let Some(id) = self.asks.askers.get(&(None, door.0)).copied() {
-            self.asks.remove(id);
-            self.forget_parts(id);
+        // Ignore a resend of a slow request. It would become a second log entry, and one of the two
+        // could be rejected while the other takes effect.
+        let origin = Origin::Peer(from, remote_id);
+        if self.pending.find(origin).is_none() {
+            let target = group.map_or(Target::Node(cx.config.node), Target::Leader);
+            self.start(cx, origin, target, operation, Duration::from_millis(timeout_ms));
         }
     }
 
-    /// Takes an errand on. It ends with exactly one `finish`.
-    pub(crate) fn begin(
+    pub(crate) fn cancel(&mut self, cx: &mut Ctx<'_>, client: AskId) {
+        if let Some(id) = self.pending.find(Origin::Client(client)) {
+            self.remove(cx, id);
+        }
+    }
+
+    /// Drops the requests of a peer that disconnected.
+    pub(crate) fn cancel_from(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
+        for id in self.pending.received_from(peer) {
+            self.remove(cx, id);
+        }
+    }
+
+    /// Adds a request, which stays until it is finished once or cancelled.
+    fn start(
         &mut self,
-        now: Now,
+        cx: &mut Ctx<'_>,
         origin: Origin,
         target: Target,
-        errand: Errand,
-        within: Duration,
+        operation: Operation,
+        timeout: Duration,
     ) {
-        let deadline = now.mono + within.min(WITHIN_MAX);
-        let stage = Stage::Parked(now.mono);
-        let ask = Ask {
-            origin,
-            target,
-            errand,
-            deadline,
-            stage,
-            is_open: false,
-            backoff: RETRY_LEADER_AFTER,
-        };
-        let full = match origin {
-            Origin::Door(_) | Origin::Peer(..) => self.asks.table.len() >= ASKS_MAX,
-            Origin::Own(_) => false,
-        };
-        let id = self.asks.insert(ask);
-        if full {
-            let busy =
-                Refusal::Busy { what: "the node's table of requests".into(), retry_after_ms: 100 };
-            self.finish(now, id, Err(Setback::Refused(busy)));
+        let is_external = matches!(origin, Origin::Client(_) | Origin::Peer(..));
+        let is_full = is_external && self.pending.len() >= PENDING_MAX;
+        let timeout = timeout.min(TIMEOUT_MAX);
+        let id = self.pending.insert(cx.now.mono, origin, target, operation, timeout);
+        if is_full {
+            self.finish(cx, id, busy("the node's request table", 100));
         } else {
-            self.advance(now, id);
+            self.dispatch(cx, id);
         }
     }
 
-    /// Moves a parked or sent ask on.
-    fn advance(&mut self, now: Now, id: u64) {
-        let Some(ask) = self.asks.table.get(&id) else { return };
-        let to = match ask.target {
+    /// Executes a request here, sends it to its target, or parks it until the target is reachable.
+    pub(crate) fn dispatch(&mut self, cx: &mut Ctx<'_>, id: PendingId) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        let to = match pending.target {
             Target::Node(node) => Some(node),
-            Target::Leader(group) => self.leader(group),
+            Target::Leader(group) => cx.state.leader(group),
         };
-        if to.is_some_and(|leader| self.is_relieved(id, leader)) {
-            return self.finish(now, id, frame::reply(Reply::Done));
+        if to.is_some_and(|leader| pending.is_step_down_done(leader)) {
+            return self.finish(cx, id, reply(Reply::Done));
         }
-        let Some(ask) = self.asks.table.get(&id) else { return };
-        match (to, ask.origin) {
-            (Some(node), _origin) if node == self.config.node => {
-                self.asks.set_stage(id, Stage::Here);
-                self.carry_out(now, id);
+        match (to, pending.origin) {
+            (Some(node), _) if node == cx.config.node => {
+                self.pending.set_stage(id, Stage::Local);
+                self.execute(cx, id);
             }
-            (hint, Origin::Peer(..)) => self.finish(now, id, Err(Setback::NotLeader(hint))),
-            (Some(node), Origin::Door(_) | Origin::Own(_)) if self.up.contains(&node) => {
-                let left = ask.deadline.since(now.mono);
-                let within_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-                let group = match ask.target {
-                    Target::Leader(group) => Some(group),
-                    Target::Node(_) => None,
-                };
-                let frame = Control::Ask { id, group, errand: ask.errand.clone(), within_ms };
-                self.asks.set_stage(id, Stage::Sent(node, now.mono));
-                self.send_control(node, &frame);
+            (hint, Origin::Peer(..)) => self.finish(cx, id, Err(OperationError::NotLeader(hint))),
+            (Some(node), _) if cx.state.connected.contains(&node) => {
+                let left = pending.deadline.since(cx.now.mono);
+                let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+                let (group, operation) = (pending.target.group(), pending.operation.clone());
+                self.pending.set_stage(id, Stage::Sent(node, cx.now.mono));
+                cx.send_control(node, &ControlFrame::Request { id, group, operation, timeout_ms });
             }
-            (Some(node), Origin::Door(_) | Origin::Own(_)) if ask.target == Target::Node(node) => {
-                let why = format!("node {node} is not connected");
-                self.finish(now, id, Err(Setback::Refused(Refusal::Unavailable(why))));
+            (Some(node), _) if pending.target == Target::Node(node) => {
+                let reason = format!("node {node} is not connected");
+                self.finish(cx, id, reject(Refusal::Unavailable(reason)));
             }
-            (_unreachable, Origin::Door(_)) if self.is_removed() => {
-                self.finish(now, id, Err(Setback::Refused(removed())));
+            (_, Origin::Client(_)) if cx.state.is_removed() => {
+                self.finish(cx, id, reject(removed()))
             }
-            (_unreachable, Origin::Door(_) | Origin::Own(_)) => self.park(now, id),
+            (_, _) => self.park(cx, id),
         }
     }
 
-    pub(crate) fn park(&mut self, now: Now, id: u64) {
-        let leader = self.asks.table.get(&id).and_then(|ask| match ask.target {
-            Target::Leader(group) => self.leader(group),
-            Target::Node(_) => None,
-        });
-        // One that is cut off is followed by a connection or another leader, and both are heard of.
-        let led = leader.is_some_and(|node| node == self.config.node || self.up.contains(&node));
-        let after = self.asks.table.get_mut(&id).filter(|_| led).map_or(RETRY_AFTER, |ask| {
-            let longer = RETRY_AFTER.min(ask.backoff * 3 / 2);
-            std::mem::replace(&mut ask.backoff, longer)
-        });
-        self.asks.set_stage(id, Stage::Parked(now.mono + after));
+    fn park(&mut self, cx: &Ctx<'_>, id: PendingId) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        let leader = pending.target.group().and_then(|group| cx.state.leader(group));
+        // An unreachable leader needs no fast retry: a new connection or leader triggers one.
+        let mut delay = RETRY_DELAY;
+        if leader.is_some_and(|node| node == cx.config.node || cx.state.connected.contains(&node)) {
+            delay = pending.backoff;
+            pending.backoff = RETRY_DELAY.min(delay * 3 / 2);
+        }
+        self.pending.set_stage(id, Stage::Parked(cx.now.mono + delay));
     }
 
-    pub(crate) fn answer_from_peer(
+    pub(crate) fn on_response(
         &mut self,
-        now: Now,
+        cx: &mut Ctx<'_>,
         from: NodeId,
-        id: u64,
-        result: Result<Done, Setback>,
+        id: PendingId,
+        result: OpResult,
     ) {
-        let sent_there = |ask: &Ask| matches!(ask.stage, Stage::Sent(to, _) if to == from);
-        if !self.asks.table.get(&id).is_some_and(sent_there) {
-            return;
-        }
-        match result {
-            Err(Setback::NotLeader(_hint)) => self.never_led(now, id),
-            Ok(done) => self.finish(now, id, Ok(done)),
-            Err(refused) => self.finish(now, id, Err(refused)),
-        }
-    }
-
-    /// Sends again what was under way when the leader changed.
-    pub(crate) fn redirect_asks(&mut self, now: Now) {
-        self.asks.table.values_mut().for_each(|ask| ask.backoff = RETRY_LEADER_AFTER);
-        let moved: Vec<u64> = self
-            .asks
-            .table
-            .iter()
-            .filter(|(id, ask)| match (ask.target, ask.stage) {
-                (Target::Leader(group), Stage::Sent(to, _at)) => {
-                    Some(to) != self.leader(group) && !self.will_tell(**id, to)
-                }
-                (Target::Leader(_), Stage::Parked(_until)) => true,
-                (Target::Node(_), _) | (Target::Leader(_), Stage::Here) => false,
-            })
-            .map(|(id, _ask)| *id)
-            .collect();
-        for id in moved {
-            self.advance(now, id);
-        }
-    }
-
-    /// What was sent to a lost node is tried again elsewhere, or ends.
-    pub(crate) fn asks_lost_node(&mut self, now: Now, node: NodeId) {
-        let there = |ask: &Ask| matches!(ask.stage, Stage::Sent(to, _) if to == node);
-        let lost: Vec<u64> =
-            self.asks.table.iter().filter(|(_id, ask)| there(ask)).map(|(id, _ask)| *id).collect();
-        for id in lost {
-            match self.asks.table.get(&id).map(|ask| ask.target) {
-                Some(Target::Node(_)) => {
-                    let why = format!("node {node} was lost");
-                    self.finish(now, id, Err(Setback::Refused(Refusal::Unavailable(why))));
-                }
-                Some(Target::Leader(_)) | None => self.never_heard(now, id),
-            }
-        }
-        // A lost peer waits for nothing any more.
-        let theirs = (Some(node), 0)..=(Some(node), u64::MAX);
-        let gone: Vec<u64> = self.asks.askers.range(theirs).map(|(_theirs, id)| *id).collect();
-        for id in gone {
-            self.asks.remove(id);
-            self.forget_parts(id);
-        }
-    }
-
-    pub(crate) fn settle_asks(&mut self, now: Now) {
-        // Each of these is over, or due later, once it was dealt with.
-        while let Some(id) = self.asks.due.take(now.mono) {
-            let Some(ask) = self.asks.table.get(&id) else {
-                unreachable!("ask {id} is due and not in the table")
-            };
-            if ask.deadline > now.mono {
-                self.advance(now, id);
-                continue;
-            }
-            let why = self.members_desk.not_yet.remove(&id);
-            let refusal = why.unwrap_or_else(|| match ask.stage {
-                Stage::Parked(_) => Refusal::Unavailable("none is known here".to_owned()),
-                Stage::Sent(to, _) => Refusal::Timeout(format!("node {to} did not answer")),
-                Stage::Here if self.waits_for_leader(id) => {
-                    Refusal::Unavailable("none is known here".to_owned())
-                }
-                Stage::Here => Refusal::Timeout("the log did not commit it in time".to_owned()),
-            });
-            self.finish(now, id, Err(Setback::Refused(refusal)));
-        }
-    }
-
-    /// Ends an ask: whoever waits is told.
-    pub(crate) fn finish(&mut self, now: Now, id: u64, result: Result<Done, Setback>) {
-        if self.is_no_word(id, &result) {
-            self.asks.set_stage(id, Stage::Parked(now.mono + RETRY_AFTER));
-            return;
-        }
-        let Some(ask) = self.asks.remove(id) else { return };
-        self.forget_parts(id);
-        match ask.origin {
-            Origin::Door(door) => {
-                self.effects.push_back(Effect::Answer(door, for_door(result)));
-            }
-            Origin::Peer(peer, id) => {
-                let frame = frame::encode_answer(id, result);
-                self.effects.push_back(Effect::Send(peer, Lane::Control, frame));
-            }
-            Origin::Own(own) => self.own_finished(now, own, &ask, result),
-        }
-    }
-
-    /// A refusal as busy says that nothing was done. Of what may have been done by an earlier try
-    /// that would be false; so it is tried again, until it is answered or its deadline says that
-    /// nobody knows.
-    fn is_no_word(&self, id: u64, result: &Result<Done, Setback>) -> bool {
-        if !matches!(result, Err(Setback::Refused(Refusal::Busy { .. }))) {
-            return false;
-        }
-        let Some(ask) = self.asks.table.get(&id) else { return false };
-        ask.is_open && matches!(ask.origin, Origin::Door(_) | Origin::Own(Own::Share(..)))
-    }
-
-    /// A proposal ended: one of an ask, or one of the leader's own.
-    pub(crate) fn proposed(
-        &mut self,
-        now: Now,
-        ticket: Ticket,
-        result: Result<(Index, Outcome), LogSetback>,
-    ) {
-        if let Some(asks) = self.kv.answered_by(ticket) {
-            return self.kv_proposed(now, asks, result);
-        }
-        if self.members_proposed(now, ticket, &result) {
-            return;
-        }
-        let Some(id) = self.asks.tickets.remove(&ticket) else {
-            self.leader_proposed(now, ticket, result);
+        let Some(pending) = self.pending.get_mut(id).filter(|one| one.is_sent_to(from)) else {
             return;
         };
-        match result {
-            Ok((_index, outcome)) => self.outcome(now, id, outcome),
-            Err(setback) => self.log_setback(now, id, setback),
+        if matches!(result, Err(OperationError::NotLeader(_))) {
+            // This attempt moved no leadership, though an earlier, unanswered one may have.
+            pending.step_down.take_if(|step_down| !step_down.unanswered);
+            self.park(cx, id);
+        } else {
+            self.finish(cx, id, result);
         }
     }
 
-    /// A barrier ended.
-    pub(crate) fn barrier_passed(
+    /// Resets all backoffs after a leader change or a new connection, and returns the requests to
+    /// dispatch again.
+    pub(crate) fn prepare_redirect(&mut self, state: &NodeState) -> Vec<PendingId> {
+        let mut ids = Vec::new();
+        for (id, pending) in self.pending.iter_mut() {
+            pending.backoff = BACKOFF_INITIAL;
+            let redirect = match (pending.target, pending.stage) {
+                (Target::Leader(group), Stage::Sent(to, _)) => {
+                    // A connected node that was asked to step down reports the result itself.
+                    let will_respond = pending.is_step_down() && state.connected.contains(&to);
+                    Some(to) != state.leader(group) && !will_respond
+                }
+                (Target::Leader(_), Stage::Parked(_)) => true,
+                (Target::Node(_), _) | (Target::Leader(_), Stage::Local) => false,
+            };
+            ids.extend(redirect.then_some(id));
+        }
+        ids
+    }
+
+    pub(crate) fn sent_to(&self, peer: NodeId) -> Vec<PendingId> {
+        self.pending.sent_to(peer)
+    }
+
+    /// Fails a request whose recipient disconnected, or parks it if another leader can take it.
+    pub(crate) fn on_target_gone(&mut self, cx: &mut Ctx<'_>, id: PendingId, peer: NodeId) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        if let Target::Node(_) = pending.target {
+            let reason = format!("node {peer} disconnected");
+            return self.finish(cx, id, reject(Refusal::Unavailable(reason)));
+        }
+        if let Some(step_down) = &mut pending.step_down {
+            step_down.unanswered = true;
+        }
+        self.park(cx, id);
+    }
+
+    /// Retries or times out one due request, which is then finished or due later. Returns false if
+    /// none is due.
+    pub(crate) fn handle_next_due(&mut self, cx: &mut Ctx<'_>) -> bool {
+        let Some(id) = self.pending.take_due(cx.now.mono) else { return false };
+        let Some(pending) = self.pending.get_mut(id) else {
+            unreachable!("request {id} is due but not pending")
+        };
+        if pending.deadline > cx.now.mono {
+            self.dispatch(cx, id);
+            return true;
+        }
+        let no_leader = || Refusal::Unavailable("this node knows no reachable leader".to_owned());
+        let error = pending.error_at_deadline.take().unwrap_or_else(|| match pending.stage {
+            Stage::Parked(_) => no_leader(),
+            Stage::Sent(to, _) => Refusal::Timeout(format!("node {to} did not respond")),
+            Stage::Local if self.reads.lacks_leader(cx, id) => no_leader(),
+            Stage::Local => Refusal::Timeout("the request was not committed in time".to_owned()),
+        });
+        self.finish(cx, id, reject(error));
+        true
+    }
+
+    /// Removes a request and sends the result to its origin.
+    fn finish(&mut self, cx: &mut Ctx<'_>, id: PendingId, result: OpResult) {
+        // "Busy" promises that nothing was done, which is unknown after an unanswered attempt. Such
+        // a request is retried until it gets a definite result or times out.
+        if matches!(result, Err(OperationError::Refused(Refusal::Busy { .. })))
+            && self.pending.get(id).is_some_and(|pending| {
+                pending.in_doubt && matches!(pending.origin, Origin::Client(_) | Origin::Part(..))
+            })
+        {
+            return self.pending.set_stage(id, Stage::Parked(cx.now.mono + RETRY_DELAY));
+        }
+        let Some(Pending { origin, operation, .. }) = self.remove(cx, id) else { return };
+        match origin {
+            Origin::Client(client) => cx.emit(Effect::Answer(client, into_reply(result))),
+            Origin::Peer(peer, id) => {
+                cx.emit(Effect::Send(peer, Lane::Control, frame::encode_response(id, result)));
+            }
+            Origin::Internal(purpose) => cx.post(purpose.completed(operation, result)),
+            Origin::Part(parent, part) => self.on_part_finished(cx, parent, part, result),
+            Origin::ReadIndex(group) => self.on_read_index(cx, group, result),
+            Origin::BlobGc => blob_gc::on_checked(cx, result),
+        }
+    }
+
+    fn remove(&mut self, cx: &mut Ctx<'_>, id: PendingId) -> Option<Pending> {
+        let pending = self.pending.remove(id)?;
+        self.reads.remove(id);
+        self.fan_outs.remove(&id);
+        cx.post(Message::RequestClosed(id));
+        Some(pending)
+    }
+
+    pub(crate) fn on_proposed(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, result: ProposalResult) {
+        match (self.unbind(ticket), result.map(|(_index, outcome)| outcome)) {
+            (Some(id), Ok(outcome)) => self.on_outcome(cx, id, outcome),
+            (Some(id), Err(failure)) => self.on_log_failure(cx, id, failure),
+            (None, result) => self.on_kv_proposed(cx, ticket, result),
+        }
+    }
+
+    pub(crate) fn on_barrier(
         &mut self,
-        now: Now,
+        cx: &mut Ctx<'_>,
         ticket: Ticket,
         result: Result<Index, LogSetback>,
     ) {
-        let Some(id) = self.asks.tickets.remove(&ticket) else { return };
+        let Some(id) = self.unbind(ticket) else { return };
         match result {
-            Ok(index) => self.finish(now, id, Ok(Done::Barrier(index))),
-            Err(setback) => self.log_setback(now, id, setback),
+            Ok(index) => self.finish(cx, id, Ok(Response::Barrier(index))),
+            Err(failure) => self.on_log_failure(cx, id, failure),
         }
     }
 
-    /// What other parts of the kernel keep of an ask that is over.
-    fn forget_parts(&mut self, id: u64) {
-        self.forget_poll(id);
-        self.reads.forget(id);
-        self.partings.forget(id);
-        self.forget_swap(id);
-        self.forget_relieved(id);
-        self.members_desk.not_yet.remove(&id);
-    }
-
-    pub(crate) fn log_setback(&mut self, now: Now, id: u64, setback: LogSetback) {
-        let Some(ask) = self.asks.table.get(&id) else { return };
-        match (setback, ask.origin) {
-            (LogSetback::Busy, _origin) => {
-                let busy = Refusal::Busy { what: "the log".to_owned(), retry_after_ms: 20 };
-                self.finish(now, id, Err(Setback::Refused(busy)));
+    fn on_log_failure(&mut self, cx: &mut Ctx<'_>, id: PendingId, failure: LogSetback) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        let result = match failure {
+            LogSetback::Busy => busy("the log", 20),
+            LogSetback::DiskFull => busy("the leader's disk", 1_000),
+            // This text is replicated when it becomes the error of a failed task.
+            LogSetback::TooLarge => {
+                reject(too_large("the request as it would lie in the log", COMMAND_BYTES_MAX))
             }
-            (LogSetback::DiskFull, _origin) => {
-                let what = "the leader's disk".to_owned();
-                let full = Refusal::Busy { what, retry_after_ms: 1_000 };
-                self.finish(now, id, Err(Setback::Refused(full)));
-            }
-            (LogSetback::TooLarge, _origin) => {
-                let limit = u64::try_from(COMMAND_BYTES_MAX).unwrap_or(u64::MAX);
-                let what = "the request as it would lie in the log".to_owned();
-                let refusal = Refusal::TooLarge { what, got: limit + 1, limit };
-                self.finish(now, id, Err(Setback::Refused(refusal)));
-            }
-            // The node that has the asker tries again; it knows the asker's deadline.
-            (LogSetback::NotLeader | LogSetback::Unknown, Origin::Peer(..)) => {
-                self.finish(now, id, Err(Setback::NotLeader(None)));
-            }
-            (LogSetback::NotLeader, Origin::Door(_) | Origin::Own(_)) => self.park(now, id),
-            (LogSetback::Unknown, Origin::Door(_) | Origin::Own(_)) => {
-                if let Some(ask) = self.asks.table.get_mut(&id) {
-                    ask.is_open = true;
+            // The forwarding node retries, because it knows the client's deadline.
+            LogSetback::NotLeader | LogSetback::Unknown => {
+                if !matches!(pending.origin, Origin::Peer(..)) {
+                    pending.in_doubt |= failure == LogSetback::Unknown;
+                    return self.park(cx, id);
                 }
-                self.park(now, id);
+                Err(OperationError::NotLeader(None))
             }
-        }
-    }
-
-    pub(crate) fn propose_for(
-        &mut self,
-        now: Now,
-        (id, group): (u64, GroupId),
-        command: impl Into<quorate_ledger::Command>,
-    ) {
-        let ticket = self.propose(now, group, command);
-        self.asks.bind(ticket, id);
-    }
-
-    pub(crate) fn barrier_for(&mut self, id: u64, group: GroupId) {
-        let ticket = self.ticket();
-        self.asks.bind(ticket, id);
-        self.effects.push_back(Effect::Barrier(ticket, group));
+        };
+        self.finish(cx, id, result);
     }
 }
 
-/// What a peer answered is not of the kind that was asked for. It is taken for no answer.
-pub(crate) fn misfit(answer: &impl std::fmt::Debug) -> Refusal {
-    tracing::warn!(?answer, "a peer answered with something else than it was asked for");
-    Refusal::Unavailable("what answered is of another kind".to_owned())
+fn busy(what: &str, retry_after_ms: u64) -> OpResult {
+    reject(Refusal::Busy { what: what.to_owned(), retry_after_ms })
 }
 
-/// What sends whoever asks on to another node.
+fn too_large(what: &str, limit: usize) -> Refusal {
+    let limit = u64::try_from(limit).unwrap_or(u64::MAX);
+    Refusal::TooLarge { what: what.to_owned(), got: limit + 1, limit }
+}
+
+/// The error of a removed node. `Unavailable` makes the client try another node.
 fn removed() -> Refusal {
-    Refusal::Unavailable("this node was removed from the cluster; ask a member".to_owned())
+    Refusal::Unavailable("this node was removed from the cluster; use another member".to_owned())
 }
 
-fn for_door(result: Result<Done, Setback>) -> Result<quorate_types::Reply, Refusal> {
+fn into_reply(result: OpResult) -> Result<Reply, Refusal> {
     match result {
-        Ok(Done::Door(reply)) => Ok(*reply),
-        // No door asks for what nodes do: the peer is at fault, and it is safe to ask again.
-        Ok(other @ (Done::NodeUp(_) | Done::Barrier(_) | Done::Unused(_))) => Err(misfit(&other)),
-        Err(Setback::Refused(refusal)) => Err(refusal),
-        Err(Setback::NotLeader(_)) => Err(Refusal::Unavailable("the leader changed".to_owned())),
+        Ok(Response::Api(reply)) => Ok(*reply),
+        // The peer is at fault, and the client can safely retry.
+        Ok(other) => Err(frame::unexpected(&other)),
+        Err(OperationError::Refused(error)) => Err(error),
+        Err(OperationError::NotLeader(_)) => {
+            Err(Refusal::Unavailable("the leader changed".to_owned()))
+        }
     }
 }

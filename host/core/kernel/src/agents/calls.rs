@@ -1,224 +1,202 @@
-//! Calls that agents of this node are asked to do. The node that hosts an agent
-//! grants the permits: beyond its slots and a short queue for each, a call is
-//! refused as busy before it begins, and the caller's router picks again. At its
-//! deadline a call is cancelled, whether its caller's node says so or not. An agent
-//! that cannot do it now is asked again when it says, if that is before the deadline.
+//! Runs calls on hosted agents.
+//!
+//! The hosting node does admission control: beyond an agent's slots and a short queue, a call is
+//! rejected as busy and the caller's router picks another agent. A call is cancelled at its
+//! deadline even if the caller stays silent. An agent can defer a call until before that deadline.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_types::clocks::Clocks;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::view::CallSpec;
-use quorate_types::word::Word;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Payload, Time};
 
-use crate::ends::AGAIN_MIN;
-use crate::frame::{Routed, Said};
-use crate::io::{Effect, Now, WorkFault, WorkId, WorkOrder};
-use crate::kernel::Kernel;
-use crate::supervision::Occasion;
+use super::supervision::CrashCause;
+use super::{Agents, REDELIVERY_DELAY_MIN};
+use crate::context::Ctx;
+use crate::frame::{CallFrame, CallUpdate};
+use crate::io::{Effect, WorkId, WorkOrder, WorkResult};
 
-/// Calls that wait for each slot of an agent, beyond the one it works on (bulkhead).
+/// Calls that may wait for each slot of an agent, besides the running one (a bulkhead).
 const QUEUED_PER_SLOT: u32 = 3;
 
-#[derive(Debug)]
-struct HostedCall {
-    from: NodeId,
-    call: CallId,
-    attempt: u32,
-    /// As the agent was given it, and may be again.
-    order: WorkOrder,
-    given: Time,
-    deadline: Time,
-    /// Whether its turn has come.
-    begun: bool,
-    /// Bytes of its reply that were said before the end.
-    said_bytes: u64,
+/// Identifies one attempt of a call across the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CallKey {
+    pub(crate) from: NodeId,
+    pub(crate) call: CallId,
+    pub(crate) attempt: u32,
 }
 
-/// Calls in the hands of this node's agents.
-#[derive(Debug, Default)]
-pub(crate) struct Hosting {
-    works: BTreeMap<WorkId, HostedCall>,
-    by_call: BTreeMap<(NodeId, CallId, u32), WorkId>,
-    deadlines: Clocks<WorkId>,
-    /// When the agents of those that wait are asked again.
-    paused: Clocks<WorkId>,
-}
-
-impl Hosting {
-    /// When time ends a call or has one handed in again.
-    pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        self.deadlines.first().into_iter().chain(self.paused.first()).min()
+impl CallKey {
+    fn send(self, cx: &mut Ctx<'_>, update: CallUpdate) {
+        let Self { from, call, attempt } = self;
+        cx.send_call(from, CallFrame::Update { call, attempt, update });
     }
 }
 
-impl Kernel {
-    pub(crate) fn host_call(
+#[derive(Debug)]
+struct HostedCall {
+    key: CallKey,
+    /// Kept for redelivery.
+    order: WorkOrder,
+    received_at: Time,
+    deadline: Time,
+    started: bool,
+    /// Bytes of the reply that were streamed before the end.
+    sent_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct HostedCalls {
+    table: BTreeMap<WorkId, HostedCall>,
+    by_key: BTreeMap<CallKey, WorkId>,
+    deadlines: Clocks<WorkId>,
+    redeliveries: Clocks<WorkId>,
+}
+
+impl HostedCalls {
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.deadlines.first().into_iter().chain(self.redeliveries.first()).min()
+    }
+
+    /// Returns false if the work is not a call.
+    pub(super) fn mark_started(&mut self, work: WorkId) -> bool {
+        self.table.get_mut(&work).map(|call| call.started = true).is_some()
+    }
+
+    pub(super) fn send_chunk(&mut self, cx: &mut Ctx<'_>, work: WorkId, chunk: Bytes) {
+        let Some(call) = self.table.get_mut(&work) else { return };
+        call.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
+        call.key.send(cx, CallUpdate::Chunk(chunk));
+    }
+
+    /// Schedules a redelivery if the deadline allows, and no chunk would be sent twice.
+    fn defer(&mut self, work: WorkId, until: Time) -> bool {
+        let call = self.table.get(&work);
+        let may =
+            call.is_some_and(|call| call.started && call.sent_bytes == 0 && until < call.deadline);
+        if may {
+            self.redeliveries.set(work, until);
+        }
+        may
+    }
+}
+
+impl Agents {
+    pub(crate) fn start_call(
         &mut self,
-        now: Now,
-        from: NodeId,
-        (call, attempt): (CallId, u32),
+        cx: &mut Ctx<'_>,
+        key: CallKey,
         (agent, incarnation): (AgentId, Incarnation),
-        within: Duration,
+        timeout: Duration,
         spec: CallSpec,
     ) {
-        let Some(at) = self.home.residents.place_of(agent, incarnation) else {
-            self.say(now, from, call, attempt, Said::Unknown);
-            return;
+        let Some(index) = self.hosted.index_of(agent, incarnation) else {
+            return key.send(cx, CallUpdate::Unknown);
         };
-        if self.hosting.by_call.contains_key(&(from, call, attempt)) {
-            // The wire promises at most once; a second copy must not run a second time.
+        // The network promises at-most-once delivery, but a duplicate must never run twice.
+        if self.calls.by_key.contains_key(&key) {
             return;
         }
-        if !self.home.residents.admit_call(at, QUEUED_PER_SLOT) {
-            self.say(now, from, call, attempt, Said::Busy);
-            return;
+        if !self.hosted.admit_call(index, QUEUED_PER_SLOT) {
+            return key.send(cx, CallUpdate::Busy);
         }
-        let life = self.view.node(from).map_or_else(Incarnation::default, |node| node.incarnation);
-        let work = self.home.work_id();
+        let CallKey { from, call, attempt } = key;
+        let caller = cx.view.node(from).map_or_else(Incarnation::default, |node| node.incarnation);
         let order = WorkOrder {
-            agent: at,
-            version: self.version_for(at, spec.capabilities.first()),
+            agent: index,
+            version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
             life: incarnation,
             task: None,
-            // A node counts its calls anew in each life.
-            id: format!("{from}-{life}-{call}"),
+            // Call ids restart with each incarnation of the calling node.
+            id: format!("{from}-{caller}-{call}"),
             attempt,
             capability: spec.capabilities.first().cloned().unwrap_or_default(),
             content_type: spec.content_type,
             input: Payload::Inline(spec.body),
             trace: spec.trace,
         };
-        let (given, deadline) = (now.mono, now.mono + within);
-        self.effects.push_back(Effect::StartWork(work, Box::new(order.clone())));
-        let (begun, said_bytes) = (false, 0);
-        let hosted = HostedCall { from, call, attempt, order, given, deadline, begun, said_bytes };
-        self.hosting.works.insert(work, hosted);
-        self.hosting.by_call.insert((from, call, attempt), work);
-        self.hosting.deadlines.set(work, deadline);
+        let (work, received_at, deadline) =
+            (self.next_work_id(), cx.now.mono, cx.now.mono + timeout);
+        cx.emit(Effect::StartWork(work, Box::new(order.clone())));
+        let call = HostedCall { key, order, received_at, deadline, started: false, sent_bytes: 0 };
+        self.calls.table.insert(work, call);
+        self.calls.by_key.insert(key, work);
+        self.calls.deadlines.set(work, deadline);
     }
 
-    /// The caller's node wants it no more, or is gone.
-    pub(crate) fn drop_hosted(&mut self, from: NodeId, call: CallId, attempt: u32) {
-        if let Some(work) = self.hosting.by_call.get(&(from, call, attempt)).copied() {
-            self.forget_hosted(work);
-            self.effects.push_back(Effect::CancelWork(work));
+    pub(crate) fn cancel_call(&mut self, cx: &mut Ctx<'_>, key: CallKey) {
+        if let Some(work) = self.calls.by_key.get(&key).copied() {
+            self.cancel_call_work(cx, work);
         }
     }
 
-    /// Hands in again what waited for its agent, and cancels the calls whose deadlines have come. Their
-    /// callers tell the end: they have the same deadline, by their own clocks.
-    pub(crate) fn settle_hosting(&mut self, now: Now) {
-        while let Some(work) = self.hosting.paused.take(now.mono) {
-            let Some(hosted) = self.hosting.works.get(&work) else { continue };
-            let version = self.version_for(hosted.order.agent, Some(&hosted.order.capability));
-            let order = WorkOrder { version, ..hosted.order.clone() };
-            self.effects.push_back(Effect::StartWork(work, Box::new(order)));
-        }
-        while let Some(work) = self.hosting.deadlines.take(now.mono) {
-            self.forget_hosted(work);
-            self.effects.push_back(Effect::CancelWork(work));
+    pub(crate) fn cancel_calls_from(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
+        let orphaned = self.calls.table.iter().filter(|(_work, call)| call.key.from == peer);
+        for work in orphaned.map(|(work, _call)| *work).collect::<Vec<_>>() {
+            self.cancel_call_work(cx, work);
         }
     }
 
-    pub(crate) fn drop_hosted_for(&mut self, peer: NodeId) {
-        let orphaned: Vec<WorkId> = self
-            .hosting
-            .works
-            .iter()
-            .filter(|(_work, hosted)| hosted.from == peer)
-            .map(|(work, _hosted)| *work)
-            .collect();
-        for work in orphaned {
-            self.forget_hosted(work);
-            self.effects.push_back(Effect::CancelWork(work));
+    /// Redelivers deferred calls and cancels expired ones. Callers need no notice of the latter,
+    /// because they enforce the same deadline with their own clocks.
+    pub(crate) fn tick_calls(&mut self, cx: &mut Ctx<'_>) {
+        while let Some(work) = self.calls.redeliveries.take(cx.now.mono) {
+            let Some(HostedCall { order, .. }) = self.calls.table.get(&work) else { continue };
+            let version =
+                self.versions.for_capability(cx.config, order.agent, Some(&order.capability));
+            cx.emit(Effect::StartWork(work, Box::new(WorkOrder { version, ..order.clone() })));
+        }
+        while let Some(work) = self.calls.deadlines.take(cx.now.mono) {
+            self.cancel_call_work(cx, work);
         }
     }
 
-    fn forget_hosted(&mut self, work: WorkId) -> Option<HostedCall> {
-        let hosted = self.hosting.works.remove(&work)?;
-        self.hosting.by_call.remove(&(hosted.from, hosted.call, hosted.attempt));
-        self.hosting.deadlines.stop(work);
-        self.hosting.paused.stop(work);
-        self.home.residents.call_ended(hosted.order.agent);
-        Some(hosted)
+    fn cancel_call_work(&mut self, cx: &mut Ctx<'_>, work: WorkId) {
+        self.remove_call(work);
+        cx.emit(Effect::CancelWork(work));
     }
 
-    /// Work has begun; a part of a call's reply, or how far a task is.
-    pub(crate) fn work_said(&mut self, now: Now, work: WorkId, word: Word) {
-        match word {
-            Word::Begun => match self.hosting.works.get_mut(&work) {
-                Some(hosted) => hosted.begun = true,
-                None => self.task_begun(now, work),
-            },
-            Word::Progress(progress) => self.home.works.set_progress(work, progress),
-            Word::Part(part) => {
-                let Some(hosted) = self.hosting.works.get_mut(&work) else { return };
-                hosted.said_bytes += u64::try_from(part.len()).unwrap_or(u64::MAX);
-                let (from, call, attempt) = (hosted.from, hosted.call, hosted.attempt);
-                self.say(now, from, call, attempt, Said::Chunk(part));
-            }
-        }
+    fn remove_call(&mut self, work: WorkId) -> Option<HostedCall> {
+        let call = self.calls.table.remove(&work)?;
+        self.calls.by_key.remove(&call.key);
+        self.calls.deadlines.stop(work);
+        self.calls.redeliveries.stop(work);
+        self.hosted.remove_call(call.order.agent);
+        Some(call)
     }
 
-    pub(crate) fn call_ended(
-        &mut self,
-        now: Now,
-        work: WorkId,
-        result: Result<Payload, WorkFault>,
-    ) {
-        let pause = result.as_ref().err().and_then(|fault| fault.again_after);
-        if pause.is_some_and(|pause| self.pause_call(now, work, pause)) {
+    pub(super) fn on_call_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
+        let now = cx.now.mono;
+        let delay = result.as_ref().err().and_then(|fault| fault.again_after);
+        if delay.is_some_and(|delay| self.calls.defer(work, now + delay.max(REDELIVERY_DELAY_MIN)))
+        {
             return;
         }
-        let Some(hosted) = self.forget_hosted(work) else { return };
-        let HostedCall { from, call, attempt, order, given, begun, said_bytes, .. } = hosted;
-        if !begun && pause.is_some() {
-            // This node has no room for it; another may.
-            self.say(now, from, call, attempt, Said::Busy);
-            return;
+        let Some(call) = self.remove_call(work) else { return };
+        let HostedCall { key, order, received_at, started, sent_bytes, .. } = call;
+        if !started && delay.is_some() {
+            // This node is overloaded, but another may not be.
+            return key.send(cx, CallUpdate::Busy);
         }
-        let agent = order.agent;
-        self.home.residents.learn(agent, now.mono.since(given), result.is_ok());
-        self.supervise(now, (agent, Occasion::Call(order.trace)), &result);
-        match result {
-            Ok(Payload::Inline(reply)) => {
-                let bytes = u64::try_from(reply.len()).unwrap_or(u64::MAX);
-                let mut rest = reply;
+        self.hosted.record(order.agent, now.since(received_at), result.is_ok());
+        self.supervise(cx, order.agent, CrashCause::Call(order.trace), &result);
+        let last = match result {
+            Ok(Payload::Inline(mut rest)) => {
+                let total = sent_bytes + u64::try_from(rest.len()).unwrap_or(u64::MAX);
                 while !rest.is_empty() {
-                    let part = rest.split_to(rest.len().min(CALL_BYTES_MAX));
-                    self.say(now, from, call, attempt, Said::Chunk(part));
+                    key.send(cx, CallUpdate::Chunk(rest.split_to(rest.len().min(CALL_BYTES_MAX))));
                 }
-                self.say(now, from, call, attempt, Said::Done(said_bytes + bytes));
+                CallUpdate::Done(total)
             }
-            Ok(Payload::Blob { digest, .. }) => {
-                let why = format!("its reply is blob {digest} and was not brought inline");
-                self.say(now, from, call, attempt, Said::Failed(why));
-            }
-            Err(fault) => self.say(now, from, call, attempt, Said::Failed(fault.message)),
-        }
-    }
-
-    /// Whether its agent, which cannot do it now, is asked again before its deadline.
-    fn pause_call(&mut self, now: Now, work: WorkId, pause: Duration) -> bool {
-        let again = now.mono + pause.max(AGAIN_MIN);
-        let may = self.hosting.works.get(&work).is_some_and(|hosted| {
-            // What was passed on already would be said twice.
-            hosted.begun && hosted.said_bytes == 0 && again < hosted.deadline
-        });
-        if may {
-            self.hosting.paused.set(work, again);
-        }
-        may
-    }
-
-    fn say(&mut self, now: Now, to: NodeId, call: CallId, attempt: u32, said: Said) {
-        if to == self.config.node {
-            self.deliver_call(now, to, (call, attempt), said.into());
-        } else {
-            self.send_routed(to, &Routed::Said { call, attempt, said });
-        }
+            Ok(Payload::Blob { digest, .. }) => CallUpdate::Failed(format!(
+                "a call's reply must be inline, but it is blob {digest}"
+            )),
+            Err(fault) => CallUpdate::Failed(fault.message),
+        };
+        key.send(cx, last);
     }
 }

@@ -1,25 +1,24 @@
-//! The agents that this node hosts: their lives in the log, what they have in hand,
-//! and what is told of them.
+//! The table of hosted agents: each one's registration, work in flight and load statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_types::{AgentId, Incarnation, LoadReading};
 
-#[derive(Debug)]
-struct Resident {
+#[derive(Debug, Default)]
+struct HostedAgent {
     slots: u32,
-    life: Option<(AgentId, Incarnation)>,
+    registration: Option<(AgentId, Incarnation)>,
     calls: u32,
     tasks: u32,
     latency_us: u64,
     success_ppm: u32,
-    told: Option<LoadReading>,
+    published: Option<LoadReading>,
 }
 
-impl Resident {
-    /// Folds one finished piece of work in: an eighth of the new, seven of the old.
-    fn learn(&mut self, took: Duration, ok: bool) {
+impl HostedAgent {
+    /// Updates the moving averages, in which a new sample weighs 1/8.
+    fn record(&mut self, took: Duration, ok: bool) {
         let took = quorate_types::time::micros(took);
         self.latency_us = if self.latency_us == 0 {
             took
@@ -29,7 +28,7 @@ impl Resident {
         self.success_ppm = self.success_ppm - self.success_ppm / 8 + if ok { 125_000 } else { 0 };
     }
 
-    fn reading(&self) -> LoadReading {
+    fn load(&self) -> LoadReading {
         let in_flight = self.tasks + self.calls;
         LoadReading {
             in_flight,
@@ -40,128 +39,108 @@ impl Resident {
     }
 }
 
-/// The agents by their place in the configuration.
+/// Hosted agents by their index in `KernelConfig::agents`.
 #[derive(Debug)]
-pub(crate) struct Residents {
-    table: Vec<Resident>,
+pub(super) struct HostedAgents {
+    table: Vec<HostedAgent>,
     by_agent: BTreeMap<AgentId, usize>,
-    /// Those whose reading may be another than was told.
+    /// Agents whose load may differ from the published sample.
     changed: BTreeSet<usize>,
 }
 
-impl Residents {
-    pub(crate) fn new(slots: impl Iterator<Item = u32>) -> Self {
-        let table = slots.map(|slots| Resident {
-            slots,
-            life: None,
-            calls: 0,
-            tasks: 0,
-            latency_us: 0,
-            success_ppm: 1_000_000,
-            told: None,
-        });
-        Self { table: table.collect(), by_agent: BTreeMap::new(), changed: BTreeSet::new() }
+impl HostedAgents {
+    pub(super) fn new(slots: impl Iterator<Item = u32>) -> Self {
+        let idle = |slots| HostedAgent { slots, success_ppm: 1_000_000, ..HostedAgent::default() };
+        let table = slots.map(idle).collect();
+        Self { table, by_agent: BTreeMap::new(), changed: BTreeSet::new() }
     }
 
-    /// The log has numbered a life of the agent at this place.
-    pub(crate) fn begin_life(&mut self, at: usize, agent: AgentId, incarnation: Incarnation) {
-        let Some(resident) = self.table.get_mut(at) else { return };
-        resident.life = Some((agent, incarnation));
-        resident.told = None;
-        self.by_agent.insert(agent, at);
-        self.changed.insert(at);
+    pub(super) fn register(&mut self, index: usize, agent: AgentId, incarnation: Incarnation) {
+        let Some(hosted) = self.table.get_mut(index) else { return };
+        hosted.registration = Some((agent, incarnation));
+        hosted.published = None;
+        self.by_agent.insert(agent, index);
+        self.changed.insert(index);
     }
 
-    /// The node's life has ended, and theirs with it.
-    pub(crate) fn end_lives(&mut self) {
+    pub(super) fn unregister_all(&mut self) {
         self.by_agent.clear();
-        for resident in &mut self.table {
-            resident.life = None;
-        }
+        self.table.iter_mut().for_each(|hosted| hosted.registration = None);
     }
 
-    /// One life has ended; whose it was.
-    pub(crate) fn end_life(&mut self, at: usize) -> Option<(AgentId, Incarnation)> {
-        let ended = self.table.get_mut(at)?.life.take()?;
+    pub(super) fn unregister(&mut self, index: usize) -> Option<(AgentId, Incarnation)> {
+        let ended = self.table.get_mut(index)?.registration.take()?;
         self.by_agent.remove(&ended.0);
         Some(ended)
     }
 
-    /// The life of the agent at this place.
-    pub(crate) fn life_at(&self, at: usize) -> Option<(AgentId, Incarnation)> {
-        self.table.get(at)?.life
+    pub(super) fn registration(&self, index: usize) -> Option<(AgentId, Incarnation)> {
+        self.table.get(index)?.registration
     }
 
-    /// Whether the agent at this place lives.
-    pub(crate) fn lives_at(&self, at: usize) -> bool {
-        self.life_at(at).is_some()
+    pub(super) fn is_registered(&self, index: usize) -> bool {
+        self.registration(index).is_some()
     }
 
-    /// Who lives here, by place.
-    pub(crate) fn lives(&self) -> impl Iterator<Item = (usize, AgentId, Incarnation)> {
-        let lives = self.table.iter().enumerate();
-        lives.filter_map(|(at, resident)| {
-            resident.life.map(|(agent, incarnation)| (at, agent, incarnation))
+    pub(super) fn registered(&self) -> Vec<(usize, (AgentId, Incarnation))> {
+        let all = self.table.iter().enumerate();
+        all.filter_map(|(index, hosted)| Some((index, hosted.registration?))).collect()
+    }
+
+    pub(super) fn index_of(&self, agent: AgentId, incarnation: Incarnation) -> Option<usize> {
+        let index = self.by_agent.get(&agent).copied()?;
+        (self.registration(index) == Some((agent, incarnation))).then_some(index)
+    }
+
+    pub(super) fn with_tasks(&self) -> Vec<(AgentId, Incarnation)> {
+        let busy = self.table.iter().filter(|hosted| hosted.tasks > 0);
+        busy.filter_map(|hosted| hosted.registration).collect()
+    }
+
+    /// Counts a call unless every slot already has one running and `queued` waiting.
+    pub(super) fn admit_call(&mut self, index: usize, queued: u32) -> bool {
+        self.table.get_mut(index).is_some_and(|hosted| {
+            let admitted = hosted.calls < hosted.slots.max(1) * (1 + queued);
+            hosted.calls += u32::from(admitted);
+            self.changed.insert(index);
+            admitted
         })
     }
 
-    /// Where this life of an agent of record is.
-    pub(crate) fn place_of(&self, agent: AgentId, incarnation: Incarnation) -> Option<usize> {
-        let at = self.by_agent.get(&agent).copied()?;
-        (self.table.get(at)?.life == Some((agent, incarnation))).then_some(at)
+    pub(super) fn remove_call(&mut self, index: usize) {
+        self.update(index, |hosted| hosted.calls -= 1);
     }
 
-    /// Those that hold a lease.
-    pub(crate) fn busy(&self) -> Vec<(AgentId, Incarnation)> {
-        let busy = self.table.iter().filter(|resident| resident.tasks > 0);
-        busy.filter_map(|resident| resident.life).collect()
+    pub(super) fn add_task(&mut self, index: usize) {
+        self.update(index, |hosted| hosted.tasks += 1);
     }
 
-    /// Takes one more call, up to `queued` for each slot beyond the one it works on.
-    pub(crate) fn admit_call(&mut self, at: usize, queued: u32) -> bool {
-        self.table.get_mut(at).is_some_and(|resident| {
-            let room = resident.calls < resident.slots.max(1) * (1 + queued);
-            resident.calls += u32::from(room);
-            self.changed.insert(at);
-            room
-        })
+    pub(super) fn remove_task(&mut self, index: usize) {
+        self.update(index, |hosted| hosted.tasks -= 1);
     }
 
-    pub(crate) fn call_ended(&mut self, at: usize) {
-        self.change(at, |resident| resident.calls -= 1);
+    pub(super) fn record(&mut self, index: usize, took: Duration, ok: bool) {
+        self.update(index, |hosted| hosted.record(took, ok));
     }
 
-    pub(crate) fn task_begun(&mut self, at: usize) {
-        self.change(at, |resident| resident.tasks += 1);
-    }
-
-    pub(crate) fn task_ended(&mut self, at: usize) {
-        self.change(at, |resident| resident.tasks -= 1);
-    }
-
-    /// A piece of work took so long, and went well or not.
-    pub(crate) fn learn(&mut self, at: usize, took: Duration, ok: bool) {
-        self.change(at, |resident| resident.learn(took, ok));
-    }
-
-    fn change(&mut self, at: usize, change: impl FnOnce(&mut Resident)) {
-        if let Some(resident) = self.table.get_mut(at) {
-            change(resident);
-            self.changed.insert(at);
+    fn update(&mut self, index: usize, change: impl FnOnce(&mut HostedAgent)) {
+        if let Some(hosted) = self.table.get_mut(index) {
+            change(hosted);
+            self.changed.insert(index);
         }
     }
 
-    /// Readings that were not told yet.
-    pub(crate) fn news(&mut self) -> Vec<(AgentId, LoadReading)> {
-        let mut news = Vec::new();
-        for at in std::mem::take(&mut self.changed) {
-            let Some(resident) = self.table.get_mut(at) else { continue };
-            let Some((agent, _incarnation)) = resident.life else { continue };
-            let reading = resident.reading();
-            if resident.told.replace(reading) != Some(reading) {
-                news.push((agent, reading));
+    /// Returns the load samples that changed since the last call.
+    pub(super) fn take_load_changes(&mut self) -> Vec<(AgentId, LoadReading)> {
+        let mut changes = Vec::new();
+        for index in std::mem::take(&mut self.changed) {
+            let Some(hosted) = self.table.get_mut(index) else { continue };
+            let Some((agent, _incarnation)) = hosted.registration else { continue };
+            let load = hosted.load();
+            if hosted.published.replace(load) != Some(load) {
+                changes.push((agent, load));
             }
         }
-        news
+        changes
     }
 }

@@ -1,427 +1,338 @@
-//! Hosted agents over time: by which version of its component each works, when it may begin a
-//! life, and how it comes back after it has crashed.
+//! Registration, upgrade and restart of hosted agents.
 //!
-//! An agent's slot is named after its plugin: `agent:NAME`. What the log puts there is compiled first,
-//! and work that begins from then on begins with it; what is in hand ends with the version that began it.
-//! An agent whose version is not here yet begins no life. One whose new version can do more says
-//! so, and lives on; of one whose new version can do less, what was given to it before that was known is
-//! done by the one before.
+//! An agent registers once its version is compiled, its component is trusted, and the agent before
+//! it in its supervision group is registered. A new version keeps the agent's incarnation if the
+//! feature level allows, and only reports its new capabilities.
+//!
+//! Retirement reasons and denials go into the log, so their wording is replicated state.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_ledger::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COMPARED};
-use quorate_types::plugin::{Seal, agent_slot};
-use quorate_types::{CapabilitySet, Digest, GroupId, Payload, Request, Time};
+use quorate_ledger::FEATURE_LEVEL_CAPABILITIES;
+use quorate_types::plugin::Seal;
+use quorate_types::{AgentSpec, CapabilitySet, Digest, Reply, Request, Time};
 
-use crate::asks::{Origin, Own, Target};
-use crate::frame::{Done, Errand, Setback};
-use crate::home::{OWN_AGAIN, OWN_WITHIN, last_word};
-use crate::io::{KernelConfig, Now, PREPARED_KEPT, Unfit, WorkFault};
-use crate::kernel::Kernel;
-use crate::supervision::{Occasion, Restart, Supervision};
-use crate::swap::Cause;
+use super::supervision::{CrashCause, Restart, Supervision};
+use super::{Agents, RETRY_DELAY, permanent};
+use crate::context::{Ctx, INTERNAL_TIMEOUT};
+use crate::frame::{OpResult, Operation, OperationError, Response, unexpected};
+use crate::io::{KernelConfig, WEIGHT_DEFAULT, WorkResult};
+use crate::message::{Purpose, Target, ToCluster};
 
-/// A component that cannot be had is fetched again after this span, and twice as long each time.
-const FETCH_AGAIN: Duration = Duration::from_secs(1);
-const FETCH_AGAIN_MAX: Duration = Duration::from_secs(64);
-/// Fewer than whoever prepares them keeps: one that is not among these is prepared again, at once.
-const HERE_MAX: usize = PREPARED_KEPT / 2;
-/// Whether its publisher is trusted by now is looked at this often.
-const TRUST_AGAIN: Duration = Duration::from_secs(2);
+/// The interval between checks of whether a denied agent has become trusted.
+const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What is known of the agents by their places in the configuration.
+/// Lifecycle state by agent index.
 #[derive(Debug, Default)]
-pub(crate) struct Employed {
-    /// Their slots, in order.
-    slots: Vec<String>,
-    /// What new work begins with; all zeros is what the node file names.
-    versions: BTreeMap<usize, Digest>,
-    /// What those can do that have a version from the log.
-    capabilities: BTreeMap<usize, CapabilitySet>,
-    /// Versions before that could do more, and what that was; the newest last.
-    former: BTreeMap<usize, Vec<(Digest, CapabilitySet)>>,
-    /// Components that the agents of a slot can work by here, and what they can do; the newest last.
-    here: VecDeque<((String, Digest), CapabilitySet)>,
-    /// Those that are fetched: when again, and the pause before that.
-    fetched: BTreeMap<Digest, (Time, Duration)>,
-    pub(crate) supervision: Supervision,
-    /// Who crashed too often, and until when they stay away.
-    away: BTreeMap<usize, Time>,
-    /// Whom nobody that the cluster trusts vouches for: what was said of it, and whether for the audit.
+pub(super) struct Lifecycle {
+    supervision: Supervision,
+    register_at: BTreeMap<usize, Time>,
+    /// Agents that crashed too often, and the end of their pause.
+    suspended: BTreeMap<usize, Time>,
+    /// Untrusted agents: the reason last logged, and whether it went to the audit log.
     denied: BTreeMap<usize, (String, bool)>,
-    /// Who begins a life when the version that the log has is here.
-    waiting: BTreeSet<usize>,
-    /// What the log has not taken yet: ends of lives, and what agents can do.
-    untold: Vec<(Time, Errand)>,
+    /// Agents that register once the version in their slot is compiled.
+    awaiting_version: BTreeSet<usize>,
+    /// Reports that the log has not accepted yet, and when to retry each.
+    unreported: Vec<(Time, Operation)>,
 }
 
-impl Employed {
-    pub(crate) fn new(config: &KernelConfig) -> Self {
+impl Lifecycle {
+    pub(super) fn new(config: &KernelConfig) -> Self {
         let supervision = Supervision::new(config.agents.len(), &config.supervisors);
-        let slots = config.agents.iter().map(|agent| agent_slot(&agent.plugin)).collect();
-        Self { slots, supervision, ..Self::default() }
+        Self { supervision, ..Self::default() }
     }
 
-    /// What work that begins now begins with.
-    pub(crate) fn version(&self, at: usize) -> Digest {
-        self.versions.get(&at).copied().unwrap_or_default()
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.register_at.values().chain(self.unreported.iter().map(|(at, _)| at)).min().copied()
     }
 
-    /// What the agents of a slot begin with, and may have to go back to.
-    pub(crate) fn versions_of(&self, slot: &str) -> impl Iterator<Item = Digest> {
-        let places = self.slots.iter().enumerate().filter(move |(_at, other)| *other == slot);
-        places.flat_map(|(at, _slot)| {
-            let former = self.former.get(&at).into_iter().flatten();
-            former.map(|(digest, _can)| *digest).chain([self.version(at)])
-        })
-    }
-
-    /// A component was compiled here, for this slot.
-    pub(crate) fn has(&mut self, component: (String, Digest), capabilities: CapabilitySet) {
-        self.fetched.remove(&component.1);
-        self.here.retain(|(other, _can)| *other != component);
-        self.here.push_back((component, capabilities));
-        if self.here.len() > HERE_MAX {
-            self.here.pop_front();
-        }
-    }
-
-    /// New work begins with this version from now on. False if it is not here.
-    fn take_up(&mut self, at: usize, version: Digest) -> bool {
-        let slot = self.slots.get(at);
-        let fits = |(of, digest): &(String, Digest)| Some(of) == slot && *digest == version;
-        let found = self.here.iter().find(|(component, _can)| fits(component));
-        if version == Digest::default() {
-            self.capabilities.remove(&at);
-        } else if let Some((_digest, can)) = found {
-            self.capabilities.insert(at, can.clone());
-        } else {
-            return false;
-        }
-        self.versions.insert(at, version);
-        self.waiting.remove(&at);
-        true
-    }
-
-    /// Keeps the version before, and older ones, as long as they can do what the new one cannot.
-    fn remember(
-        &mut self,
-        at: usize,
-        before: (Digest, CapabilitySet),
-        (new, can): (Digest, &CapabilitySet),
-    ) {
-        let former = self.former.entry(at).or_default();
-        former.push(before);
-        former.retain(|(digest, could)| *digest != new && !can.covers(could));
-        former.drain(..former.len().saturating_sub(HERE_MAX));
-    }
-
-    pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        let fetched = self.fetched.values().map(|(again, _pause)| *again);
-        fetched.chain(self.untold.iter().map(|(again, _errand)| *again)).min()
+    pub(super) fn cancel_registrations(&mut self) {
+        self.register_at.clear();
     }
 }
 
-impl Kernel {
-    /// What the log has put into an agent's slot.
-    fn wanted_version(&self, at: usize) -> Digest {
-        let slot = self.home.employed.slots.get(at);
-        let policy = slot.and_then(|slot| self.view.policy(slot));
-        policy.map_or_else(Digest::default, |policy| policy.digest)
-    }
-
-    /// The slots of this node's agents, and whether new work begins with what the log has there.
-    pub(crate) fn slots_of_agents(&self) -> impl Iterator<Item = (&str, bool)> {
-        let employed = &self.home.employed;
-        let places = employed.slots.iter().enumerate();
-        places.map(|(at, slot)| (slot.as_str(), self.wanted_version(at) == employed.version(at)))
-    }
-
-    /// What an agent does a piece of work by: the newest version that can do it.
-    pub(crate) fn version_for(&self, at: usize, capability: Option<&String>) -> Digest {
-        let employed = &self.home.employed;
-        let (Some(former), Some(wanted)) = (employed.former.get(&at), capability) else {
-            return employed.version(at);
-        };
-        let does = |can: &CapabilitySet| can.names().contains(wanted);
-        let found = former.iter().rfind(|(_digest, could)| does(could));
-        let found = found.filter(|_former| !does(&self.capabilities_of(at)));
-        found.map_or_else(|| employed.version(at), |(digest, _could)| *digest)
-    }
-
-    /// What an agent can do by the version that it works by.
-    pub(crate) fn capabilities_of(&self, at: usize) -> CapabilitySet {
-        let Some(local) = self.config.agents.get(at) else { return CapabilitySet::default() };
-        let of_version = self.home.employed.capabilities.get(&at).filter(|_can| !local.limited);
-        of_version.unwrap_or(&local.capabilities).clone()
-    }
-
-    /// Follows the slots of this node's agents.
-    pub(crate) fn follow_versions(&mut self, now: Now) {
-        for at in 0..self.config.agents.len() {
-            let wanted = self.wanted_version(at);
-            if wanted == self.home.employed.version(at) {
-                if self.home.employed.waiting.remove(&at) {
-                    self.register(now, at);
-                }
-                continue;
-            }
-            let (before, could) = (self.home.employed.version(at), self.capabilities_of(at));
-            if self.home.employed.take_up(at, wanted) {
-                let can = self.capabilities_of(at);
-                self.home.employed.remember(at, (before, could.clone()), (wanted, &can));
-                tracing::info!(agent = at, version = %wanted.short(), "new work begins with it");
-                if let Some(why) = self.distrusted(at) {
-                    // Back to what the node file names, which nobody vouches for.
-                    self.end_life_of(now, at, why);
-                } else {
-                    self.skills_changed(now, at, &could);
-                }
-                self.return_group(now, at);
-                continue;
-            }
-            let fetched = &mut self.home.employed.fetched;
-            let due = fetched.get(&wanted).is_none_or(|(again, _pause)| *again <= now.mono);
-            if due {
-                // Looked at again even if no word of this preparation comes.
-                let pause = fetched.get(&wanted).map_or(FETCH_AGAIN, |(_again, pause)| *pause);
-                fetched.insert(wanted, (now.mono + FETCH_AGAIN_MAX, pause));
-                let slot = self.home.employed.slots.get(at).cloned().unwrap_or_default();
-                self.prepare_agreed(slot, wanted, Cause::Agent);
-            }
+impl Agents {
+    /// Registers an agent if it is unregistered and allowed to start.
+    pub(super) fn register(&mut self, cx: &mut Ctx<'_>, index: usize) {
+        let Some(node_incarnation) = self.node_incarnation else { return };
+        if self.hosted.is_registered(index) || !self.may_start(cx, index) {
+            return;
         }
-        if !self.home.employed.fetched.is_empty() {
-            let agents = 0..self.config.agents.len();
-            let wanted: BTreeSet<Digest> = agents.map(|at| self.wanted_version(at)).collect();
-            self.home.employed.fetched.retain(|digest, _again| wanted.contains(digest));
-        }
+        let Some(local) = cx.config.agents.get(index) else { return };
+        let request = Request::Register(AgentSpec {
+            namespace: local.namespace.clone(),
+            name: local.name.clone(),
+            node: cx.config.node,
+            node_incarnation,
+            capabilities: self.versions.capabilities(cx.config, index),
+            slots: local.slots,
+            hosted: true,
+        });
+        cx.request(Purpose::RegisterAgent(index), Target::SYSTEM, request, INTERNAL_TIMEOUT);
     }
 
-    /// An agent has another version: it and those that stay away with it are tried anew.
-    fn return_group(&mut self, now: Now, at: usize) {
-        for member in self.home.employed.supervision.group_of(at) {
-            self.home.employed.away.remove(&member);
-            self.register(now, member);
-        }
-    }
-
-    /// A version that the log has for an agent of this node is here, or cannot be had.
-    pub(crate) fn version_prepared(&mut self, now: Now, digest: Digest, result: Result<(), Unfit>) {
-        if let Err(unfit) = result {
-            let pause = self.home.employed.fetched.get(&digest).map(|(_again, pause)| *pause);
-            let pause = pause.unwrap_or(FETCH_AGAIN);
-            tracing::warn!(version = %digest.short(), %unfit, ?pause, "an agent's version is not here");
-            let next = (now.mono + pause, (2 * pause).min(FETCH_AGAIN_MAX));
-            self.home.employed.fetched.insert(digest, next);
-        }
-        self.follow_versions(now);
-    }
-
-    /// Whether an agent may begin a life now. If not, it is asked again when that has changed.
-    pub(crate) fn may_begin(&mut self, now: Now, at: usize) -> bool {
-        let employed = &mut self.home.employed;
-        if let Some(until) = employed.away.get(&at).copied().filter(|until| *until > now.mono) {
-            self.home.register_at.insert(at, until);
+    /// Whether an agent may register now. If not, arranges another attempt for when it may.
+    fn may_start(&mut self, cx: &mut Ctx<'_>, index: usize) -> bool {
+        let lifecycle = &mut self.lifecycle;
+        if let Some(until) = lifecycle.suspended.get(&index).filter(|until| **until > cx.now.mono) {
+            lifecycle.register_at.insert(index, *until);
             return false;
         }
-        employed.away.remove(&at);
-        let elder = employed.supervision.elder(at);
-        if elder.is_some_and(|elder| !self.home.residents.lives_at(elder)) {
+        lifecycle.suspended.remove(&index);
+        if lifecycle.supervision.predecessor(index).is_some_and(|at| !self.hosted.is_registered(at))
+        {
             return false;
         }
-        let employed = &self.home.employed;
-        if self.wanted_version(at) != employed.version(at) {
-            self.home.employed.waiting.insert(at);
-            self.follow_versions(now);
+        if self.versions.desired(cx, index) != self.versions.current(index) {
+            lifecycle.awaiting_version.insert(index);
+            self.sync_versions(cx);
             return false;
         }
-        let Some(why) = self.distrusted(at) else {
-            self.home.employed.denied.remove(&at);
+        let Some(reason) = self.distrust_reason(cx, index) else {
+            self.lifecycle.denied.remove(&index);
             return true;
         };
-        // A cluster that has just begun has no audit yet, and older programs do not know the request.
-        let said = (why, self.has_skills());
-        if self.home.employed.denied.get(&at) != Some(&said) {
-            let agent = self.config.agents.get(at).map_or("", |agent| agent.name.as_str());
-            let (why, for_audit) = &said;
-            tracing::error!(agent, why, "an agent of the node file is not run");
-            if *for_audit {
-                let (subject, why) = (agent.to_owned(), why.clone());
-                self.tell_denied(now, &subject, why);
+        // A new cluster has no audit log yet, and older binaries do not know the request.
+        let denial = (reason, cx.supports(FEATURE_LEVEL_CAPABILITIES));
+        if self.lifecycle.denied.get(&index) != Some(&denial) {
+            let (agent, (reason, audit)) = (name_of(cx.config, index), &denial);
+            tracing::error!(agent, reason, "not starting an untrusted agent from the config file");
+            if *audit {
+                cx.report_denial(agent, reason.clone());
             }
-            self.home.employed.denied.insert(at, said);
+            self.lifecycle.denied.insert(index, denial);
         }
-        self.home.register_at.insert(at, now.mono + TRUST_AGAIN);
+        self.lifecycle.register_at.insert(index, cx.now.mono + TRUST_CHECK_INTERVAL);
         false
     }
 
-    /// For the audit: this node does not run what it was to.
-    pub(crate) fn tell_denied(&mut self, now: Now, subject: &str, why: String) {
-        let subject = format!("{subject} at node {}", self.config.node);
-        let note = Request::NoteDenied { subject, why };
-        self.tell_log(now, Errand::Door(Box::new(note)));
-    }
-
-    /// Why the component that the node file names is not run, where it is that which would be.
-    fn distrusted(&self, at: usize) -> Option<String> {
-        if self.home.employed.version(at) != Digest::default() {
+    /// The reason not to run the component from the config file, if that is the current version.
+    fn distrust_reason(&self, cx: &Ctx<'_>, index: usize) -> Option<String> {
+        if self.versions.current(index) != Digest::default() {
             return None;
         }
-        match (&self.config.agents.get(at)?.seal, self.trust()) {
-            (Seal::Needless, _any) => None,
-            (Seal::Missing, _any) => Some(
+        let reason = match (&cx.config.agents.get(index)?.seal, cx.trust()) {
+            (Seal::Needless, _) => return None,
+            (Seal::Signed(manifest), Some(trust)) => return trust.check_publisher(manifest).err(),
+            (Seal::Missing, _) => {
                 "nobody has signed it: `quorate plugin sign FILE --version 1.0.0` does, or let this node \
                  take any with `unsigned = true` under [plugins]"
-                    .to_owned(),
-            ),
-            // A new cluster does so by itself once all of its members have come.
-            (Seal::Signed(_), None) => Some(
+            }
+            // A new cluster raises its level by itself once all members are up.
+            (Seal::Signed(_), None) => {
                 "the cluster has yet to agree on whom it trusts; if it does not: quorate cluster \
                  feature-level raise"
-                    .to_owned(),
-            ),
-            (Seal::Signed(manifest), Some(trust)) => trust.check_publisher(manifest).err(),
-        }
+            }
+        };
+        Some(reason.to_owned())
     }
 
-    /// An agent's life has begun: whoever starts after it may.
-    pub(crate) fn life_of_agent_begun(&mut self, now: Now, at: usize) {
-        for next in 0..self.config.agents.len() {
-            let follows = self.home.employed.supervision.elder(next) == Some(at);
-            if follows && !self.home.residents.lives_at(next) {
-                self.register(now, next);
+    pub(super) fn on_registered(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        index: usize,
+        sent: &Operation,
+        result: OpResult,
+    ) {
+        let registration = result.and_then(|response| {
+            if let Response::Api(reply) = &response
+                && let Reply::Registered(agent, incarnation) = **reply
+            {
+                return Ok((agent, incarnation));
+            }
+            Err(OperationError::Refused(unexpected(&response)))
+        });
+        let (agent, incarnation) = match registration {
+            Ok(registration) => registration,
+            Err(error) => return self.on_registration_failed(cx, index, &error),
+        };
+        self.hosted.register(index, agent, incarnation);
+        let weight = cx.config.agents.get(index).map_or(WEIGHT_DEFAULT, |local| local.weight);
+        cx.post(ToCluster::PublishWeight(agent, weight));
+        // The version may have changed while the registration was in flight.
+        if let Some(Request::Register(spec)) = sent.as_request() {
+            self.report_capabilities(cx, index, &spec.capabilities);
+            self.register(cx, index);
+        }
+        self.sync_incarnations(cx);
+        self.reconcile_leases(cx);
+        for next in 0..cx.config.agents.len() {
+            if self.lifecycle.supervision.predecessor(next) == Some(index) {
+                self.register(cx, next);
             }
         }
     }
 
-    /// What an end of its work says of the agent itself.
-    pub(crate) fn supervise(
-        &mut self,
-        now: Now,
-        (at, of): (usize, Occasion),
-        result: &Result<Payload, WorkFault>,
-    ) {
-        if !self.home.residents.lives_at(at) {
-            // Its life is over, and what it had in hand says nothing of the next.
-            return;
-        }
-        let supervision = &mut self.home.employed.supervision;
-        let fault = match result {
-            Ok(_output) => return supervision.did_well(at),
-            Err(fault) if !fault.crashed => return,
-            Err(fault) => fault.message.clone(),
-        };
-        let Some(Restart { agents, pause }) = supervision.crashed(now.mono, at, of) else { return };
-        let then = format!("it comes back in {} s, or with another version", pause.as_secs());
-        self.end_lives_of(now, at, &agents, &fault, &then);
-        for ended in agents {
-            self.home.employed.away.insert(ended, now.mono + pause);
-            self.home.register_at.insert(ended, now.mono + pause);
+    fn on_registration_failed(&mut self, cx: &Ctx<'_>, index: usize, error: &OperationError) {
+        let agent = name_of(cx.config, index);
+        if let Some(reason) = permanent(error) {
+            // The spec is invalid, or another incarnation of this node or of the agent won.
+            tracing::error!(agent, %reason, "agent registration was rejected");
+        } else {
+            tracing::debug!(agent, ?error, "agent registration failed; retrying");
+            self.lifecycle.register_at.insert(index, cx.now.mono + RETRY_DELAY);
         }
     }
 
-    fn end_lives_of(&mut self, now: Now, crashed: usize, agents: &[usize], why: &str, then: &str) {
-        let name = self.config.agents.get(crashed).map(|agent| agent.name.clone());
-        let name = name.unwrap_or_default();
-        for ended in agents {
-            let reason = if *ended == crashed {
-                format!("it crashed again and again, the last time with: {why}; {then}")
-            } else {
-                format!("`{name}` of its group crashed again and again; {then}")
+    /// Adopts incarnations from the ledger that are newer than the ones this node was given, and
+    /// returns whether there were any. A resent registration can commit twice, with a new
+    /// incarnation each time, and the response that arrives may be the first.
+    pub(super) fn sync_incarnations(&mut self, cx: &Ctx<'_>) -> bool {
+        let Some(own) = self.node_incarnation else { return false };
+        let mut adopted = false;
+        for (index, (agent, known)) in self.hosted.registered() {
+            let Some(record) = cx.view.agent(agent) else { continue };
+            let (spec, incarnation) = (&record.spec, record.incarnation);
+            let is_ours =
+                spec.hosted && spec.node == cx.config.node && spec.node_incarnation == own;
+            if is_ours && record.retired.is_none() && incarnation > known {
+                tracing::info!(%agent, %incarnation, "a hosted agent was registered more than once");
+                self.hosted.register(index, agent, incarnation);
+                adopted = true;
+            }
+        }
+        adopted
+    }
+
+    /// Switches each agent to the version in its slot, or starts to fetch that version.
+    pub(crate) fn sync_versions(&mut self, cx: &mut Ctx<'_>) {
+        for index in 0..cx.config.agents.len() {
+            let desired = self.versions.desired(cx, index);
+            if desired == self.versions.current(index) {
+                if self.lifecycle.awaiting_version.remove(&index) {
+                    self.register(cx, index);
+                }
+                continue;
+            }
+            let Some(previous) = self.versions.switch(cx.config, index, desired) else {
+                self.versions.fetch(cx, index, desired);
+                continue;
             };
-            self.end_life_of(now, *ended, reason);
+            self.lifecycle.awaiting_version.remove(&index);
+            tracing::info!(agent = index, version = %desired.short(), "agent version activated");
+            match self.distrust_reason(cx, index) {
+                // The slot was rolled back to an untrusted component from the config file.
+                Some(reason) => self.retire(cx, index, reason),
+                None => self.report_capabilities(cx, index, &previous),
+            }
+            // The new version may fix the crashes, so the group's suspension ends.
+            for member in self.lifecycle.supervision.group_of(index) {
+                self.lifecycle.suspended.remove(&member);
+                self.register(cx, member);
+            }
         }
+        self.versions.cancel_obsolete_fetches(cx);
     }
 
-    fn end_life_of(&mut self, now: Now, at: usize, reason: String) {
-        let Some((agent, incarnation)) = self.home.residents.end_life(at) else { return };
-        tracing::warn!(%agent, reason, "the life of a hosted agent ends");
-        let request = Request::Retire { agent, incarnation, reason };
-        self.tell_log(now, Errand::Door(Box::new(request)));
-    }
-
-    /// What an agent can do may be something else than the log was told. Its life goes on, where the log
-    /// knows of such; else it ends, and others do what it had in hand.
-    fn skills_changed(&mut self, now: Now, at: usize, told: &CapabilitySet) {
-        let can = self.capabilities_of(at);
-        let Some((agent, incarnation)) = self.home.residents.life_at(at) else { return };
-        if can == *told {
+    /// Reports a result to the agent's supervisor, which may restart the agent or its group.
+    pub(super) fn supervise(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        index: usize,
+        cause: CrashCause,
+        result: &WorkResult,
+    ) {
+        // Results of a retired incarnation do not count against the next.
+        if !self.hosted.is_registered(index) {
             return;
         }
-        if self.has_skills() {
-            let request = Request::SetCapabilities { agent, incarnation, capabilities: can };
-            return self.tell_log(now, Errand::Door(Box::new(request)));
-        }
-        let can = can.names().join(", ");
-        self.end_life_of(now, at, format!("its next version can do {can}"));
-    }
-
-    /// Whether the log knows of agents that learn within their lives.
-    pub(crate) fn has_skills(&self) -> bool {
-        self.view.system().feature_level() >= FEATURE_LEVEL_CAPABILITIES
-    }
-
-    /// Whether results can be compared.
-    pub(crate) fn has_findings(&self) -> bool {
-        self.view.system().feature_level() >= FEATURE_LEVEL_COMPARED
-    }
-
-    /// An agent is registered as it was when that was asked for.
-    pub(crate) fn registered(&mut self, now: Now, at: usize, errand: &Errand) {
-        if let Errand::Door(request) = errand
-            && let Request::Register(spec) = &**request
-        {
-            self.skills_changed(now, at, &spec.capabilities);
-            self.register(now, at);
+        let supervision = &mut self.lifecycle.supervision;
+        let message = match result {
+            Ok(_output) => return supervision.on_success(index),
+            Err(fault) if !fault.crashed => return,
+            Err(fault) => &fault.message,
+        };
+        let Some(Restart { agents, pause }) = supervision.on_crash(cx.now.mono, index, cause)
+        else {
+            return;
+        };
+        let next = format!("it comes back in {} s, or with another version", pause.as_secs());
+        let name = name_of(cx.config, index);
+        for agent in agents {
+            let reason = if agent == index {
+                format!("it crashed again and again, the last time with: {message}; {next}")
+            } else {
+                format!("`{name}` of its group crashed again and again; {next}")
+            };
+            self.retire(cx, agent, reason);
+            self.lifecycle.suspended.insert(agent, cx.now.mono + pause);
+            self.lifecycle.register_at.insert(agent, cx.now.mono + pause);
         }
     }
 
-    pub(crate) fn tell_log(&mut self, now: Now, errand: Errand) {
-        let leader = Target::Leader(GroupId::SYSTEM);
-        self.begin(now, Origin::Own(Own::Tell), leader, errand, OWN_WITHIN);
+    fn retire(&mut self, cx: &mut Ctx<'_>, index: usize, reason: String) {
+        let Some((agent, incarnation)) = self.hosted.unregister(index) else { return };
+        tracing::warn!(%agent, reason, "retiring a hosted agent");
+        cx.report(Request::Retire { agent, incarnation, reason });
     }
 
-    pub(crate) fn log_told(&mut self, now: Now, errand: Errand, result: Result<Done, Setback>) {
-        // The log has the last word: the life is over there, or another has begun.
-        let in_vain = result.is_err_and(|setback| last_word(&setback).is_none());
-        // Of two that were on their way together, the older may have come last.
-        let is_old =
-            self.skills_in(&errand).is_some_and(|(at, said)| *said != self.capabilities_of(at));
-        if in_vain || is_old {
-            self.home.employed.untold.push((now.mono + OWN_AGAIN, errand));
+    /// Updates the log if an agent's capabilities differ from `logged`. Below the feature level for
+    /// that, retires the agent instead, and its tasks are reassigned.
+    fn report_capabilities(&mut self, cx: &mut Ctx<'_>, index: usize, logged: &CapabilitySet) {
+        let capabilities = self.versions.capabilities(cx.config, index);
+        let Some((agent, incarnation)) = self.hosted.registration(index) else { return };
+        if capabilities == *logged {
+            return;
+        }
+        if cx.supports(FEATURE_LEVEL_CAPABILITIES) {
+            return cx.report(Request::SetCapabilities { agent, incarnation, capabilities });
+        }
+        let names = capabilities.names().join(", ");
+        self.retire(cx, index, format!("its next version can do {names}"));
+    }
+
+    pub(super) fn on_reported(&mut self, cx: &Ctx<'_>, sent: Operation, result: OpResult) {
+        // A permanent error means that the incarnation has already ended or been replaced.
+        let retryable = result.is_err_and(|error| permanent(&error).is_none());
+        // Of two concurrent capability reports, the older may have committed last.
+        if retryable || self.stale_report(cx, &sent).is_some() {
+            self.lifecycle.unreported.push((cx.now.mono + RETRY_DELAY, sent));
         }
     }
 
-    /// Which agent of this node an errand is about that says what it can do, and what that is.
-    fn skills_in<'a>(&self, errand: &'a Errand) -> Option<(usize, &'a CapabilitySet)> {
-        let Errand::Door(request) = errand else { return None };
-        let Request::SetCapabilities { agent, incarnation, capabilities } = &**request else {
+    /// The agent and the capabilities in a report, if the agent's capabilities have changed since.
+    fn stale_report(&self, cx: &Ctx<'_>, report: &Operation) -> Option<(usize, CapabilitySet)> {
+        let Request::SetCapabilities { agent, incarnation, capabilities } = report.as_request()?
+        else {
             return None;
         };
-        Some((self.home.residents.place_of(*agent, *incarnation)?, capabilities))
+        let index = self.hosted.index_of(*agent, *incarnation)?;
+        let is_outdated = *capabilities != self.versions.capabilities(cx.config, index);
+        is_outdated.then(|| (index, capabilities.clone()))
     }
 
-    pub(crate) fn settle_employed(&mut self, now: Now) {
-        let due = |time: &Time| *time <= now.mono;
-        let employed = &mut self.home.employed;
-        let again: Vec<Errand> = employed
-            .untold
-            .extract_if(.., |(at, _errand)| due(at))
-            .map(|(_at, errand)| errand)
-            .collect();
-        let late = employed.fetched.values().any(|(again, _pause)| due(again));
-        for errand in again {
-            match self.skills_in(&errand).map(|(at, said)| (at, said.clone())) {
-                Some((at, said)) if said != self.capabilities_of(at) => {
-                    self.skills_changed(now, at, &said);
-                    self.register(now, at);
-                }
-                Some(_) | None => self.tell_log(now, errand),
+    /// Retries registrations, reports and fetches that are due.
+    pub(super) fn tick_lifecycle(&mut self, cx: &mut Ctx<'_>) {
+        let now = cx.now.mono;
+        let due = self.lifecycle.register_at.iter().filter(|(_index, at)| **at <= now);
+        for index in due.map(|(index, _at)| *index).collect::<Vec<_>>() {
+            self.lifecycle.register_at.remove(&index);
+            self.register(cx, index);
+        }
+        let reports: Vec<_> =
+            self.lifecycle.unreported.extract_if(.., |(at, _)| *at <= now).collect();
+        let is_fetch_due = self.versions.poll_timeout().is_some_and(|at| at <= now);
+        for (_at, report) in reports {
+            if let Some((index, logged)) = self.stale_report(cx, &report) {
+                self.report_capabilities(cx, index, &logged);
+                self.register(cx, index);
+            } else {
+                cx.report(report);
             }
         }
-        if late {
-            self.follow_versions(now);
+        if is_fetch_due {
+            self.sync_versions(cx);
         }
     }
+
+    #[cfg(test)]
+    pub(crate) fn set_supervisor(&mut self, agents: usize, supervisor: crate::io::Supervisor) {
+        self.lifecycle.supervision = Supervision::new(agents, &[supervisor]);
+    }
+}
+
+fn name_of(config: &KernelConfig, index: usize) -> &str {
+    config.agents.get(index).map_or("", |agent| &agent.name)
 }

@@ -1,5 +1,4 @@
-//! Leased tasks in the hands of hosted agents: by number, by lease, and by when
-//! time moves each of them on.
+//! The table of tasks that hosted agents hold, indexed by work id, by lease and by next timeout.
 
 use std::collections::BTreeMap;
 
@@ -9,144 +8,125 @@ use quorate_types::{Request, TaskId, Time, Token};
 
 use crate::io::{WorkFault, WorkId};
 
-/// A lease, as its holder names it.
-pub(crate) type LeaseKey = (TaskId, Token);
+pub(super) type LeaseKey = (TaskId, Token);
 
-/// One task.
 #[derive(Debug)]
-pub(crate) struct TaskWork {
-    /// Which hosted agent has it, by its place in the configuration.
-    pub(crate) agent: usize,
-    pub(crate) lease: LeaseKey,
-    /// When the agent was given it.
-    pub(crate) given: Time,
-    /// When it must have ended; nobody knows before it has begun.
-    pub(crate) ends: Option<Time>,
-    pub(crate) stage: Stage,
-    /// How far it is, as its agent last said.
+pub(super) struct RunningTask {
+    /// The agent's index in the configuration.
+    pub(super) agent: usize,
+    pub(super) lease: LeaseKey,
+    pub(super) received_at: Time,
+    /// The end of the run timeout; `None` until the agent starts the task.
+    pub(super) deadline: Option<Time>,
+    pub(super) phase: Phase,
     progress: Option<Progress>,
 }
 
-/// What time does to a task.
+/// A task's phase, which determines what happens when its timer fires.
 #[derive(Clone, Debug)]
-pub(crate) enum Stage {
-    /// It waits for its turn or runs: its run timeout ends it.
-    InHand,
-    /// Its agent could not do it then, and why: it is handed in again.
+pub(super) enum Phase {
+    /// Queued or running at the agent. The timer is the run timeout.
+    Active,
+    /// Deferred by the agent with this error. The timer redelivers the task.
     Paused(WorkFault),
-    /// Its end is on its way to the log, and is sent again.
-    Ended(Request),
+    /// Finished. The timer resends this request, which records the result.
+    Finished(Request),
 }
 
-/// All of them.
 #[derive(Debug, Default)]
-pub(crate) struct Works {
-    table: BTreeMap<WorkId, TaskWork>,
+pub(super) struct RunningTasks {
+    table: BTreeMap<WorkId, RunningTask>,
     by_lease: BTreeMap<LeaseKey, WorkId>,
-    /// When time moves each of them on, as its stage says.
     due: Clocks<WorkId>,
 }
 
-impl Works {
-    /// An agent is given a task.
-    pub(crate) fn give(&mut self, work: WorkId, agent: usize, lease: LeaseKey, given: Time) {
+impl RunningTasks {
+    pub(super) fn insert(&mut self, work: WorkId, agent: usize, lease: LeaseKey, now: Time) {
         self.by_lease.insert(lease, work);
-        let (ends, stage, progress) = (None, Stage::InHand, None);
-        self.table.insert(work, TaskWork { agent, lease, given, ends, stage, progress });
+        let (deadline, phase, progress) = (None, Phase::Active, None);
+        let task = RunningTask { agent, lease, received_at: now, deadline, phase, progress };
+        self.table.insert(work, task);
     }
 
-    /// Its agent has begun, and must end by then. False if it had begun before.
-    pub(crate) fn begun(&mut self, work: WorkId, ends: Time) -> bool {
-        let Some(running) = self.table.get_mut(&work).filter(|one| one.ends.is_none()) else {
+    /// Starts the run timeout. Returns false if it is already running.
+    pub(super) fn start(&mut self, work: WorkId, deadline: Time) -> bool {
+        let Some(task) = self.table.get_mut(&work).filter(|task| task.deadline.is_none()) else {
             return false;
         };
-        running.ends = Some(ends);
-        self.due.set(work, ends);
+        task.deadline = Some(deadline);
+        self.due.set(work, deadline);
         true
     }
 
-    /// Its agent cannot do it now: it is looked at again then, or when it must have ended.
-    pub(crate) fn pause(&mut self, work: WorkId, why: WorkFault, until: Time) {
-        if let Some(running) = self.table.get_mut(&work) {
-            running.stage = Stage::Paused(why);
-            self.due.set(work, running.ends.map_or(until, |ends| ends.min(until)));
+    /// Pauses a task until `until` or its deadline, whichever comes first.
+    pub(super) fn pause(&mut self, work: WorkId, fault: WorkFault, until: Time) {
+        if let Some(task) = self.table.get_mut(&work) {
+            task.phase = Phase::Paused(fault);
+            self.due.set(work, task.deadline.map_or(until, |deadline| deadline.min(until)));
         }
     }
 
-    /// It is handed in again.
-    pub(crate) fn resume(&mut self, work: WorkId) {
-        if let Some(running) = self.table.get_mut(&work) {
-            running.stage = Stage::InHand;
-            if let Some(ends) = running.ends {
-                self.due.set(work, ends);
+    pub(super) fn resume(&mut self, work: WorkId) {
+        if let Some(task) = self.table.get_mut(&work) {
+            task.phase = Phase::Active;
+            if let Some(deadline) = task.deadline {
+                self.due.set(work, deadline);
             }
         }
     }
 
-    /// It is over, one way or another.
-    pub(crate) fn remove(&mut self, work: WorkId) -> Option<TaskWork> {
-        self.due.stop(work);
-        let gone = self.table.remove(&work)?;
-        self.by_lease.remove(&gone.lease);
-        Some(gone)
+    /// Stores the request that records a task's result, and when to send it, if not right away.
+    pub(super) fn finish(&mut self, work: WorkId, request: Request, send_at: Option<Time>) {
+        if let Some(task) = self.table.get_mut(&work) {
+            task.phase = Phase::Finished(request);
+            match send_at {
+                Some(at) => self.due.set(work, at),
+                None => self.due.stop(work),
+            }
+        }
     }
 
-    pub(crate) fn get(&self, work: WorkId) -> Option<&TaskWork> {
+    pub(super) fn remove(&mut self, work: WorkId) -> Option<RunningTask> {
+        self.due.stop(work);
+        let task = self.table.remove(&work)?;
+        self.by_lease.remove(&task.lease);
+        Some(task)
+    }
+
+    pub(super) fn get(&self, work: WorkId) -> Option<&RunningTask> {
         self.table.get(&work)
     }
 
-    pub(crate) fn of_lease(&self, lease: LeaseKey) -> Option<WorkId> {
+    pub(super) fn of_lease(&self, lease: LeaseKey) -> Option<WorkId> {
         self.by_lease.get(&lease).copied()
     }
 
-    pub(crate) fn leases(&self) -> impl Iterator<Item = (LeaseKey, WorkId)> {
+    pub(super) fn leases(&self) -> impl Iterator<Item = (LeaseKey, WorkId)> {
         self.by_lease.iter().map(|(lease, work)| (*lease, *work))
     }
 
-    /// Those that have begun.
-    pub(crate) fn begun_leases(&self) -> impl Iterator<Item = LeaseKey> {
-        self.table.values().filter(|one| one.ends.is_some()).map(|one| one.lease)
+    pub(super) fn started(&self) -> impl Iterator<Item = LeaseKey> {
+        self.table.values().filter(|task| task.deadline.is_some()).map(|task| task.lease)
     }
 
-    pub(crate) fn set_progress(&mut self, work: WorkId, progress: Progress) {
-        if let Some(running) = self.table.get_mut(&work) {
-            running.progress = Some(progress);
+    pub(super) fn set_progress(&mut self, work: WorkId, progress: Progress) {
+        if let Some(task) = self.table.get_mut(&work) {
+            task.progress = Some(progress);
         }
     }
 
-    /// How far a task is.
-    pub(crate) fn progress(&self, task: TaskId) -> Option<Progress> {
-        let of_task = (task, Token(0))..=(task, Token(u64::MAX));
-        let (_lease, work) = self.by_lease.range(of_task).next_back()?;
+    /// The progress of a task's latest attempt on this node.
+    pub(super) fn progress(&self, task: TaskId) -> Option<Progress> {
+        let attempts = (task, Token(0))..=(task, Token(u64::MAX));
+        let (_lease, work) = self.by_lease.range(attempts).next_back()?;
         self.table.get(work)?.progress.clone()
     }
 
-    /// The work itself is done; its end still has to be recorded.
-    pub(crate) fn set_ended(&mut self, work: WorkId, end: Request) {
-        self.set_end(work, end);
-        self.due.stop(work);
-    }
-
-    /// It ended so, and is recorded when it is due.
-    pub(crate) fn set_end(&mut self, work: WorkId, end: Request) {
-        if let Some(running) = self.table.get_mut(&work) {
-            running.stage = Stage::Ended(end);
-        }
-    }
-
-    /// When time moves it on.
-    pub(crate) fn set_due(&mut self, work: WorkId, due: Time) {
-        if self.table.contains_key(&work) {
-            self.due.set(work, due);
-        }
-    }
-
-    pub(crate) fn next_due(&self) -> Option<Time> {
+    pub(super) fn next_due(&self) -> Option<Time> {
         self.due.first()
     }
 
-    /// One that is due, which it is not any more.
-    pub(crate) fn take_due(&mut self, now: Time) -> Option<WorkId> {
+    pub(super) fn take_due(&mut self, now: Time) -> Option<WorkId> {
         self.due.take(now)
     }
 }

@@ -1,5 +1,5 @@
-//! Ends of work done here: a task's goes to the log, and is sent until the log has
-//! it or will never take it; a call's goes to its caller.
+//! Runs leased tasks on hosted agents. A result is sent to the log until it is committed or
+//! permanently rejected.
 
 use std::time::Duration;
 
@@ -7,186 +7,245 @@ use quorate_proof::finding;
 use quorate_types::finding::{Failure, Found};
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::text::clipped;
-use quorate_types::{GroupId, Payload, Refusal, Reply, Request, TaskId, Token};
+use quorate_types::view::{LeaseGrant, LeaseView};
+use quorate_types::{AgentId, GroupId, Refusal, Reply, Request, TaskId, Token};
 
-use crate::asks::{Origin, Own, Target};
-use crate::frame::{Done, Errand, Setback};
-use crate::home::OWN_WITHIN;
-use crate::io::{Effect, Now, WorkFault, WorkId};
-use crate::kernel::Kernel;
-use crate::supervision::Occasion;
-use crate::works::Stage;
+use super::running_tasks::{LeaseKey, Phase};
+use super::supervision::CrashCause;
+use super::{Agents, REDELIVERY_DELAY_MIN};
+use crate::context::{Ctx, INTERNAL_TIMEOUT};
+use crate::frame::{OpResult, OperationError, Response};
+use crate::io::{Effect, WorkFault, WorkId, WorkOrder, WorkResult};
+use crate::message::{Purpose, Target};
 
-/// An end that the log could not take is sent again after this span, not at once: a full log
-/// refuses at once.
-const RECORD_AGAIN: Duration = Duration::from_millis(20);
+/// The run timeout of a task that sets none, so that a stuck agent frees its slot.
+const RUN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(600);
+/// The pause before a result is sent again, because a full log rejects it immediately.
+const RECORD_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// An overloaded node holds a task this long before it returns the task for another node.
+const OVERLOAD_HOLD: Duration = Duration::from_secs(10);
 
-/// Work is not handed in again sooner, whatever its agent says: it would go round for ever.
-pub(crate) const AGAIN_MIN: Duration = Duration::from_millis(20);
-
-/// A task that this node has no room for goes to another after so long.
-const PLACE_WITHIN: Duration = Duration::from_secs(10);
-
-impl Kernel {
-    pub(crate) fn drop_task_work(&mut self, work: WorkId) {
-        let Some(gone) = self.home.works.remove(work) else { return };
-        self.home.residents.task_ended(gone.agent);
-        if matches!(gone.stage, Stage::InHand) {
-            self.effects.push_back(Effect::CancelWork(work));
+impl Agents {
+    pub(super) fn on_lease_granted(&mut self, cx: &mut Ctx<'_>, agent: AgentId, key: LeaseKey) {
+        // The view may be ahead of the event. A later event then reports the end of the lease.
+        let Some(lease) = cx.view.lease(key.0).filter(|lease| lease.token == key.1) else { return };
+        if let Some(index) = self.hosted.index_of(agent, lease.incarnation) {
+            self.start_task(cx, index, &lease);
+        } else if self.workers.on_lease_granted(agent, lease.incarnation, key) {
+            self.answer_polls(cx, agent);
         }
     }
 
-    /// An agent ended a piece of work: a task's end goes to the log, a call's to its caller.
-    pub(crate) fn work_ended(
-        &mut self,
-        now: Now,
-        work: WorkId,
-        result: Result<Payload, WorkFault>,
-    ) {
-        let result = result.map_err(clip);
-        let Some(running) = self.home.works.get(work) else {
-            self.call_ended(now, work, result);
-            return;
-        };
-        if matches!(running.stage, Stage::Ended(_)) {
-            // Its run timeout came first, and the log is told that.
+    /// Makes all local work match the leases in the ledger.
+    pub(super) fn reconcile_leases(&mut self, cx: &mut Ctx<'_>) {
+        let view = cx.view;
+        for (index, (agent, incarnation)) in self.hosted.registered() {
+            for lease in view.leases_of(agent).filter(|lease| lease.incarnation == incarnation) {
+                self.start_task(cx, index, &lease);
+            }
+        }
+        for ((task, token), work) in self.tasks.leases().collect::<Vec<_>>() {
+            if view.lease(task).is_none_or(|lease| lease.token != token) {
+                self.drop_task(cx, work);
+            }
+        }
+        self.reconcile_workers(cx);
+    }
+
+    /// Gives an agent the task of a lease, unless the agent already has it.
+    fn start_task(&mut self, cx: &mut Ctx<'_>, index: usize, lease: &LeaseView) {
+        let key = (lease.task, lease.token);
+        if self.tasks.of_lease(key).is_some() {
             return;
         }
-        let (task, token) = running.lease;
+        let Some(grant) = cx.view.grant(lease.task) else { return };
+        let work = self.next_work_id();
+        self.tasks.insert(work, index, key, cx.now.mono);
+        self.hosted.add_task(index);
+        self.deliver_task(cx, work, index, grant);
+    }
+
+    fn redeliver_task(&mut self, cx: &mut Ctx<'_>, work: WorkId) {
+        let Some(running) = self.tasks.get(work) else { return };
+        let (index, (task, token)) = (running.agent, running.lease);
+        // If the lease has ended, its event is about to arrive.
+        if let Some(grant) = cx.view.grant(task).filter(|grant| grant.lease.token == token) {
+            self.tasks.resume(work);
+            self.deliver_task(cx, work, index, grant);
+        }
+    }
+
+    fn deliver_task(&self, cx: &mut Ctx<'_>, work: WorkId, index: usize, grant: LeaseGrant) {
+        let LeaseGrant { lease, spec } = grant;
+        let order = WorkOrder {
+            agent: index,
+            version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
+            life: lease.incarnation,
+            task: Some(lease.task),
+            id: lease.task.to_string(),
+            attempt: lease.attempt,
+            capability: spec.capabilities.first().cloned().unwrap_or_default(),
+            content_type: spec.content_type,
+            input: spec.input,
+            trace: spec.trace,
+        };
+        cx.emit(Effect::StartWork(work, Box::new(order)));
+    }
+
+    /// Starts the run timeout, which excludes the time that the task was queued at its agent.
+    pub(super) fn on_task_started(&mut self, cx: &Ctx<'_>, work: WorkId) {
+        let Some(lease) = self.tasks.get(work).map(|running| running.lease) else { return };
+        let run_ms = cx.view.timeouts(lease.0).and_then(|timeouts| timeouts.run_ms);
+        let deadline = cx.now.mono + run_ms.map_or(RUN_TIMEOUT_DEFAULT, Duration::from_millis);
+        if self.tasks.start(work, deadline) {
+            self.queue_starts(cx, &[lease]);
+        }
+    }
+
+    pub(super) fn drop_task(&mut self, cx: &mut Ctx<'_>, work: WorkId) {
+        let Some(task) = self.tasks.remove(work) else { return };
+        self.hosted.remove_task(task.agent);
+        if matches!(task.phase, Phase::Active) {
+            cx.emit(Effect::CancelWork(work));
+        }
+    }
+
+    pub(super) fn on_task_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
+        let Some(running) = self.tasks.get(work) else { return };
+        if matches!(running.phase, Phase::Finished(_)) {
+            // The run timeout fired first, and is being recorded.
+            return;
+        }
+        let (now, index, (task, token)) = (cx.now.mono, running.agent, running.lease);
         if let Err(fault) = &result {
-            let kept_until = running.given + PLACE_WITHIN;
-            let waits = !fault.crowded || now.mono < kept_until;
-            if let Some(pause) = fault.again_after.filter(|_pause| waits) {
-                let until = now.mono + pause.max(AGAIN_MIN);
-                self.home.works.pause(work, fault.clone(), until);
-                return;
+            let hold_until = running.received_at + OVERLOAD_HOLD;
+            if let Some(delay) = fault.again_after.filter(|_| !fault.crowded || now < hold_until) {
+                let until = now + delay.max(REDELIVERY_DELAY_MIN);
+                return self.tasks.pause(work, fault.clone(), until);
             }
             if fault.crowded {
-                // Its agent is not to blame, and the task has not failed. If it went at once, it might be
-                // back at once.
+                // Neither the agent nor the task failed. Returned at once, the task might come
+                // straight back.
                 let request = Request::GiveBack(task, token, fault.message.clone());
-                self.home.works.set_ended(work, request);
-                self.home.works.set_due(work, kept_until.max(now.mono));
-                return;
+                return self.tasks.finish(work, request, Some(hold_until.max(now)));
             }
         }
-        let took = now.mono.since(running.given);
-        let agent = running.agent;
-        self.home.residents.learn(agent, took, result.is_ok());
-        self.supervise(now, (agent, Occasion::Task(task)), &result);
-        let failed = |fault: WorkFault| Failure { error: fault.message, retry: fault.retry };
-        let request = self.ended_with(task, token, result.map_err(failed));
-        self.home.works.set_ended(work, request.clone());
-        self.record_end(now, work, request);
+        self.hosted.record(index, now.since(running.received_at), result.is_ok());
+        self.supervise(cx, index, CrashCause::Task(task), &result);
+        let result = result.map_err(|fault| Failure { error: fault.message, retry: fault.retry });
+        let request = attested(cx, task, token, result);
+        self.record_result(cx, work, request);
     }
 
-    /// What the log is told of an end: with this node's signature, where results are compared.
-    pub(crate) fn ended_with(&self, task: TaskId, token: Token, found: Found) -> Request {
-        if let Some(finding) = self.view.finding(task, token, &found) {
-            let signed = finding::sign(&self.config.signer, task, finding, found.is_err());
-            return Request::Vouch(task, token, found, signed.signature);
-        }
-        plain(task, token, found)
+    fn record_result(&mut self, cx: &mut Ctx<'_>, work: WorkId, request: Request) {
+        let Some(running) = self.tasks.get(work) else { return };
+        // A leased task always belongs to a group of this cluster.
+        let group = cx.config.layout.of_task(running.lease.0).unwrap_or(GroupId::SYSTEM);
+        self.tasks.finish(work, request.clone(), None);
+        cx.request(Purpose::RecordResult(work), Target::Leader(group), request, INTERNAL_TIMEOUT);
     }
 
-    /// The same, where a worker outside says it. Of what is done in here its own agents have the word.
-    pub(crate) fn ended_outside(&self, task: TaskId, token: Token, found: Found) -> Request {
-        let agent = self.view.lease(task).and_then(|lease| self.view.agent(lease.agent));
-        if agent.is_some_and(|agent| agent.spec.hosted) {
-            plain(task, token, found)
-        } else {
-            self.ended_with(task, token, found)
-        }
-    }
-
-    fn record_end(&mut self, now: Now, work: WorkId, request: Request) {
-        let Some(running) = self.home.works.get(work) else { return };
-        // A lease is of a task of this cluster.
-        let group = self.config.layout.of_task(running.lease.0).unwrap_or(GroupId::SYSTEM);
-        let errand = Errand::Door(Box::new(request));
-        let leader = Target::Leader(group);
-        self.begin(now, Origin::Own(Own::Finish(work)), leader, errand, OWN_WITHIN);
-    }
-
-    pub(crate) fn end_recorded(&mut self, now: Now, work: WorkId, result: Result<Done, Setback>) {
+    pub(super) fn on_result_recorded(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: OpResult) {
         match result {
-            Ok(Done::Door(reply)) if *reply == Reply::Done => self.drop_task_work(work),
-            Err(Setback::Refused(
-                why @ (Refusal::Conflict(_) | Refusal::NotFound(_) | Refusal::Invalid(_)),
+            Ok(Response::Api(reply)) if *reply == Reply::Done => self.drop_task(cx, work),
+            Err(OperationError::Refused(
+                error @ (Refusal::Conflict(_) | Refusal::NotFound(_) | Refusal::Invalid(_)),
             )) => {
-                // Fenced: the task was given to another meanwhile, or is no more.
-                tracing::info!(%why, "the end of a piece of work was not recorded");
-                self.drop_task_work(work);
+                tracing::info!(%error, "task result rejected: the task was reassigned or removed");
+                self.drop_task(cx, work);
             }
-            Err(Setback::Refused(why @ Refusal::TooLarge { .. })) => {
-                self.end_too_large(now, work, &why);
+            // An oversized result fails the task. Dropping it silently would leave the lease to be
+            // renewed along with the agent's others.
+            Err(OperationError::Refused(error @ Refusal::TooLarge { .. })) => {
+                tracing::error!(%error, "task result is too large to record");
+                let Some(Request::Complete(task, token, _) | Request::Vouch(task, token, ..)) =
+                    self.unrecorded(work)
+                else {
+                    return self.drop_task(cx, work);
+                };
+                let failure = Failure { error: error.to_string(), retry: false };
+                let request = attested(cx, task, token, Err(failure));
+                self.record_result(cx, work, request);
             }
-            Ok(_) | Err(Setback::Refused(_) | Setback::NotLeader(_)) => {
-                self.home.works.set_due(work, now.mono + RECORD_AGAIN);
-                self.say_plainly(work);
-            }
-        }
-    }
-
-    /// A leader of an older program does not know that a task can be given back.
-    fn say_plainly(&mut self, work: WorkId) {
-        let stage = self.home.works.get(work).map(|running| running.stage.clone());
-        if let Some(Stage::Ended(Request::GiveBack(task, token, error))) = stage {
-            let failed = self.ended_with(task, token, Err(Failure { error, retry: true }));
-            self.home.works.set_end(work, failed);
-        }
-    }
-
-    /// The log will never take this end. A result that is too large is a failure of its agent; to
-    /// let it go unsaid would leave the lease to be renewed with the agent's others.
-    fn end_too_large(&mut self, now: Now, work: WorkId, why: &Refusal) {
-        let stage = self.home.works.get(work).map(|running| running.stage.clone());
-        tracing::error!(%why, "the end of a piece of work is too large to be recorded");
-        if let Some(Stage::Ended(
-            Request::Complete(task, token, _) | Request::Vouch(task, token, ..),
-        )) = stage
-        {
-            let failure = Failure { error: why.to_string(), retry: false };
-            let failed = self.ended_with(task, token, Err(failure));
-            self.home.works.set_ended(work, failed.clone());
-            self.record_end(now, work, failed);
-        } else {
-            self.drop_task_work(work);
-        }
-    }
-
-    /// What ran too long ends, what its agent could not do is handed in again, and an end that could not
-    /// be recorded is sent again.
-    pub(crate) fn move_works_on(&mut self, now: Now) {
-        while let Some(work) = self.home.works.take_due(now.mono) {
-            let Some(running) = self.home.works.get(work) else { continue };
-            let late = running.ends.is_some_and(|ends| ends <= now.mono);
-            match running.stage.clone() {
-                Stage::Ended(end) => self.record_end(now, work, end),
-                Stage::Paused(why) if late => {
-                    self.work_ended(now, work, Err(WorkFault { again_after: None, ..why }));
+            Ok(_) | Err(_) => {
+                let Some(mut request) = self.unrecorded(work) else { return };
+                // The leader may run an older binary, which cannot decode a returned task.
+                if let Request::GiveBack(task, token, error) = request {
+                    request = attested(cx, task, token, Err(Failure { error, retry: true }));
                 }
-                Stage::Paused(_why) => self.hand_in_again(work),
-                Stage::InHand => {
-                    self.effects.push_back(Effect::CancelWork(work));
+                self.tasks.finish(work, request, Some(cx.now.mono + RECORD_RETRY_DELAY));
+            }
+        }
+    }
+
+    fn unrecorded(&self, work: WorkId) -> Option<Request> {
+        let Phase::Finished(request) = &self.tasks.get(work)?.phase else { return None };
+        Some(request.clone())
+    }
+
+    /// Enforces run timeouts, redelivers paused tasks and resends results.
+    pub(super) fn tick_tasks(&mut self, cx: &mut Ctx<'_>) {
+        while let Some(work) = self.tasks.take_due(cx.now.mono) {
+            let Some(running) = self.tasks.get(work) else { continue };
+            let timed_out = running.deadline.is_some_and(|deadline| deadline <= cx.now.mono);
+            match running.phase.clone() {
+                Phase::Finished(request) => self.record_result(cx, work, request),
+                Phase::Paused(fault) if timed_out => {
+                    self.on_work_finished(cx, work, Err(WorkFault { again_after: None, ..fault }));
+                }
+                Phase::Paused(_) => self.redeliver_task(cx, work),
+                Phase::Active => {
+                    cx.emit(Effect::CancelWork(work));
                     let message = "the attempt ran longer than its run timeout".to_owned();
-                    self.work_ended(now, work, Err(WorkFault::passing(message)));
+                    self.on_work_finished(cx, work, Err(WorkFault::passing(message)));
                 }
             }
+        }
+    }
+
+    /// Adds to a worker's request what only the receiving node can: its identity or its signature.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only workers' requests need completing")]
+    pub(crate) fn complete_request(&self, cx: &Ctx<'_>, request: Request) -> Request {
+        let (task, token, result) = match request {
+            Request::Complete(task, token, output) => (task, token, Ok(output)),
+            Request::Fail(task, token, error, retry) => {
+                (task, token, Err(Failure { error, retry }))
+            }
+            Request::Register(mut spec) => {
+                spec.node = cx.config.node;
+                spec.node_incarnation = self.node_incarnation.unwrap_or_default();
+                spec.hosted = false;
+                return Request::Register(spec);
+            }
+            other => return other,
+        };
+        // Never sign a client's claim about a task that a hosted agent holds.
+        let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
+        if agent.is_some_and(|agent| agent.spec.hosted) {
+            unsigned(task, token, result)
+        } else {
+            attested(cx, task, token, result)
         }
     }
 }
 
-/// What the log is told of an end that nobody signs.
-fn plain(task: TaskId, token: Token, found: Found) -> Request {
-    match found {
-        Ok(result) => Request::Complete(task, token, result),
+/// Builds the request that records a result, signed by this node if the task compares results.
+fn attested(cx: &Ctx<'_>, task: TaskId, token: Token, result: Found) -> Request {
+    let Some(claim) = cx.view.finding(task, token, &result) else {
+        return unsigned(task, token, result);
+    };
+    let signed = finding::sign(&cx.config.signer, task, claim, result.is_err());
+    Request::Vouch(task, token, result, signed.signature)
+}
+
+fn unsigned(task: TaskId, token: Token, result: Found) -> Request {
+    match result {
+        Ok(output) => Request::Complete(task, token, output),
         Err(Failure { error, retry }) => Request::Fail(task, token, error, retry),
     }
 }
 
-/// A fault whose message is no longer than is kept: an agent's words may be of any length, and
-/// beyond a frame's nobody would hear of the end.
-fn clip(fault: WorkFault) -> WorkFault {
+/// Limits an agent's error message, which could otherwise exceed a frame and never be delivered.
+pub(super) fn truncate_message(fault: WorkFault) -> WorkFault {
     WorkFault { message: clipped(fault.message, REASON_BYTES_MAX), ..fault }
 }

@@ -1,10 +1,9 @@
-//! The feature level: what the cluster has agreed that every member knows.
+//! The feature level: the set of features that every member is known to support.
 //!
-//! It is raised when all members say of themselves that they know as much, by command,
-//! or by the leader that begins a cluster, for which there is no going back to an older
-//! program anyway. It is never lowered. A program that knows less than was agreed on
-//! stops at the entry, or at the snapshot, that says so; members that lag or are silent
-//! at the time are named and nothing is raised.
+//! The level is raised once all members report support, either on request or by the first leader of
+//! a new cluster, which has no older binary to roll back to. It is never lowered. A binary below
+//! the level halts at the entry or snapshot that raises it, so an outdated or silent member blocks
+//! the raise and is named in the error.
 
 use std::time::Duration;
 
@@ -13,171 +12,157 @@ use quorate_types::member::{MemberRequest, NewLevel};
 use quorate_types::view::NodeView;
 use quorate_types::{GroupId, NodeId, Refusal, Reply, Request, Time};
 
-use crate::asks::{Origin, Own, Target};
-use crate::frame::{Done, Errand, Setback, reply};
-use crate::io::Now;
-use crate::kernel::Kernel;
+use super::Cluster;
+use crate::context::{Ctx, NodeState};
+use crate::frame::{OpResult, OperationError};
+use crate::message::{Message, PendingId, Purpose, Target};
+use crate::request::Requests;
 
-/// Members of a new cluster may start one after the other.
-const AGAIN: Duration = Duration::from_millis(200);
-/// For so long a new cluster is not called ready while its members have not agreed: what is asked of it
-/// at once would be done as the oldest program does it.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Within this span every member says what it knows, and the log commits.
-const WITHIN: Duration = Duration::from_secs(10);
+/// The pause between initial raises, since a new cluster's members may start one by one.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// For this long after its start, a node is not ready until the initial raise is done. Earlier
+/// requests would be served at the lowest level.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// The time for all members to report and for the raise to commit.
+const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where a leader that began a cluster is with its level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Founding {
-    /// It began none, or is done with it.
+enum InitialRaise {
+    /// This node did not seed the cluster, or has finished.
     #[default]
-    Over,
-    /// To be raised, from this time on.
-    Due(Time),
-    /// Asked for.
-    Asked,
+    Idle,
+    DueAt(Time),
+    InFlight,
 }
 
-impl Founding {
-    /// The cluster has just begun.
-    pub(crate) fn begin(&mut self) {
-        *self = Self::Due(Time::ZERO);
-    }
+#[derive(Debug, Default)]
+pub(super) struct Bootstrap {
+    raise: InitialRaise,
+    in_grace_period: bool,
 }
 
-/// Kernel's part as the system group's leader.
-impl Kernel {
-    /// Asks every member what it knows, for an ask.
-    pub(crate) fn raise_level(&mut self, now: Now, id: u64, to: Option<u32>) {
-        let agreed = self.view.system().feature_level();
-        match to {
-            Some(level) if level < agreed => {
-                let why = format!("the feature level is {agreed} and is never lowered");
-                self.finish(now, id, Err(Setback::Refused(Refusal::Conflict(why))));
-            }
-            Some(level) if level == agreed => self.done(now, id),
-            Some(_) | None => self.gather_status(now, id),
-        }
+impl Bootstrap {
+    pub(super) fn on_seeded(&mut self) {
+        self.raise = InitialRaise::DueAt(Time::ZERO);
     }
 
-    fn done(&mut self, now: Now, id: u64) {
-        self.finish(now, id, reply(Reply::Done));
-    }
-
-    /// The level that an ask would have, where it would have one.
-    pub(crate) fn asked_level(&self, id: u64) -> Option<NewLevel> {
-        let MemberRequest::Level(level) = self.member_request(id)? else { return None };
-        Some(*level)
-    }
-
-    pub(crate) fn levels_gathered(
-        &mut self,
-        now: Now,
-        id: u64,
-        NewLevel { to }: NewLevel,
-        nodes: &[NodeView],
-    ) {
-        let silent = self.view.roster().members().map(|member| member.id);
-        let silent = silent.filter(|id| nodes.iter().all(|view| view.node != *id)).collect();
-        let agreed = self.view.system().feature_level();
-        match judge(nodes, silent, agreed, to) {
-            Ok(level) if level == agreed => self.done(now, id),
-            Ok(level) => {
-                tracing::info!(from = agreed, to = level, "the feature level is raised");
-                let command = SystemCommand::RaiseFeatureLevel(level);
-                self.propose_for(now, (id, GroupId::SYSTEM), command);
-            }
-            Err(Hindrance { why, may_pass }) => {
-                let founding = self.asks.table.get(&id).map(|ask| ask.origin);
-                if may_pass && founding == Some(Origin::Own(Own::Raise)) {
-                    // One that does not answer may yet start.
-                    self.members_desk.founding = Founding::Due(now.mono + AGAIN);
-                }
-                self.finish(now, id, Err(Setback::Refused(Refusal::Conflict(why))));
-            }
-        }
-    }
-
-    /// Whether a cluster has just begun, and is about to agree on what its members know.
-    pub(crate) fn is_founding(&self) -> bool {
-        let is_agreed = self.view.roster().begun() && self.members_desk.founding == Founding::Over;
-        self.config.raises_when_founding && self.members_desk.patient && !is_agreed
-    }
-
-    /// Counted from the node's start, which the cluster's follows.
-    pub(crate) fn grow_impatient(&mut self, now: Now) {
-        self.members_desk.patient = now.mono < Time::ZERO + PATIENCE;
-    }
-
-    pub(crate) fn raise_when_founding(&mut self, now: Now) {
-        let Founding::Due(from) = self.members_desk.founding else { return };
-        if !self.config.raises_when_founding || !self.leads(GroupId::SYSTEM) {
-            self.members_desk.founding = Founding::Over;
-        } else if from <= now.mono {
-            self.members_desk.founding = Founding::Asked;
-            let request = Request::Membership(MemberRequest::Level(NewLevel { to: None }));
-            let errand = Errand::Door(Box::new(request));
-            let origin = Origin::Own(Own::Raise);
-            self.begin(now, origin, Target::Leader(GroupId::SYSTEM), errand, WITHIN);
-        }
-    }
-
-    pub(crate) fn founding_raised(&mut self, now: Now, result: &Result<Done, Setback>) {
-        if self.members_desk.founding != Founding::Asked {
+    pub(super) fn on_raised(&mut self, cx: &Ctx<'_>, result: OpResult) {
+        if self.raise != InitialRaise::InFlight {
             return;
         }
-        self.members_desk.founding = match result {
-            Err(Setback::Refused(Refusal::Timeout(_) | Refusal::Unavailable(_)))
-            | Err(Setback::NotLeader(_)) => Founding::Due(now.mono + AGAIN),
-            Err(Setback::Refused(why)) => {
-                tracing::warn!(%why, "the cluster begins at the first feature level");
-                Founding::Over
+        self.raise = match result {
+            Err(OperationError::Refused(Refusal::Timeout(_) | Refusal::Unavailable(_)))
+            | Err(OperationError::NotLeader(_)) => InitialRaise::DueAt(cx.now.mono + RETRY_DELAY),
+            Err(OperationError::Refused(error)) => {
+                tracing::warn!(%error, "cannot raise the new cluster's feature level");
+                InitialRaise::Idle
             }
-            Ok(_) => Founding::Over,
+            Ok(_) => InitialRaise::Idle,
         };
     }
 }
 
-/// Why nothing is raised.
-#[derive(Debug)]
-struct Hindrance {
-    why: String,
-    /// Whether it is only that somebody does not answer.
-    may_pass: bool,
+/// Starts a raise by asking every member which level it supports.
+pub(super) fn raise(cx: &mut Ctx<'_>, id: PendingId, to: Option<u32>) {
+    let current = cx.view.system().feature_level();
+    match to {
+        Some(level) if level < current => {
+            let reason = format!("the feature level is {current} and is never lowered");
+            cx.reject(id, Refusal::Conflict(reason));
+        }
+        Some(level) if level == current => cx.reply(id, Reply::Done),
+        Some(_) | None => cx.post(Message::ClusterStatus(id)),
+    }
 }
 
-/// The level to raise to, or who stands in the way.
-fn judge(
+impl Cluster {
+    /// Proposes the raise if the members' statuses allow it.
+    pub(super) fn finish_raise(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        requests: &Requests,
+        id: PendingId,
+        to: Option<u32>,
+        nodes: &[NodeView],
+    ) {
+        let members = cx.view.roster().members().map(|member| member.id);
+        let silent = members.filter(|id| nodes.iter().all(|view| view.node != *id)).collect();
+        let current = cx.view.system().feature_level();
+        match choose_level(nodes, silent, current, to) {
+            Ok(level) if level == current => cx.reply(id, Reply::Done),
+            Ok(level) => {
+                tracing::info!(from = current, to = level, "raising the feature level");
+                cx.propose_for(id, SystemCommand::RaiseFeatureLevel(level));
+            }
+            Err(Blocker { reason, is_transient }) => {
+                if is_transient && requests.has_purpose(id, Purpose::RaiseInitialLevel) {
+                    self.bootstrap.raise = InitialRaise::DueAt(cx.now.mono + RETRY_DELAY);
+                }
+                cx.reject(id, Refusal::Conflict(reason));
+            }
+        }
+    }
+
+    pub(crate) fn is_bootstrapping(&self, state: &NodeState) -> bool {
+        let is_done = state.view.roster().begun() && self.bootstrap.raise == InitialRaise::Idle;
+        state.config.raises_when_founding && self.bootstrap.in_grace_period && !is_done
+    }
+
+    /// Starts the initial raise when it is due.
+    pub(crate) fn tick_bootstrap(&mut self, cx: &mut Ctx<'_>) {
+        self.bootstrap.in_grace_period = cx.now.mono < Time::ZERO + GRACE_PERIOD;
+        let (InitialRaise::DueAt(at), true) = (self.bootstrap.raise, cx.view.roster().begun())
+        else {
+            return;
+        };
+        if !cx.config.raises_when_founding || !cx.state.leads(GroupId::SYSTEM) {
+            self.bootstrap.raise = InitialRaise::Idle;
+        } else if at <= cx.now.mono {
+            self.bootstrap.raise = InitialRaise::InFlight;
+            let request = Request::Membership(MemberRequest::Level(NewLevel { to: None }));
+            cx.request(Purpose::RaiseInitialLevel, Target::SYSTEM, request, RAISE_TIMEOUT);
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Blocker {
+    reason: String,
+    /// Whether the only problem is a silent member, which may still start.
+    is_transient: bool,
+}
+
+fn choose_level(
     nodes: &[NodeView],
     silent: Vec<NodeId>,
-    agreed: u32,
+    current: u32,
     to: Option<u32>,
-) -> Result<u32, Hindrance> {
+) -> Result<u32, Blocker> {
     if !silent.is_empty() {
-        let why = format!(
-            "{} did not answer, and a level is raised only when every member knows it; start it, \
-             or remove it for good: quorate cluster member remove",
-            named(&silent)
+        let reason = format!(
+            "{} did not answer, and raising the feature level requires every member; start it, or \
+             remove it permanently: quorate cluster member remove",
+            join(&silent)
         );
-        return Err(Hindrance { why, may_pass: true });
+        return Err(Blocker { reason, is_transient: true });
     }
-    let lowest = nodes.iter().map(|view| view.knows_level).min().unwrap_or(agreed);
-    let highest = nodes.iter().map(|view| view.knows_level).max().unwrap_or(agreed);
-    let wanted = to.unwrap_or(if lowest > agreed { lowest } else { highest });
+    let lowest = nodes.iter().map(|view| view.knows_level).min().unwrap_or(current);
+    let highest = nodes.iter().map(|view| view.knows_level).max().unwrap_or(current);
+    let wanted = to.unwrap_or(if lowest > current { lowest } else { highest });
     if wanted <= lowest {
-        return Ok(wanted.max(agreed));
+        return Ok(wanted.max(current));
     }
     let behind = nodes.iter().filter(|view| view.knows_level < wanted);
     let behind: Vec<NodeId> = behind.map(|view| view.node).collect();
-    let why = format!(
-        "{} runs a program that knows feature level {lowest} at most, not {wanted}; start a newer \
-         one there, then raise it again: quorate cluster feature-level raise",
-        named(&behind)
+    let reason = format!(
+        "{} runs a binary that supports feature level {lowest} at most, not {wanted}; upgrade it, \
+         then run: quorate cluster feature-level raise",
+        join(&behind)
     );
-    Err(Hindrance { why, may_pass: false })
+    Err(Blocker { reason, is_transient: false })
 }
 
-fn named(nodes: &[NodeId]) -> String {
+fn join(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -187,39 +172,43 @@ mod tests {
 
     use super::*;
 
-    fn node(node: u64, knows_level: u32) -> NodeView {
+    fn node(node: u64, supported: u32) -> NodeView {
         NodeView {
             node: NodeId(node),
             groups: Vec::new(),
             feature_level: 1,
-            knows_level,
+            knows_level: supported,
             policies: BTreeMap::new(),
         }
     }
 
-    fn refused(nodes: &[NodeView], silent: &[u64], to: Option<u32>) -> String {
+    fn blocker(nodes: &[NodeView], silent: &[u64], to: Option<u32>) -> String {
         let silent = silent.iter().copied().map(NodeId).collect();
-        judge(nodes, silent, 1, to).expect_err("refused").why
+        choose_level(nodes, silent, 1, to).expect_err("blocked").reason
     }
 
     #[test]
-    fn a_level_is_raised_to_what_every_member_knows() {
+    fn level_is_raised_to_the_highest_common_level() {
         let all = [node(1, 3), node(2, 2), node(3, 3)];
-        let raised = |nodes: &[NodeView], agreed, to| judge(nodes, Vec::new(), agreed, to).ok();
-        assert_eq!(raised(&all, 1, None), Some(2), "the highest that all know");
+        let raised =
+            |nodes: &[NodeView], current, to| choose_level(nodes, Vec::new(), current, to).ok();
+        assert_eq!(raised(&all, 1, None), Some(2), "the highest common level");
         assert_eq!(raised(&all, 2, Some(2)), Some(2));
-        assert_eq!(raised(&[node(1, 1)], 1, None), Some(1), "nothing is to be raised");
+        assert_eq!(raised(&[node(1, 1)], 1, None), Some(1), "nothing to raise");
     }
 
     #[test]
-    fn whoever_lags_or_is_silent_is_named() {
-        let said = refused(&[node(1, 2), node(2, 1), node(3, 1)], &[], None);
+    fn outdated_and_silent_members_are_named() {
+        let reason = blocker(&[node(1, 2), node(2, 1), node(3, 1)], &[], None);
         assert!(
-            said.starts_with("n2, n3 runs a program") && said.contains("level 1 at most, not 2")
+            reason.starts_with("n2, n3 runs a binary") && reason.contains("level 1 at most, not 2")
         );
-        let said = refused(&[node(1, 2)], &[], Some(4));
-        assert!(said.contains("n1") && said.contains("not 4"), "{said}");
-        let said = refused(&[node(1, 2)], &[2, 3], None);
-        assert!(said.contains("n2, n3 did not answer") && said.contains("member remove"), "{said}");
+        let reason = blocker(&[node(1, 2)], &[], Some(4));
+        assert!(reason.contains("n1") && reason.contains("not 4"), "{reason}");
+        let reason = blocker(&[node(1, 2)], &[2, 3], None);
+        assert!(
+            reason.contains("n2, n3 did not answer") && reason.contains("member remove"),
+            "{reason}"
+        );
     }
 }

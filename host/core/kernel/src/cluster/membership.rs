@@ -1,402 +1,292 @@
-//! Members: the list in the log has the say, and what follows from it is brought
-//! about here, again and again until it is so.
+//! Membership requests, and reconciliation of the Raft groups with the member list in the log.
 //!
-//! Whoever leads the system group begins the list from its cluster file where the log
-//! has none. Every node takes the list as its own once it is applied. Whoever leads a
-//! group lets each member follow it, and ends the part of whoever is no member; so a
-//! leader that dies between an admission and what follows from it leaves nothing
-//! undone. Voters change only when they are told to.
+//! If the log has no list, the system group's leader seeds it from its own configuration. Every
+//! node adopts the list once applied. Each group's leader adds missing members as learners and
+//! removes learners that are no longer members, so a leader that fails halfway through an admission
+//! leaves nothing undone. Voters change only on request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_ledger::{Outcome, Reservation, Roster, RosterMember, SystemCommand};
 use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
 use quorate_types::quorum::check_voters;
-use quorate_types::{GroupId, Index, NodeId, Refusal, Reply, Request, Time};
+use quorate_types::{GroupId, NodeId, Refusal, Reply, Time};
 
-use crate::asks::{Origin, Own, Target};
-use crate::frame::{self, Done, Errand as AskedErrand, Setback, reply};
-use crate::io::{Effect, GroupChange, GroupSetback, LogSetback, MemberInfo, Now, Ticket};
-use crate::kernel::Kernel;
-use crate::levels::Founding;
+use super::{Cluster, feature_level};
+use crate::context::Ctx;
+use crate::frame::{OpResult, Operation, OperationError};
+use crate::io::{ChangeResult, GroupChange, GroupSetback, MemberInfo, ProposalResult, Ticket};
+use crate::message::{Message, PendingId, Purpose, Target, ToRequests};
+use crate::request::Requests;
 
-/// What came to nothing is tried again after this span.
-const AGAIN: Duration = Duration::from_millis(500);
+/// The pause after a reconciliation step, unless Raft reports the group's new members first.
+const STEP_PAUSE: Duration = Duration::from_millis(500);
 
-/// What a ticket of this file's own was for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Errand {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Step {
     Seed,
-    Follow(GroupId),
+    /// Add or remove one learner of this group.
+    Learners(GroupId),
 }
 
-impl Errand {
-    /// Whose leader runs it.
-    const fn group(self) -> GroupId {
-        match self {
-            Self::Seed => GroupId::SYSTEM,
-            Self::Follow(group) => group,
-        }
-    }
-}
-
-/// What is known and under way about members.
 #[derive(Debug, Default)]
-pub(crate) struct MemberDesk {
-    /// The list that this node has taken over.
-    seen: Arc<Roster>,
-    /// Voters and learners of each group that this node has.
+pub(super) struct Members {
+    /// The member list that this node last adopted.
+    adopted: Arc<Roster>,
+    /// The voters and learners of each group, according to this node's Raft log.
     groups: BTreeMap<GroupId, (Vec<NodeId>, Vec<NodeId>)>,
-    errands: BTreeMap<Ticket, Errand>,
-    /// Until then a group, or the list, is left alone.
-    pub(crate) rest: BTreeMap<Option<GroupId>, Time>,
-    /// Voters that an ask of this node would have, by ask.
-    pub(crate) asked: BTreeMap<u64, NewVoters>,
-    /// Why what an ask would have was not possible when it was last tried, by ask.
-    pub(crate) not_yet: BTreeMap<u64, Refusal>,
-    /// The cluster was begun by this node, which leads it since: its level is yet to be raised.
-    pub(crate) founding: Founding,
-    /// Whether whoever asks is still told to wait for that.
-    pub(crate) patient: bool,
+    in_flight: BTreeMap<Ticket, Step>,
+    paused: BTreeMap<Step, Time>,
 }
 
-impl MemberDesk {
-    pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        self.rest.values().min().copied()
+impl Members {
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.paused.values().min().copied()
     }
 
-    /// A group's voters, as its log has them on this node.
-    pub(crate) fn voters(&self, group: GroupId) -> Vec<NodeId> {
+    pub(super) fn voters(&self, group: GroupId) -> Vec<NodeId> {
         self.groups.get(&group).map(|(voters, _learners)| voters.clone()).unwrap_or_default()
     }
 
-    /// Those that follow it without a vote.
-    pub(crate) fn learners(&self, group: GroupId) -> Vec<NodeId> {
+    pub(super) fn learners(&self, group: GroupId) -> Vec<NodeId> {
         self.groups.get(&group).map(|(_voters, learners)| learners.clone()).unwrap_or_default()
     }
 
-    fn is_at(&self, errand: Errand) -> bool {
-        self.errands.values().any(|known| *known == errand)
+    pub(super) fn set_group(&mut self, group: GroupId, voters: Vec<NodeId>, learners: Vec<NodeId>) {
+        self.paused.remove(&Step::Learners(group));
+        self.groups.insert(group, (voters, learners));
     }
 
-    fn rests(&self, what: Option<GroupId>, now: Now) -> bool {
-        self.rest.get(&what).is_some_and(|until| *until > now.mono)
+    fn may_start(&self, step: Step) -> bool {
+        !self.paused.contains_key(&step) && self.in_flight.values().all(|other| *other != step)
+    }
+
+    /// The next change that brings a group closer to the member list.
+    fn next_change(&self, list: &Roster, group: GroupId) -> Option<GroupChange> {
+        let (voters, learners) = self.groups.get(&group)?;
+        let mut listed = list.members().map(|member| member.id);
+        let missing = listed.find(|id| !voters.contains(id) && !learners.contains(id));
+        let removed = || learners.iter().find(|id| list.get(**id).is_none()).copied();
+        missing.map(GroupChange::AddLearner).or_else(|| removed().map(GroupChange::RemoveLearner))
     }
 }
 
-/// Requests.
-impl Kernel {
-    /// Does what the leader of a group is asked for.
-    pub(crate) fn carry_out_membership(
+impl Cluster {
+    /// Executes a membership request as the leader of `led`.
+    pub(super) fn execute(
         &mut self,
-        now: Now,
-        (id, leads): (u64, GroupId),
+        cx: &mut Ctx<'_>,
+        requests: &Requests,
+        id: PendingId,
+        led: GroupId,
         request: MemberRequest,
     ) {
-        if !self.view.roster().begun() {
-            // A new leader begins the list first; the ask waits for that as for a leader.
-            return self.log_setback(now, id, LogSetback::NotLeader);
+        if !cx.view.roster().begun() {
+            // A new leader seeds the list first. The request waits as if there were no leader.
+            return cx.post(ToRequests::NotLeader(id));
         }
-        match request {
+        let ticket = match request {
             MemberRequest::Add(NewMember { id: node, name, peer, address }) => {
                 let member = RosterMember { id: node, name, peer, address: address.to_string() };
-                self.propose_for(now, (id, leads), SystemCommand::AdmitMember(member));
+                cx.propose(led, SystemCommand::AdmitMember(member))
             }
-            MemberRequest::Remove(node) => match self.voter_in(node) {
-                // One that is down leaves nothing that it could give.
-                None if node != self.config.node && self.up.contains(&node) => {
-                    let within = self.asks.left(now, id).unwrap_or_default();
-                    let (origin, target) = (Origin::Own(Own::Leave(id)), Target::Node(node));
-                    self.begin(now, origin, target, AskedErrand::Leave, within);
-                }
-                None => self.propose_for(now, (id, leads), SystemCommand::RemoveMember(node)),
-                Some(group) => {
-                    let why = format!(
-                        "node {node} votes in group {group}, or was asked to; set the voters without it \
-                         first: `quorate cluster voters set A,B,C`"
+            MemberRequest::Remove(node) => {
+                if let Some(group) = self.voter_in(cx, node) {
+                    let reason = format!(
+                        "node {node} votes in group {group}, or is about to; first set the voters \
+                         without it: `quorate cluster voters set A,B,C`"
                     );
-                    self.finish(now, id, Err(Setback::Refused(Refusal::Conflict(why))));
+                    return cx.reject(id, Refusal::Conflict(reason));
                 }
-            },
-            MemberRequest::Voters(NewVoters { group, voters }) => {
-                // All this before they are reserved: that would outlast the refusal.
-                if let Err(size) = check_voters(voters.len()) {
-                    let refusal = Refusal::Invalid(size.to_string());
-                    return self.finish(now, id, Err(Setback::Refused(refusal)));
+                // Only a connected node can hand over its blobs.
+                if node != cx.config.node && cx.state.connected.contains(&node) {
+                    let timeout = requests.time_left(cx, id).unwrap_or_default();
+                    let purpose = Purpose::CheckLeave(id, node);
+                    return cx.request(purpose, Target::Node(node), Operation::Leave, timeout);
                 }
-                let roster = self.view.roster();
-                if let Some(strange) = voters.iter().find(|voter| roster.get(**voter).is_none()) {
-                    let why = format!("{strange} is not a member of the cluster; add it first");
-                    return self.finish(now, id, Err(Setback::Refused(Refusal::Conflict(why))));
-                }
-                if let Some(absent) = self.absent_newcomer(group, &voters) {
-                    let why =
-                        format!("{absent} is not connected; start it, then set the voters again");
-                    return self.try_later(now, id, Refusal::Conflict(why));
-                }
-                // Its reservation would take the place of the other's.
-                if self.members_desk.asked.values().any(|asked| asked.group == group) {
-                    let why = format!(
-                        "the voters of group {group} are being changed; see what came of it with \
-                         `quorate cluster member ls`, then set them again"
-                    );
-                    return self.try_later(now, id, Refusal::Conflict(why));
-                }
-                self.members_desk.asked.insert(id, NewVoters { group, voters: voters.clone() });
-                self.reserve_and_change(now, id, group, voters);
+                cx.propose(led, SystemCommand::RemoveMember(node))
             }
-            MemberRequest::Level(NewLevel { to }) => self.raise_level(now, id, to),
             MemberRequest::Reserve(NewVoters { group, voters }) => {
-                let reservation = Reservation { group, voters };
-                self.propose_for(now, (id, leads), SystemCommand::ReserveVoters(reservation));
+                cx.propose(led, SystemCommand::ReserveVoters(Reservation { group, voters }))
             }
             MemberRequest::Lead(NewLeader { group, to }) => {
-                self.change_group_for(id, group, GroupChange::Lead(to));
+                cx.change_group(group, GroupChange::Lead(to))
             }
+            MemberRequest::Voters(change) => return self.set_voters(cx, requests, id, change),
+            MemberRequest::Level(NewLevel { to }) => return feature_level::raise(cx, id, to),
+        };
+        cx.post(ToRequests::Bind(ticket, id));
+    }
+
+    /// Validates a voter change before it reserves anything, since that would outlast a rejection.
+    fn set_voters(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        requests: &Requests,
+        id: PendingId,
+        change: NewVoters,
+    ) {
+        let NewVoters { group, voters } = &change;
+        if let Err(error) = check_voters(voters.len()) {
+            return cx.reject(id, Refusal::Invalid(error.to_string()));
         }
+        if let Some(unknown) = voters.iter().find(|voter| cx.view.roster().get(**voter).is_none()) {
+            let reason = format!("{unknown} is not a member of the cluster; add it first");
+            return cx.reject(id, Refusal::Conflict(reason));
+        }
+        let old = self.members.voters(*group);
+        let is_up = |node: &NodeId| *node == cx.config.node || cx.state.connected.contains(node);
+        let reason = if let Some(absent) = voters.iter().find(|id| !old.contains(id) && !is_up(id))
+        {
+            format!("{absent} is not connected; start it, then set the voters again")
+        } else if self.voter_changes.values().any(|other| other.group == *group) {
+            // This change's reservation would replace the other's.
+            format!(
+                "the voters of group {group} are being changed; check the result with \
+                 `quorate cluster member ls`, then set them again"
+            )
+        } else {
+            return self.reserve_and_change(cx, requests, id, change);
+        };
+        cx.post(ToRequests::RetryOrReject(id, Refusal::Conflict(reason)));
     }
 
-    /// One of these that does not vote in the group yet, and is not connected.
-    fn absent_newcomer(&self, group: GroupId, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let old = self.members_desk.voters(group);
-        let is_there = |node: &NodeId| *node == self.config.node || self.up.contains(node);
-        voters.iter().copied().find(|node| !old.contains(node) && !is_there(node))
-    }
-
-    /// What an ask would have of members, voters or levels, if that is what it asks for.
-    pub(crate) fn member_request(&self, id: u64) -> Option<&MemberRequest> {
-        let frame::Errand::Door(request) = &self.asks.table.get(&id)?.errand else { return None };
-        let Request::Membership(request) = &**request else { return None };
-        Some(request)
-    }
-
-    /// The group in which this node votes, or would if what was asked is done.
-    fn voter_in(&self, node: NodeId) -> Option<GroupId> {
-        let (desk, roster) = (&self.members_desk, self.view.roster());
-        // Where there is a reservation it counts: this node's log of the group may be behind.
-        let known = |group: &GroupId, voters: &Vec<NodeId>| match roster.reserved(*group) {
+    /// A group in which `node` votes, or will once a change in flight completes.
+    fn voter_in(&self, cx: &Ctx<'_>, node: NodeId) -> Option<GroupId> {
+        // A reservation takes precedence, because this node's log of the group may be behind.
+        let votes = |group: GroupId, voters: &[NodeId]| match cx.view.roster().reserved(group) {
             Some(reserved) => reserved.contains(&node),
             None => voters.contains(&node),
         };
-        let votes = desk.groups.iter().find(|(group, (voters, _))| known(group, voters));
-        let asked = desk.asked.values().find(|asked| asked.voters.contains(&node));
-        votes.map(|(group, _)| *group).or(asked.map(|asked| asked.group))
+        let current =
+            self.members.groups.iter().find(|(group, (voters, _))| votes(**group, voters));
+        let planned = self.voter_changes.values().find(|change| change.voters.contains(&node));
+        current.map(|(group, _)| *group).or(planned.map(|change| change.group))
     }
 
-    /// A member has said whether it may be removed.
-    pub(crate) fn member_may_leave(
+    /// Handles the result of a group change that was made for request `id`.
+    pub(crate) fn on_requested_change(
         &mut self,
-        now: Now,
-        id: u64,
-        target: Target,
-        result: Result<Done, Setback>,
+        cx: &mut Ctx<'_>,
+        requests: &Requests,
+        id: PendingId,
+        result: ChangeResult,
     ) {
-        let Target::Node(node) = target else { return };
+        let voters = self.voter_changes.remove(&id);
         match result {
-            // It went down meanwhile; whatever it had alone is with its disk.
-            Ok(_) | Err(Setback::Refused(Refusal::Unavailable(_))) => {
-                let remove = SystemCommand::RemoveMember(node);
-                self.propose_for(now, (id, GroupId::SYSTEM), remove);
-            }
-            Err(Setback::Refused(why)) => {
-                let why = format!("node {node} has content that too few others keep: {why}");
-                self.finish(now, id, Err(Setback::Refused(Refusal::Conflict(why))));
-            }
-            Err(Setback::NotLeader(_)) => self.log_setback(now, id, LogSetback::NotLeader),
-        }
-    }
-
-    pub(crate) fn change_group_for(&mut self, id: u64, group: GroupId, change: GroupChange) {
-        let ticket = self.ticket();
-        self.asks.bind(ticket, id);
-        self.effects.push_back(Effect::ChangeGroup(ticket, group, change));
-    }
-
-    /// A change of a group ended: one of an ask, or one that followed from the list.
-    pub(crate) fn group_changed(
-        &mut self,
-        now: Now,
-        ticket: Ticket,
-        result: Result<(), GroupSetback>,
-    ) {
-        if self.handed_over(now, ticket, &result) {
-            return;
-        }
-        if let Some(errand) = self.members_desk.errands.remove(&ticket) {
-            self.errand_ended(now, errand, result.err().map(|setback| format!("{setback:?}")));
-            return;
-        }
-        let Some(id) = self.asks.unbind(ticket) else { return };
-        let asked = self.members_desk.asked.remove(&id);
-        match result {
-            Ok(()) => match asked.filter(|_asked| self.reserves()) {
-                Some(asked) => self.settle_reservation(now, id, asked),
+            Ok(()) => match voters.filter(|_| super::voter_reservation::is_enabled(cx)) {
+                Some(voters) => self.trim_reservation(cx, requests, id, voters),
                 None => {
-                    self.put_by_command(now, id);
-                    self.finish(now, id, reply(Reply::Done));
+                    if let Some(MemberRequest::Lead(transfer)) = requests.member_request(id) {
+                        self.on_manual_transfer(cx, transfer);
+                    }
+                    cx.reply(id, Reply::Done);
                 }
             },
-            Err(GroupSetback::NotLeader) => self.log_setback(now, id, LogSetback::NotLeader),
-            Err(GroupSetback::Refused(refusal)) => {
-                self.finish(now, id, Err(Setback::Refused(refusal)));
-            }
-            // A member that was just added is let in by the next look at the list.
-            Err(GroupSetback::NotYet(refusal)) => {
-                // For where the next try takes longer than is left.
-                if self.asks.table.contains_key(&id) {
-                    self.members_desk.not_yet.insert(id, refusal.clone());
-                }
-                self.try_later(now, id, refusal);
+            Err(GroupSetback::NotLeader) => cx.post(ToRequests::NotLeader(id)),
+            Err(GroupSetback::Refused(error)) => cx.reject(id, error),
+            // For example, a new member becomes a learner only at the next reconciliation.
+            Err(GroupSetback::NotYet(error)) => {
+                cx.post(ToRequests::RejectAtDeadline(id, error.clone()));
+                cx.post(ToRequests::RetryOrReject(id, error));
             }
         }
     }
 
-    /// Tries an ask again while it has time; then it is refused so.
-    fn try_later(&mut self, now: Now, id: u64, refusal: Refusal) {
-        match self.asks.table.get(&id) {
-            Some(ask) if ask.deadline > now.mono + AGAIN => self.park(now, id),
-            Some(_ask) => self.finish(now, id, Err(Setback::Refused(refusal))),
-            None => {}
+    /// Adopts a changed member list from the ledger, and returns it for the node's configuration.
+    pub(crate) fn sync_members(
+        &mut self,
+        cx: &mut Ctx<'_>,
+    ) -> Option<BTreeMap<NodeId, MemberInfo>> {
+        let (list, own, known) = (cx.view.roster(), cx.config.node, &cx.config.members);
+        if !list.begun() || Arc::ptr_eq(list, &self.members.adopted) {
+            return None;
         }
+        let entry =
+            |RosterMember { id, name, peer, address }| (id, MemberInfo { name, peer, address });
+        let mut members: BTreeMap<_, _> = list.members().cloned().map(entry).collect();
+        if !members.contains_key(&own) {
+            if self.members.adopted.get(own).is_some() {
+                tracing::warn!(node = %own, "this node was removed from the cluster");
+            }
+            members.extend(known.get(&own).map(|info| (own, info.clone())));
+        }
+        self.members.adopted = Arc::clone(list);
+        self.gossip.set_members(cx.now.mono, members.keys().copied().collect());
+        let added = members.keys().filter(|node| !known.contains_key(node));
+        for node in added.filter(|node| cx.state.connected.contains(node)) {
+            self.gossip.peer_up(cx.now.mono, *node);
+        }
+        cx.post(Message::ReachabilityChanged);
+        Some(members)
+    }
+
+    /// Seeds the member list, or makes at most one learner change in each group that it leads.
+    pub(crate) fn reconcile(&mut self, cx: &mut Ctx<'_>) {
+        let (members, list) = (&mut self.members, cx.view.roster());
+        members.paused.retain(|_step, until| *until > cx.now.mono);
+        members.in_flight.retain(|_ticket, step| match step {
+            Step::Seed => cx.state.leads(GroupId::SYSTEM),
+            Step::Learners(group) => cx.state.leads(*group),
+        });
+        if list.begun() {
+            for group in cx.config.layout.groups() {
+                if cx.state.leads(group)
+                    && members.may_start(Step::Learners(group))
+                    && let Some(change) = members.next_change(list, group)
+                {
+                    members.in_flight.insert(cx.change_group(group, change), Step::Learners(group));
+                }
+            }
+        } else if cx.state.leads(GroupId::SYSTEM) && members.may_start(Step::Seed) {
+            let member =
+                |(id, MemberInfo { name, peer, address })| RosterMember { id, name, peer, address };
+            let seed = cx.config.members.clone().into_iter().map(member).collect();
+            let ticket = cx.propose(GroupId::SYSTEM, SystemCommand::SeedMembers(seed));
+            members.in_flight.insert(ticket, Step::Seed);
+        }
+    }
+
+    /// Handles the result of a proposal, and returns whether it was this subsystem's.
+    pub(crate) fn on_proposed(
+        &mut self,
+        cx: &Ctx<'_>,
+        ticket: Ticket,
+        result: &ProposalResult,
+    ) -> bool {
+        let is_ours = self.members.in_flight.contains_key(&ticket);
+        if is_ours {
+            let failed = !matches!(result, Ok((_, Outcome::Done)));
+            self.finish_step(cx, ticket, failed.then(|| format!("{result:?}")));
+        }
+        is_ours
+    }
+
+    pub(super) fn finish_step(&mut self, cx: &Ctx<'_>, ticket: Ticket, error: Option<String>) {
+        let Some(step) = self.members.in_flight.remove(&ticket) else { return };
+        match error {
+            None if step == Step::Seed => return self.bootstrap.on_seeded(),
+            // Pause after a success too, because Raft reports the new members a moment later.
+            None => {}
+            Some(error) => tracing::debug!(?step, error, "membership reconciliation failed"),
+        }
+        self.members.paused.insert(step, cx.now.mono + STEP_PAUSE);
     }
 }
 
-/// What follows from the list.
-impl Kernel {
-    /// A group has other members, as this node's log has them.
-    pub(crate) fn group_members(
-        &mut self,
-        group: GroupId,
-        voters: Vec<NodeId>,
-        learners: Vec<NodeId>,
-    ) {
-        self.members_desk.rest.remove(&Some(group));
-        self.members_desk.groups.insert(group, (voters, learners));
-    }
-
-    /// Takes the list over where it is another one than before.
-    pub(crate) fn follow_roster(&mut self, now: Now) {
-        let roster = Arc::clone(self.view.roster());
-        if !roster.begun() || Arc::ptr_eq(&roster, &self.members_desk.seen) {
-            return;
+/// Removes a member once it confirms that other nodes store all of its blobs.
+pub(super) fn on_leave_checked(cx: &mut Ctx<'_>, id: PendingId, node: NodeId, result: OpResult) {
+    match result {
+        // If the node went down meanwhile, blobs that only it stores remain on its disk.
+        Ok(_) | Err(OperationError::Refused(Refusal::Unavailable(_))) => {
+            cx.propose_for(id, SystemCommand::RemoveMember(node));
         }
-        let own = self.config.node;
-        let info = |member: &RosterMember| MemberInfo {
-            name: member.name.clone(),
-            peer: member.peer.clone(),
-            address: member.address.clone(),
-        };
-        let mut members: BTreeMap<NodeId, MemberInfo> =
-            roster.members().map(|member| (member.id, info(member))).collect();
-        if !members.contains_key(&own) {
-            if self.members_desk.seen.get(own).is_some() {
-                tracing::warn!(node = %own, "this node was removed from the cluster");
-            }
-            members.extend(self.config.members.remove_entry(&own));
+        Err(OperationError::Refused(error)) => {
+            let reason = format!("node {node} stores blobs with too few other replicas: {error}");
+            cx.reject(id, Refusal::Conflict(reason));
         }
-        self.members_desk.seen = roster;
-        self.members.set_members(now.mono, members.keys().copied().collect());
-        let fresh = members.keys().filter(|node| !self.config.members.contains_key(node));
-        for node in fresh.filter(|node| self.up.contains(node)) {
-            self.members.peer_up(now.mono, *node);
-        }
-        self.config.members = members;
-        self.reachability_changed();
-    }
-
-    /// Whether this node has read in the log that it is no member any more.
-    pub(crate) fn is_removed(&self) -> bool {
-        self.view.roster().is_former(self.config.node)
-    }
-
-    pub(crate) fn settle_members(&mut self, now: Now) {
-        self.grow_impatient(now);
-        self.members_desk.rest.retain(|_what, until| *until > now.mono);
-        let led = &self.leading;
-        self.members_desk.errands.retain(|_ticket, errand| led.contains_key(&errand.group()));
-        if self.view.roster().begun() {
-            self.raise_when_founding(now);
-            for group in self.config.layout.groups() {
-                if self.leads(group) {
-                    self.fit_group(now, group);
-                }
-            }
-        } else if self.leads(GroupId::SYSTEM) {
-            self.seed_roster(now);
-        }
-    }
-
-    fn seed_roster(&mut self, now: Now) {
-        let desk = &self.members_desk;
-        if desk.is_at(Errand::Seed) || desk.rests(None, now) {
-            return;
-        }
-        let members = self.config.members.iter().map(|(id, info)| RosterMember {
-            id: *id,
-            name: info.name.clone(),
-            peer: info.peer.clone(),
-            address: info.address.clone(),
-        });
-        let members = members.collect();
-        let ticket = self.propose(now, GroupId::SYSTEM, SystemCommand::SeedMembers(members));
-        self.members_desk.errands.insert(ticket, Errand::Seed);
-    }
-
-    /// One step that brings a group nearer to the list, if one is missing.
-    fn fit_group(&mut self, now: Now, group: GroupId) {
-        let desk = &self.members_desk;
-        if desk.is_at(Errand::Follow(group)) || desk.rests(Some(group), now) {
-            return;
-        }
-        let Some((voters, learners)) = desk.groups.get(&group) else { return };
-        let roster = Arc::clone(self.view.roster());
-        let mut listed = roster.members().map(|member| member.id);
-        let missing = listed.find(|id| !voters.contains(id) && !learners.contains(id));
-        let gone = || learners.iter().find(|id| roster.get(**id).is_none()).copied();
-        let change = match missing.map(GroupChange::AddLearner) {
-            Some(add) => add,
-            None => match gone() {
-                Some(node) => GroupChange::RemoveLearner(node),
-                None => return,
-            },
-        };
-        let ticket = self.ticket();
-        self.members_desk.errands.insert(ticket, Errand::Follow(group));
-        self.effects.push_back(Effect::ChangeGroup(ticket, group, change));
-    }
-
-    /// Whether the ticket was one of this file's own proposals.
-    pub(crate) fn members_proposed(
-        &mut self,
-        now: Now,
-        ticket: Ticket,
-        result: &Result<(Index, Outcome), LogSetback>,
-    ) -> bool {
-        let Some(errand) = self.members_desk.errands.remove(&ticket) else { return false };
-        let failed = match result {
-            Ok((_index, Outcome::Done)) => None,
-            Ok((_index, other)) => Some(format!("{other:?}")),
-            Err(setback) => Some(format!("{setback:?}")),
-        };
-        self.errand_ended(now, errand, failed);
-        true
-    }
-
-    fn errand_ended(&mut self, now: Now, errand: Errand, failed: Option<String>) {
-        match (failed, errand) {
-            (None, Errand::Seed) => return self.members_desk.founding.begin(),
-            // What it came to is told in a moment; until then it is not asked for again.
-            (None, Errand::Follow(_)) => {}
-            (Some(why), _) => {
-                tracing::debug!(?errand, why, "what follows from the list came to nothing");
-            }
-        }
-        let what = match errand {
-            Errand::Seed => None,
-            Errand::Follow(group) => Some(group),
-        };
-        self.members_desk.rest.insert(what, now.mono + AGAIN);
+        Err(OperationError::NotLeader(_)) => cx.post(ToRequests::NotLeader(id)),
     }
 }

@@ -1,106 +1,111 @@
-//! How every node stands, as it says itself: its groups, its program, and whether what is in the
-//! slots runs there.
+//! Status queries: this node's own status, the member list, and the status of every connected node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_ledger::SLOT_BALANCER;
-use quorate_types::view::{GroupView, NodeView};
-use quorate_types::{GroupId, NodeId, Reply, Request};
+use quorate_membership::Status;
+use quorate_types::member::MemberRequest;
+use quorate_types::view::{GroupView, MemberView, NodeView};
+use quorate_types::{GroupId, Incarnation, NodeId, Reply, Request};
 
-use crate::asks::{Origin, Own, Target};
-use crate::frame::{Done, Errand, Setback, reply};
-use crate::io::Now;
-use crate::kernel::Kernel;
+use super::Cluster;
+use crate::context::Ctx;
+use crate::frame::{OpResult, Response};
+use crate::io::MemberInfo;
+use crate::message::{PendingId, Purpose, Target};
+use crate::request::Requests;
 
-/// A member has this long to say how it stands.
-const STATUS_WITHIN: Duration = Duration::from_millis(1000);
-/// What a node says of a slot whose component answers there.
-pub(crate) const READY: &str = "ready";
-/// What it says of one that does not yet.
-const COMING: &str = "its component is being fetched and compiled";
+/// A peer that does not report its status within this time is left out.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What members have said so far to whoever asks after all of them.
 #[derive(Debug)]
-pub(crate) struct Gathering {
+pub(super) struct StatusQuery {
     waiting: usize,
     nodes: Vec<NodeView>,
 }
 
-impl Kernel {
-    pub(crate) fn node_view(&self) -> NodeView {
+impl Cluster {
+    pub(crate) fn node_status(&self, cx: &Ctx<'_>, slots: BTreeMap<String, String>) -> NodeView {
         let group = |group: GroupId| {
-            let led = self.leadership.get(&group).copied().unwrap_or_default();
+            let leadership = cx.state.leadership.get(&group).copied().unwrap_or_default();
             GroupView {
                 group,
-                leader: led.leader,
-                term: led.term,
-                voters: self.members_desk.voters(group),
-                learners: self.members_desk.learners(group),
-                applied_index: self.applied.get(&group).copied().unwrap_or_default(),
-                state_digest: self.view.group(group).map(|view| view.digest()).unwrap_or_default(),
+                leader: leadership.leader,
+                term: leadership.term,
+                voters: self.members.voters(group),
+                learners: self.members.learners(group),
+                applied_index: cx.state.applied.get(&group).copied().unwrap_or_default(),
+                state_digest: cx.view.group(group).map(|view| view.digest()).unwrap_or_default(),
             }
         };
         NodeView {
-            node: self.config.node,
-            groups: self.config.layout.groups().map(group).collect(),
-            feature_level: self.view.system().feature_level(),
-            knows_level: self.view.system().knows_level(),
-            policies: self.stands(),
+            node: cx.config.node,
+            groups: cx.config.layout.groups().map(group).collect(),
+            feature_level: cx.view.system().feature_level(),
+            knows_level: cx.view.system().knows_level(),
+            policies: slots,
         }
     }
 
-    /// Whether what the log has in each slot works here.
-    fn stands(&self) -> BTreeMap<String, String> {
-        let agents = self.slots_of_agents().map(|(slot, follows)| {
-            let said = if follows { READY } else { COMING };
-            (slot.to_owned(), said.to_owned())
-        });
-        agents.chain([(SLOT_BALANCER.to_owned(), self.stand_of_policy())]).collect()
+    pub(super) fn member_views(&self, cx: &Ctx<'_>) -> Vec<MemberView> {
+        let member = |(&node, info): (&NodeId, &MemberInfo)| {
+            let record = cx.view.node(node);
+            let status = self.gossip.status(node).unwrap_or(Status::Down).word();
+            MemberView {
+                node,
+                name: info.name.clone(),
+                peer: info.peer.clone(),
+                address: info.address.clone(),
+                api: record.and_then(|record| record.api.clone()),
+                status: if node == cx.config.node { "alive" } else { status }.to_owned(),
+                incarnation: record.map_or(Incarnation(0), |record| record.incarnation),
+            }
+        };
+        cx.config.members.iter().map(member).collect()
     }
 
-    /// Whether the policy in use is here, or why its native fallback answers.
-    fn stand_of_policy(&self) -> String {
-        if self.has_component(&self.versions.active.digest) {
-            return READY.to_owned();
+    /// Asks every connected peer for its status, for a status request or a feature level raise.
+    pub(crate) fn gather_status(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        requests: &Requests,
+        id: PendingId,
+        local: NodeView,
+    ) {
+        let peers = &cx.state.connected;
+        self.status_queries.insert(id, StatusQuery { waiting: peers.len(), nodes: vec![local] });
+        for target in peers.iter().copied().map(Target::Node) {
+            cx.request(Purpose::Status(id), target, Request::NodeStatus, STATUS_TIMEOUT);
         }
-        let why = self.swaps.catch_up.why();
-        why.unwrap_or(COMING).to_owned()
+        self.try_finish_query(cx, requests, id);
     }
 
-    /// Asks every reachable member how it stands.
-    pub(crate) fn gather_status(&mut self, now: Now, ask: u64) {
-        let peers: Vec<NodeId> = self.up.iter().copied().collect();
-        let gathering = Gathering { waiting: peers.len(), nodes: vec![self.node_view()] };
-        self.gatherings.insert(ask, gathering);
-        for peer in peers {
-            let errand = Errand::Door(Box::new(Request::NodeStatus));
-            let origin = Origin::Own(Own::Status(ask));
-            self.begin(now, origin, Target::Node(peer), errand, STATUS_WITHIN);
-        }
-        self.end_gathering(now, ask);
-    }
-
-    pub(crate) fn status_gathered(&mut self, now: Now, ask: u64, result: Result<Done, Setback>) {
-        let Some(gathering) = self.gatherings.get_mut(&ask) else { return };
-        gathering.waiting -= 1;
-        if let Ok(Done::Door(reply)) = result
+    pub(super) fn on_status(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        requests: &Requests,
+        id: PendingId,
+        result: OpResult,
+    ) {
+        let Some(query) = self.status_queries.get_mut(&id) else { return };
+        query.waiting -= 1;
+        if let Ok(Response::Api(reply)) = result
             && let Reply::Node(view) = *reply
         {
-            gathering.nodes.push(view);
+            query.nodes.push(view);
         }
-        self.end_gathering(now, ask);
+        self.try_finish_query(cx, requests, id);
     }
 
-    fn end_gathering(&mut self, now: Now, ask: u64) {
-        if self.gatherings.get(&ask).is_some_and(|gathering| gathering.waiting == 0)
-            && let Some(mut gathering) = self.gatherings.remove(&ask)
+    fn try_finish_query(&mut self, cx: &mut Ctx<'_>, requests: &Requests, id: PendingId) {
+        if self.status_queries.get(&id).is_some_and(|query| query.waiting == 0)
+            && let Some(StatusQuery { mut nodes, .. }) = self.status_queries.remove(&id)
         {
-            gathering.nodes.sort_by_key(|view| view.node);
-            if let Some(level) = self.asked_level(ask) {
-                return self.levels_gathered(now, ask, level, &gathering.nodes);
+            nodes.sort_by_key(|view| view.node);
+            if let Some(MemberRequest::Level(level)) = requests.member_request(id) {
+                return self.finish_raise(cx, requests, id, level.to, &nodes);
             }
-            self.finish(now, ask, reply(Reply::Cluster(gathering.nodes)));
+            cx.reply(id, Reply::Cluster(nodes));
         }
     }
 }

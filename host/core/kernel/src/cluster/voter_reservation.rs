@@ -1,90 +1,88 @@
-//! Voters of a group are reserved in the system group before they change, so that none
-//! of them is removed from the cluster meanwhile, whoever leads which group. Only at
-//! the feature level that has reservations.
+//! Reserves voters in the system group while a group's voters change, so that none of them is
+//! removed from the cluster meanwhile, even if the two groups have different leaders.
 //!
-//! The old and the new voters are reserved, then the group changes, then the new ones
-//! alone stay reserved, and only then is whoever asked told: what they ask next finds
-//! it so. Where the change fails, or its leader does, too many stay reserved; the next
-//! change of voters says who. A group has one reservation, so its leader makes one change
-//! at a time.
-
-use std::collections::BTreeSet;
+//! The leader reserves the old and new voters, changes the group, and trims the reservation to the
+//! new voters. Only then does it reply, so the client's next request sees the result. If the change
+//! or the leader fails, extra nodes stay reserved until the next voter change. A group has one
+//! reservation, so its leader makes one change at a time.
 
 use quorate_ledger::FEATURE_LEVEL_RESERVES;
 use quorate_types::member::{MemberRequest, NewVoters};
-use quorate_types::{GroupId, NodeId, Reply, Request};
+use quorate_types::{Reply, Request};
 
-use crate::asks::{Origin, Own, Target};
-use crate::frame::{Done, Errand, Setback, reply};
-use crate::io::{GroupChange, Now};
-use crate::kernel::Kernel;
+use super::Cluster;
+use crate::context::Ctx;
+use crate::frame::OpResult;
+use crate::io::GroupChange;
+use crate::message::{PendingId, Purpose, Target, ToRequests};
+use crate::request::Requests;
 
-impl Kernel {
-    /// Whether the cluster has agreed on reservations.
-    pub(crate) fn reserves(&self) -> bool {
-        self.view.system().feature_level() >= FEATURE_LEVEL_RESERVES
-    }
+pub(super) fn is_enabled(cx: &Ctx<'_>) -> bool {
+    cx.supports(FEATURE_LEVEL_RESERVES)
+}
 
-    /// Changes a group's voters for an ask.
-    pub(crate) fn reserve_and_change(
+impl Cluster {
+    pub(super) fn reserve_and_change(
         &mut self,
-        now: Now,
-        id: u64,
-        group: GroupId,
-        voters: BTreeSet<NodeId>,
+        cx: &mut Ctx<'_>,
+        requests: &Requests,
+        id: PendingId,
+        mut change: NewVoters,
     ) {
-        if !self.reserves() {
-            return self.change_group_for(id, group, GroupChange::Voters(voters));
+        self.voter_changes.insert(id, change.clone());
+        if !is_enabled(cx) {
+            return change_voters(cx, id, change);
         }
-        let mut both = voters;
-        both.extend(self.members_desk.voters(group));
-        // One that lost its place in the list at level 1 cannot be reserved, nor be lost again.
-        both.retain(|voter| self.view.roster().get(*voter).is_some());
-        self.reserve(now, Own::Reserve(id), id, NewVoters { group, voters: both });
+        change.voters.extend(self.members.voters(change.group));
+        // A voter that was removed from the list at feature level 1 cannot be reserved or removed.
+        change.voters.retain(|voter| cx.view.roster().get(*voter).is_some());
+        if let Some(timeout) = requests.time_left(cx, id) {
+            let request = Request::Membership(MemberRequest::Reserve(change));
+            cx.request(Purpose::ReserveVoters(id), Target::SYSTEM, request, timeout);
+        }
     }
 
-    fn reserve(&mut self, now: Now, own: Own, id: u64, voters: NewVoters) {
-        let Some(left) = self.asks.left(now, id) else { return };
-        let request = Request::Membership(MemberRequest::Reserve(voters));
-        let errand = Errand::Door(Box::new(request));
-        self.begin(now, Origin::Own(own), Target::Leader(GroupId::SYSTEM), errand, left);
-    }
-
-    /// What an ask wants of a group's voters.
-    fn wanted(&self, id: u64) -> Option<NewVoters> {
-        let MemberRequest::Voters(voters) = self.member_request(id)? else { return None };
-        Some(voters.clone())
-    }
-
-    pub(crate) fn voters_reserved(&mut self, now: Now, id: u64, result: Result<Done, Setback>) {
-        let Some(NewVoters { group, voters }) = self.wanted(id) else {
-            // Whoever asked has given up.
-            self.members_desk.asked.remove(&id);
-            return;
-        };
-        match result {
-            Ok(_) => self.change_group_for(id, group, GroupChange::Voters(voters)),
-            Err(setback) => {
-                self.members_desk.asked.remove(&id);
-                self.finish(now, id, Err(setback));
+    pub(super) fn on_reserved(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        requests: &Requests,
+        id: PendingId,
+        result: OpResult,
+    ) {
+        match (requests.member_request(id), result) {
+            (Some(MemberRequest::Voters(change)), Ok(_)) => change_voters(cx, id, change.clone()),
+            // The reservation failed, or the client is gone.
+            (_, result) => {
+                self.voter_changes.remove(&id);
+                cx.finish(id, result);
             }
         }
     }
 
-    /// The group has these voters now.
-    pub(crate) fn settle_reservation(&mut self, now: Now, id: u64, voters: NewVoters) {
-        if self.asks.table.contains_key(&id) {
-            // Still under way: a reservation that overtook this one would be undone by it.
-            self.members_desk.asked.insert(id, voters.clone());
-            self.reserve(now, Own::Settle(id), id, voters);
-        }
+    pub(super) fn trim_reservation(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        requests: &Requests,
+        id: PendingId,
+        change: NewVoters,
+    ) {
+        let Some(timeout) = requests.time_left(cx, id) else { return };
+        // The change stays in flight, or this trim could undo the next change's reservation.
+        self.voter_changes.insert(id, change.clone());
+        let request = Request::Membership(MemberRequest::Reserve(change));
+        cx.request(Purpose::TrimReservation(id), Target::SYSTEM, request, timeout);
     }
 
-    pub(crate) fn voters_settled(&mut self, now: Now, id: u64, result: &Result<Done, Setback>) {
-        self.members_desk.asked.remove(&id);
-        if let Err(setback) = result {
-            tracing::warn!(?setback, "former voters stay reserved until voters are set again");
+    pub(super) fn on_trimmed(&mut self, cx: &mut Ctx<'_>, id: PendingId, result: OpResult) {
+        self.voter_changes.remove(&id);
+        if let Err(error) = result {
+            tracing::warn!(?error, "former voters stay reserved until voters are set again");
         }
-        self.finish(now, id, reply(Reply::Done));
+        cx.reply(id, Reply::Done);
     }
+}
+
+fn change_voters(cx: &mut Ctx<'_>, id: PendingId, NewVoters { group, voters }: NewVoters) {
+    let ticket = cx.change_group(group, GroupChange::Voters(voters));
+    cx.post(ToRequests::Bind(ticket, id));
 }

@@ -1,18 +1,18 @@
-//! One kernel, bare: the log is a ledger that commits at once, time is a number.
+//! Tests of a single kernel, with a simulated clock and a log that commits immediately.
 
-mod asks;
-mod blobs;
+mod activation;
+mod blob_gc;
 mod compat;
-mod employed;
-mod ends;
+mod completion;
+mod external;
 mod kv;
-mod lives;
-mod members;
-mod outside;
-mod rollouts;
+mod leader_balance;
+mod lifecycle;
+mod membership;
+mod registration;
+mod retries;
+mod rollout;
 mod shards;
-mod spread;
-mod swaps;
 mod weights;
 
 use std::collections::BTreeMap;
@@ -21,21 +21,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_dispatch::NativeSource;
-use quorate_ledger::{Command, Ledger, Outcome};
+use quorate_ledger::{Command, Ledger, NodeDown, Outcome, SystemCommand};
 use quorate_membership::Membership;
 use quorate_proof::council::Signer;
 use quorate_types::door::Consistency;
 use quorate_types::member::peer_of_key;
 use quorate_types::plugin::Seal;
 use quorate_types::replay::{Ended, How, Work};
+use quorate_types::rollout::Plan;
 use quorate_types::view::{CallEvent, CallSpec, LeaseGrant};
 use quorate_types::word::Word;
 use quorate_types::{
     AgentId, AgentSpec, CallId, CapabilitySet, Digest, Faults, GroupId, Incarnation, Index, Lane,
     Layout, NodeId, Payload, Refusal, Reply, Request, Submission, TaskId, TaskSpec, TaskState,
-    Term, Time, Timeouts, TraceId,
+    Term, Time, Timeouts, TraceId, WireEvent,
 };
 
+use crate::frame::{self, ControlFrame};
 use crate::io::{
     AskId, Effect, Fit, GroupChange, GroupSetback, Input, KernelConfig, LocalAgent, MemberInfo,
     Now, Preparation, Ticket, Unfit, WEIGHT_DEFAULT, WorkId, WorkOrder,
@@ -43,71 +45,71 @@ use crate::io::{
 use crate::kernel::Kernel;
 
 const NODE: NodeId = NodeId(1);
-const TERM: Duration = Duration::from_secs(10);
-const WITHIN: Duration = Duration::from_secs(5);
+const LEASE_TTL: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn signer(node: NodeId) -> Signer {
     Signer::from_seed(Digest::of(&node.0.to_be_bytes()).0)
 }
 
-/// A kernel that leads a cluster of one, with what came out of it.
-struct One {
+/// A kernel with a fake event loop that executes and records its effects.
+struct Harness {
     kernel: Kernel,
-    /// Each group's, and the index of its last entry.
+    /// Each group's ledger and last index.
     ledgers: BTreeMap<GroupId, (Ledger, u64)>,
     now: Time,
-    next_ask: u64,
-    answers: Vec<(AskId, Result<Reply, Refusal>)>,
-    told: Vec<Result<CallEvent, Refusal>>,
-    /// While it is there the log takes proposals and commits none.
+    last_id: u64,
+    responses: Vec<(AskId, Result<Reply, Refusal>)>,
+    events: Vec<Result<CallEvent, Refusal>>,
+    /// While this is `Some`, proposals collect here instead of committing.
     held: Option<Vec<Effect>>,
-    /// Whether what is applied comes without its events, as from a snapshot.
-    mute: bool,
-    /// How often the kernel was asked to settle while time passed.
+    /// Whether entries are applied without their events, like a snapshot.
+    omit_events: bool,
+    /// The number of ticks during `advance`.
     steps: u32,
     work: Vec<(WorkId, WorkOrder)>,
-    /// Whether work waits for its turn until the test says that it begins.
-    queues: bool,
+    /// Whether work stays queued until the test starts it.
+    queue_work: bool,
     dropped: Vec<Digest>,
-    /// What policies have learnt, as it was kept last.
-    kept: Option<Bytes>,
-    /// Frames to other nodes, but those of gossip.
+    /// The last saved policy state.
+    policy_state: Option<Bytes>,
+    /// Frames sent to other nodes, except gossip.
     sent: Vec<(NodeId, Lane, Bytes)>,
-    /// Why no component can be prepared, where none can.
-    unprepared: Option<Unfit>,
+    /// If set, every preparation fails with this error.
+    prepare_error: Option<Unfit>,
     prepared: u32,
-    /// What agents can do besides by versions that are prepared now.
-    learnt: Option<String>,
-    /// Changes of groups; each is made at once.
+    /// A capability that agent versions prepared from now on have in addition.
+    extra_capability: Option<String>,
+    /// Requested group changes, which succeed immediately by default.
     changes: Vec<GroupChange>,
-    /// What the next changes come to instead.
-    setbacks: Vec<GroupSetback>,
-    /// Whether the next changes do not end.
-    endless: bool,
+    /// Errors for the next group changes.
+    failures: Vec<GroupSetback>,
+    /// Whether group changes never complete.
+    changes_hang: bool,
     stopped: Option<String>,
-    /// Other nodes that gossip with it.
+    /// The gossip state of simulated peers.
     peers: BTreeMap<NodeId, Membership>,
 }
 
-impl One {
+impl Harness {
     fn with_agents(agents: &[&str]) -> Self {
         let default: Vec<_> = agents.iter().map(|capability| ("default", *capability)).collect();
         Self::with_agents_of(&default)
     }
 
-    /// Hosted agents by (namespace, capability).
+    /// Creates a single-node leader with one hosted agent per (namespace, capability).
     fn with_agents_of(agents: &[(&str, &str)]) -> Self {
-        let mut one = Self::made(agents, &[NODE]);
-        one.lead(true);
-        one
+        let mut env = Self::with_members(agents, &[NODE]);
+        env.lead(true);
+        env
     }
 
-    /// A kernel that follows no leader yet, in a cluster of these members.
-    fn made(agents: &[(&str, &str)], members: &[NodeId]) -> Self {
-        Self::laid_out(Layout::ONE, agents, members)
+    /// Creates a kernel that knows no leader yet, in a cluster of these members.
+    fn with_members(agents: &[(&str, &str)], members: &[NodeId]) -> Self {
+        Self::with_layout(Layout::ONE, agents, members)
     }
 
-    fn laid_out(layout: Layout, agents: &[(&str, &str)], members: &[NodeId]) -> Self {
+    fn with_layout(layout: Layout, agents: &[(&str, &str)], members: &[NodeId]) -> Self {
         let info = |node: &NodeId| MemberInfo {
             name: format!("node-{}", node.0),
             peer: peer_of_key(&Digest(signer(*node).key().0)),
@@ -132,7 +134,7 @@ impl One {
             seed: 7,
             agents: agents.collect(),
             supervisors: Vec::new(),
-            lease_term: TERM,
+            lease_term: LEASE_TTL,
             spans_sites: false,
             raises_when_founding: false,
             spreads_leaders: true,
@@ -149,23 +151,23 @@ impl One {
                 .map(|group| (group, (Ledger::of(layout, group, &Faults::none()), 0)))
                 .collect(),
             now,
-            next_ask: 0,
-            answers: Vec::new(),
-            told: Vec::new(),
+            last_id: 0,
+            responses: Vec::new(),
+            events: Vec::new(),
             held: None,
-            mute: false,
+            omit_events: false,
             steps: 0,
             work: Vec::new(),
-            queues: false,
+            queue_work: false,
             dropped: Vec::new(),
-            kept: None,
+            policy_state: None,
             sent: Vec::new(),
-            unprepared: None,
+            prepare_error: None,
             prepared: 0,
-            learnt: None,
+            extra_capability: None,
             changes: Vec::new(),
-            setbacks: Vec::new(),
-            endless: false,
+            failures: Vec::new(),
+            changes_hang: false,
             stopped: None,
             peers: BTreeMap::new(),
         }
@@ -188,23 +190,23 @@ impl One {
         let leader = leads.then_some(NODE);
         let groups: Vec<GroupId> = self.ledgers.keys().copied().collect();
         for group in groups {
-            self.give(Input::Leadership { group, leader, term: Term(1) });
+            self.feed(Input::Leadership { group, leader, term: Term(1) });
         }
     }
 
-    /// Gives an input and carries out all that comes of it.
-    fn give(&mut self, input: Input) {
+    /// Feeds an input, and executes effects until none is left.
+    fn feed(&mut self, input: Input) {
         let mut inputs = vec![input];
         while !inputs.is_empty() {
             for input in inputs.drain(..) {
                 self.kernel.handle(self.now(), input);
             }
             self.kernel.settle(self.now());
-            inputs = self.carry_out();
+            inputs = self.run_effects();
         }
     }
 
-    fn carry_out(&mut self) -> Vec<Input> {
+    fn run_effects(&mut self) -> Vec<Input> {
         let mut inputs = Vec::new();
         while let Some(effect) = self.kernel.poll_effect() {
             if let (Some(held), Effect::Propose(..)) = (&mut self.held, &effect) {
@@ -219,35 +221,35 @@ impl One {
                     let (_ledger, index) = &self.ledgers[&group];
                     inputs.push(Input::Barrier(ticket, Ok(Index(*index))));
                 }
-                Effect::Answer(id, result) => self.answers.push((id, result)),
-                Effect::Tell(_call, event) => self.told.push(event),
+                Effect::Answer(id, result) => self.responses.push((id, result)),
+                Effect::Tell(_call, event) => self.events.push(event),
                 Effect::StartWork(work, order) => {
                     self.work.push((work, *order));
-                    if !self.queues {
+                    if !self.queue_work {
                         inputs.push(Input::WorkSaid(work, Word::Begun));
                     }
                 }
                 Effect::CancelWork(gone) => self.work.retain(|(work, _order)| *work != gone),
                 Effect::Stop(why) => self.stopped = Some(why),
                 Effect::DropBlobs(blobs) => self.dropped.extend(blobs),
-                Effect::KeepLearnt(learnt) => self.kept = Some(learnt),
+                Effect::KeepLearnt(state) => self.policy_state = Some(state),
                 Effect::Prepare(ticket, Preparation { digest, slot, .. }) => {
                     self.prepared += 1;
-                    // An agent is named after what it can do; what else its next version can is up to
-                    // the test.
+                    // An agent's plugin is named after its capability, and the test may add
+                    // another.
                     let name = slot.strip_prefix("agent:").unwrap_or_default().to_owned();
-                    let capabilities = [name].into_iter().chain(self.learnt.clone());
+                    let capabilities = [name].into_iter().chain(self.extra_capability.clone());
                     let capabilities = CapabilitySet::from(capabilities.collect::<Vec<_>>());
                     let fit = Fit { origin: None, capabilities };
-                    let result = self.unprepared.clone().map_or(Ok(fit), Err);
+                    let result = self.prepare_error.clone().map_or(Ok(fit), Err);
                     inputs.push(Input::Prepared(ticket, digest, result));
                 }
                 Effect::ChangeGroup(ticket, _group, change) => {
                     self.changes.push(change);
-                    if self.endless {
+                    if self.changes_hang {
                         continue;
                     }
-                    let result = self.setbacks.pop().map_or(Ok(()), Err);
+                    let result = self.failures.pop().map_or(Ok(()), Err);
                     inputs.push(Input::GroupChanged(ticket, result));
                 }
                 Effect::Send(to, Lane::Gossip, frame) => inputs.extend(self.gossip(to, &frame)),
@@ -257,12 +259,17 @@ impl One {
         inputs
     }
 
-    /// The log commits what it held.
+    fn control(&mut self, from: NodeId, frame: &ControlFrame) {
+        let frame = frame::encode(frame);
+        self.feed(Input::Wire(WireEvent::Frame { from, lane: Lane::Control, frame }));
+    }
+
+    /// Commits the held proposals.
     fn release(&mut self) {
         for effect in self.held.take().unwrap_or_default() {
             let Effect::Propose(ticket, group, entry) = effect else { continue };
             for input in self.commit(ticket, group, &entry) {
-                self.give(input);
+                self.feed(input);
             }
         }
     }
@@ -274,53 +281,53 @@ impl One {
         let applied = ledger.apply(index, entry).expect("a known entry");
         let view = Arc::new(ledger.clone());
         let outcome = applied.outcome;
-        let events = if self.mute { Vec::new() } else { applied.events };
+        let events = if self.omit_events { Vec::new() } else { applied.events };
         [
             Input::Applied { group, index, events, view },
             Input::Proposed(ticket, Ok((index, outcome))),
         ]
     }
 
-    /// Another node's entry is applied here.
+    /// Applies an entry that another node proposed.
     fn apply(&mut self, command: impl Into<Command>) -> Outcome {
         let entry = command.into().encode(self.now);
         let [applied, proposed] = self.commit(Ticket(0), GroupId::SYSTEM, &entry);
-        self.give(applied);
+        self.feed(applied);
         let Input::Proposed(_ticket, Ok((_index, outcome))) = proposed else {
-            unreachable!("a commit is told last")
+            unreachable!("`commit` returns the result last")
         };
         outcome
     }
 
-    /// Lets time pass, stopping wherever the kernel wants to be asked.
-    fn pass(&mut self, span: Duration) {
-        let end = self.now + span;
+    /// Advances the clock, and ticks the kernel at each of its timeouts.
+    fn advance(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.now < end {
             let due = self.kernel.poll_timeout().unwrap_or(end);
             self.now = due.max(self.now + Duration::from_millis(1)).min(end);
             self.steps += 1;
             self.kernel.settle(self.now());
-            for input in self.carry_out() {
-                self.give(input);
+            for input in self.run_effects() {
+                self.feed(input);
             }
         }
     }
 
-    fn ask(&mut self, request: Request) -> AskId {
-        self.next_ask += 1;
-        let id = AskId(self.next_ask);
-        self.give(Input::Ask { id, request, within: WITHIN });
+    fn request(&mut self, request: Request) -> AskId {
+        self.last_id += 1;
+        let id = AskId(self.last_id);
+        self.feed(Input::Ask { id, request, within: TIMEOUT });
         id
     }
 
-    fn answer(&mut self, id: AskId) -> Option<Result<Reply, Refusal>> {
-        let at = self.answers.iter().position(|(answered, _)| *answered == id)?;
-        Some(self.answers.remove(at).1)
+    fn response(&mut self, id: AskId) -> Option<Result<Reply, Refusal>> {
+        let at = self.responses.iter().position(|(other, _)| *other == id)?;
+        Some(self.responses.remove(at).1)
     }
 
     fn reply(&mut self, request: Request) -> Reply {
-        let id = self.ask(request);
-        self.answer(id).expect("answered at once").expect("not refused")
+        let id = self.request(request);
+        self.response(id).expect("answered at once").expect("not refused")
     }
 
     fn submit(&mut self, capability: &str) -> TaskId {
@@ -328,12 +335,12 @@ impl One {
     }
 
     fn submit_spec(&mut self, spec: TaskSpec) -> TaskId {
-        let nonce = (1, 1, self.next_ask);
+        let nonce = (1, 1, self.last_id);
         let Reply::Submitted(each) = self.reply(Request::Submit(vec![Submission { spec, nonce }]))
         else {
             panic!("a submission is answered with its tasks");
         };
-        each[0].as_ref().expect("taken").id
+        each[0].as_ref().expect("accepted").id
     }
 
     fn state(&mut self, task: TaskId) -> TaskState {
@@ -358,14 +365,27 @@ impl One {
     }
 
     fn take(&mut self, (agent, incarnation): (AgentId, Incarnation), wait_ms: u64) -> AskId {
-        self.ask(Request::Take { agent, incarnation, max: 1, wait_ms, holding: None })
+        self.request(Request::Take { agent, incarnation, max: 1, wait_ms, holding: None })
     }
 
     fn leases(&mut self, id: AskId) -> Vec<LeaseGrant> {
-        let reply = self.answer(id).expect("answered").expect("not refused");
+        let reply = self.response(id).expect("answered").expect("not refused");
         let Reply::Leases(grants) = reply else { panic!("{reply:?}") };
         grants
     }
+}
+
+/// A request to put the component `name`, whose content is that name, into a slot.
+fn apply_policy(slot: &str, name: &str, plan: Plan, force: bool) -> Request {
+    let (slot, digest, config) = (slot.to_owned(), Digest::of(name.as_bytes()), String::new());
+    let name = name.to_owned();
+    Request::ApplyPolicy { slot, name, digest, force, allow_slow: false, plan, config }
+}
+
+/// The command that declares the first incarnation of the node under test down.
+fn node_down() -> SystemCommand {
+    let reason = "suspected".to_owned();
+    SystemCommand::NodeDown(NodeDown { node: NODE, incarnation: Incarnation(1), reason })
 }
 
 fn task(capability: &str) -> TaskSpec {
@@ -373,236 +393,238 @@ fn task(capability: &str) -> TaskSpec {
 }
 
 #[test]
-fn a_task_goes_to_a_hosted_agent_and_its_result_into_the_log() {
-    let mut one = One::with_agents(&["echo"]);
-    let task = one.submit("echo");
-    assert_eq!(one.state(task), TaskState::Leased);
-    let (work, order) = one.work.pop().expect("work was handed over");
+fn task_runs_on_hosted_agent_and_result_is_logged() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let task = env.submit("echo");
+    assert_eq!(env.state(task), TaskState::Leased);
+    let (work, order) = env.work.pop().expect("work was started");
     assert_eq!((order.task, order.attempt), (Some(task), 1));
-    one.give(Input::WorkEnded(work, Ok(Payload::Inline("done".into()))));
-    assert_eq!(one.state(task), TaskState::Completed);
+    env.feed(Input::WorkEnded(work, Ok(Payload::Inline("done".into()))));
+    assert_eq!(env.state(task), TaskState::Completed);
 }
 
 #[test]
-fn who_got_a_task_is_on_record_with_how_it_ended_there() {
-    let mut one = One::with_agents(&["echo"]);
-    one.submit("echo");
-    let last = |one: &mut One| {
-        let Reply::Decisions(last) = one.reply(Request::Decisions(1)) else { panic!("asked") };
-        last.into_iter().next().expect("one was taken")
+fn placement_is_recorded_with_its_outcome() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.submit("echo");
+    let last = |env: &mut Harness| {
+        let Reply::Decisions(last) = env.reply(Request::Decisions(1)) else {
+            panic!("expected decisions")
+        };
+        last.into_iter().next().expect("one decision")
     };
-    let found = last(&mut one);
+    let found = last(&mut env);
     assert_eq!((found.work, found.pool.as_str()), (Work::Task, "[echo] in namespace `default`"));
     assert_eq!((found.chosen, found.endpoints[0].in_flight, found.ended), (AgentId(1), 0, None));
-    one.pass(Duration::from_millis(3));
-    let (work, _order) = one.work.pop().expect("work was handed over");
-    one.give(Input::WorkEnded(work, Ok(Payload::default())));
-    assert_eq!(last(&mut one).ended, Some(Ended { took_us: 3000, how: How::Ok }));
+    env.advance(Duration::from_millis(3));
+    let (work, _order) = env.work.pop().expect("work was started");
+    env.feed(Input::WorkEnded(work, Ok(Payload::default())));
+    assert_eq!(last(&mut env).ended, Some(Ended { took_us: 3000, how: How::Ok }));
 }
 
 #[test]
-fn work_of_one_namespace_never_reaches_an_agent_of_another() {
-    let mut one = One::with_agents_of(&[("theirs", "echo")]);
-    let ours = one.submit_spec(TaskSpec { namespace: "ours".to_owned(), ..task("echo") });
-    one.pass(TERM);
-    assert_eq!(one.state(ours), TaskState::Queued, "an able agent has nothing to do");
-    assert!(one.work.is_empty());
-    let Reply::Why(why) = one.reply(Request::Why(ours, Consistency::Linearizable)) else {
-        panic!("asked why")
+fn work_stays_in_its_namespace() {
+    let mut env = Harness::with_agents_of(&[("theirs", "echo")]);
+    let ours = env.submit_spec(TaskSpec { namespace: "ours".to_owned(), ..task("echo") });
+    env.advance(LEASE_TTL);
+    assert_eq!(env.state(ours), TaskState::Queued, "the capable agent stays idle");
+    assert!(env.work.is_empty());
+    let Reply::Why(why) = env.reply(Request::Why(ours, Consistency::Linearizable)) else {
+        panic!("expected an explanation")
     };
-    let waits = why.waits.expect("it waits");
+    let waits = why.waits.expect("still waiting");
     assert!(waits.contains("namespace `ours`") && waits.contains("other namespaces"), "{waits}");
 
     let foreign = CallSpec { namespace: "ours".to_owned(), ..call("echo") };
-    one.give(Input::Call { id: CallId(1), spec: Box::new(foreign) });
-    one.pass(Duration::from_millis(600));
-    assert!(matches!(&one.told[..], [Err(Refusal::Timeout(why))] if why.contains("`ours`")));
+    env.feed(Input::Call { id: CallId(1), spec: Box::new(foreign) });
+    env.advance(Duration::from_millis(600));
+    assert!(matches!(&env.events[..], [Err(Refusal::Timeout(why))] if why.contains("`ours`")));
 
-    let theirs = one.submit_spec(TaskSpec { namespace: "theirs".to_owned(), ..task("echo") });
-    assert_eq!(one.state(theirs), TaskState::Leased, "among its own it is given work");
+    let theirs = env.submit_spec(TaskSpec { namespace: "theirs".to_owned(), ..task("echo") });
+    assert_eq!(env.state(theirs), TaskState::Leased, "a task of its namespace is assigned");
 }
 
 #[test]
 fn slots_are_never_exceeded() {
-    let mut one = One::with_agents(&["echo"]);
-    let tasks: Vec<TaskId> = (0..5).map(|_| one.submit("echo")).collect();
-    assert_eq!(one.work.len(), 2, "two slots");
-    let (work, _order) = one.work.remove(0);
-    one.give(Input::WorkEnded(work, Ok(Payload::default())));
-    assert_eq!(one.work.len(), 2, "the free slot was given away");
-    let queued = tasks.iter().filter(|task| one.state(**task) == TaskState::Queued).count();
+    let mut env = Harness::with_agents(&["echo"]);
+    let tasks: Vec<TaskId> = (0..5).map(|_| env.submit("echo")).collect();
+    assert_eq!(env.work.len(), 2, "two slots");
+    let (work, _order) = env.work.remove(0);
+    env.feed(Input::WorkEnded(work, Ok(Payload::default())));
+    assert_eq!(env.work.len(), 2, "the free slot was refilled");
+    let queued = tasks.iter().filter(|task| env.state(**task) == TaskState::Queued).count();
     assert_eq!(queued, 2);
 }
 
 #[test]
-fn a_silent_workers_lease_ends_and_its_late_completion_is_refused() {
-    let mut one = One::with_agents(&[]);
-    let worker = one.register("echo");
-    let poll = one.take(worker, 1_000);
-    let task = one.submit("echo");
-    let first = one.leases(poll).remove(0);
+fn silent_worker_loses_lease_and_late_result_is_rejected() {
+    let mut env = Harness::with_agents(&[]);
+    let worker = env.register("echo");
+    let poll = env.take(worker, 1_000);
+    let task = env.submit("echo");
+    let first = env.leases(poll).remove(0);
     assert_eq!(first.lease.task, task);
-    one.pass(TERM + Duration::from_secs(1));
-    assert_eq!(one.state(task), TaskState::Queued, "requeued when its term had passed");
+    env.advance(LEASE_TTL + Duration::from_secs(1));
+    assert_eq!(env.state(task), TaskState::Queued, "requeued when its TTL had passed");
 
-    let poll = one.take(worker, 1_000);
-    let second = one.leases(poll).remove(0);
+    let poll = env.take(worker, 1_000);
+    let second = env.leases(poll).remove(0);
     assert!(second.lease.token > first.lease.token, "a newer token fences the older one");
-    let late = one.ask(Request::Complete(task, first.lease.token, Payload::default()));
-    assert!(matches!(one.answer(late), Some(Err(Refusal::Conflict(_)))));
-    let Reply::Done = one.reply(Request::Complete(task, second.lease.token, Payload::default()))
+    let late = env.request(Request::Complete(task, first.lease.token, Payload::default()));
+    assert!(matches!(env.response(late), Some(Err(Refusal::Conflict(_)))));
+    let Reply::Done = env.reply(Request::Complete(task, second.lease.token, Payload::default()))
     else {
         panic!("the holder completes");
     };
-    assert_eq!(one.state(task), TaskState::Completed);
+    assert_eq!(env.state(task), TaskState::Completed);
 }
 
 #[test]
-fn heartbeats_keep_a_lease_alive_without_an_entry_in_the_log() {
-    let mut one = One::with_agents(&[]);
-    let worker = one.register("echo");
-    let poll = one.take(worker, 1_000);
-    let task = one.submit("echo");
-    assert_eq!(one.leases(poll).len(), 1);
-    let before = one.index(GroupId::SYSTEM);
+fn heartbeats_renew_lease_without_log_entries() {
+    let mut env = Harness::with_agents(&[]);
+    let worker = env.register("echo");
+    let poll = env.take(worker, 1_000);
+    let task = env.submit("echo");
+    assert_eq!(env.leases(poll).len(), 1);
+    let before = env.index(GroupId::SYSTEM);
     for _ in 0..5 {
-        one.pass(TERM / 2);
-        let Reply::Done = one.reply(Request::Beat(worker.0, worker.1, None)) else {
-            panic!("a heartbeat is taken");
+        env.advance(LEASE_TTL / 2);
+        let Reply::Done = env.reply(Request::Beat(worker.0, worker.1, None)) else {
+            panic!("the heartbeat is accepted");
         };
     }
-    assert_eq!(one.index(GroupId::SYSTEM), before);
-    assert_eq!(one.state(task), TaskState::Leased);
+    assert_eq!(env.index(GroupId::SYSTEM), before);
+    assert_eq!(env.state(task), TaskState::Leased);
 }
 
-/// A task that its agent must start within this many milliseconds.
-fn prompt_task(capability: &str, start_ms: u64) -> TaskSpec {
+/// A task with a start timeout.
+fn with_start_timeout(capability: &str, start_ms: u64) -> TaskSpec {
     let timeouts = Timeouts { start_ms: Some(start_ms), ..Timeouts::default() };
     TaskSpec { timeouts, ..task(capability) }
 }
 
 #[test]
-fn a_task_that_is_leased_and_not_started_goes_back_as_a_lost_attempt() {
-    let mut one = One::with_agents(&[]);
-    let worker = one.register("echo");
-    let task = one.submit_spec(prompt_task("echo", 300));
-    one.held = Some(Vec::new());
-    let poll = one.take(worker, 50);
-    one.pass(Duration::from_millis(60));
-    assert!(one.leases(poll).is_empty(), "the worker went away before its lease was committed");
-    one.release();
-    assert_eq!(one.state(task), TaskState::Leased);
+fn start_timeout_requeues_task_as_lost_attempt() {
+    let mut env = Harness::with_agents(&[]);
+    let worker = env.register("echo");
+    let task = env.submit_spec(with_start_timeout("echo", 300));
+    env.held = Some(Vec::new());
+    let poll = env.take(worker, 50);
+    env.advance(Duration::from_millis(60));
+    assert!(env.leases(poll).is_empty(), "the worker went away before its lease was committed");
+    env.release();
+    assert_eq!(env.state(task), TaskState::Leased);
 
     for _ in 0..3 {
-        let Reply::Done = one.reply(Request::Beat(worker.0, worker.1, None)) else {
-            panic!("a heartbeat is taken");
+        let Reply::Done = env.reply(Request::Beat(worker.0, worker.1, None)) else {
+            panic!("the heartbeat is accepted");
         };
-        one.pass(Duration::from_millis(120));
+        env.advance(Duration::from_millis(120));
     }
-    assert_eq!(one.state(task), TaskState::Queued, "heartbeats of its agent start nothing");
-    let view = one.ledger().task(task).expect("a record");
+    assert_eq!(env.state(task), TaskState::Queued, "heartbeats do not count as a start");
+    let view = env.ledger().task(task).expect("a record");
     assert_eq!((view.attempts, view.failures), (1, 0), "the attempt is lost, and no failure");
-    let Reply::Why(why) = one.reply(Request::Why(task, Consistency::Linearizable)) else {
-        panic!("asked why")
+    let Reply::Why(why) = env.reply(Request::Why(task, Consistency::Linearizable)) else {
+        panic!("expected an explanation")
     };
     let ended = why.decisions[0].ended.as_deref();
     assert!(ended.is_some_and(|how| how.contains("did not start it")), "{ended:?}");
 }
 
 #[test]
-fn a_task_that_was_started_in_time_is_left_alone() {
-    let mut one = One::with_agents(&["echo"]);
-    let hosted = one.submit_spec(prompt_task("echo", 100));
-    let worker = one.register("sing");
-    let poll = one.take(worker, 1_000);
-    let taken = one.submit_spec(prompt_task("sing", 100));
-    assert_eq!(one.leases(poll).len(), 1);
-    one.pass(Duration::from_secs(1));
-    let both = [hosted, taken].map(|task| one.state(task));
+fn started_task_is_exempt_from_start_timeout() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let hosted = env.submit_spec(with_start_timeout("echo", 100));
+    let worker = env.register("sing");
+    let poll = env.take(worker, 1_000);
+    let taken = env.submit_spec(with_start_timeout("sing", 100));
+    assert_eq!(env.leases(poll).len(), 1);
+    env.advance(Duration::from_secs(1));
+    let both = [hosted, taken].map(|task| env.state(task));
     assert_eq!(both, [TaskState::Leased; 2]);
 
-    one.lead(false);
-    one.lead(true);
-    one.pass(Duration::from_secs(1));
-    let both = [hosted, taken].map(|task| one.state(task));
-    assert_eq!(both, [TaskState::Leased; 2], "a new leader is told what has started");
-    let attempts = [hosted, taken].map(|task| one.ledger().task(task).map(|view| view.attempts));
-    assert_eq!(attempts, [Some(1); 2], "and nothing was begun twice");
+    env.lead(false);
+    env.lead(true);
+    env.advance(Duration::from_secs(1));
+    let both = [hosted, taken].map(|task| env.state(task));
+    assert_eq!(both, [TaskState::Leased; 2], "starts are reported to the new leader");
+    let attempts = [hosted, taken].map(|task| env.ledger().task(task).map(|view| view.attempts));
+    assert_eq!(attempts, [Some(1); 2], "no task started twice");
 }
 
 #[test]
-fn a_lease_committed_after_its_worker_hung_up_waits_for_its_next_poll() {
-    let mut one = One::with_agents(&[]);
-    let worker = one.register("echo");
-    let task = one.submit("echo");
-    one.held = Some(Vec::new());
-    let gone = one.take(worker, 10_000);
-    one.give(Input::Forget(gone));
-    one.release();
-    assert_eq!(one.state(task), TaskState::Leased);
-    let poll = one.take(worker, 1_000);
-    let [LeaseGrant { lease, .. }] = &one.leases(poll)[..] else { panic!("one lease") };
+fn lease_committed_after_disconnect_waits_for_next_poll() {
+    let mut env = Harness::with_agents(&[]);
+    let worker = env.register("echo");
+    let task = env.submit("echo");
+    env.held = Some(Vec::new());
+    let gone = env.take(worker, 10_000);
+    env.feed(Input::Forget(gone));
+    env.release();
+    assert_eq!(env.state(task), TaskState::Leased);
+    let poll = env.take(worker, 1_000);
+    let [LeaseGrant { lease, .. }] = &env.leases(poll)[..] else { panic!("one lease") };
     assert_eq!(lease.task, task);
 
-    let poll = one.take(worker, 100);
-    one.pass(Duration::from_millis(150));
-    assert!(one.leases(poll).is_empty(), "it is told once");
+    let poll = env.take(worker, 100);
+    env.advance(Duration::from_millis(150));
+    assert!(env.leases(poll).is_empty(), "a lease is delivered once");
 }
 
 #[test]
-fn leases_that_a_snapshot_brings_are_begun_and_those_it_lacks_are_dropped() {
-    let mut one = One::with_agents(&["echo"]);
-    let worker = one.register("sing");
-    one.mute = true;
-    let poll = one.take(worker, 1_000);
-    let (hosted, taken) = (one.submit("echo"), one.submit("sing"));
-    assert_eq!(one.work.len(), 1, "the hosted agent has its work");
-    assert_eq!(one.leases(poll)[0].lease.task, taken);
-    let Reply::Done = one.reply(Request::Cancel(hosted)) else { panic!("cancelled") };
-    assert!(one.work.is_empty(), "work that nobody wants is cancelled");
+fn snapshot_starts_new_leases_and_drops_ended_ones() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let worker = env.register("sing");
+    env.omit_events = true;
+    let poll = env.take(worker, 1_000);
+    let (hosted, taken) = (env.submit("echo"), env.submit("sing"));
+    assert_eq!(env.work.len(), 1, "the hosted agent has its work");
+    assert_eq!(env.leases(poll)[0].lease.task, taken);
+    let Reply::Done = env.reply(Request::Cancel(hosted)) else { panic!("cancelled") };
+    assert!(env.work.is_empty(), "the work is cancelled");
 }
 
 #[test]
-fn a_task_that_may_not_start_yet_is_leased_at_its_time() {
-    let mut one = One::with_agents(&["echo"]);
-    let not_before = Some(one.now + Duration::from_millis(500));
+fn delayed_task_is_leased_when_due() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let not_before = Some(env.now + Duration::from_millis(500));
     let later = |capability| TaskSpec { not_before, ..task(capability) };
-    let (able, unable) = (one.submit_spec(later("echo")), one.submit_spec(later("sing")));
-    one.pass(Duration::from_millis(490));
-    assert_eq!(one.state(able), TaskState::Queued);
-    one.pass(Duration::from_millis(20));
-    assert_eq!(one.state(able), TaskState::Leased);
+    let (able, unable) = (env.submit_spec(later("echo")), env.submit_spec(later("sing")));
+    env.advance(Duration::from_millis(490));
+    assert_eq!(env.state(able), TaskState::Queued);
+    env.advance(Duration::from_millis(20));
+    assert_eq!(env.state(able), TaskState::Leased);
 
-    one.steps = 0;
-    one.pass(Duration::from_secs(2));
-    assert_eq!(one.state(unable), TaskState::Queued);
-    assert!(one.steps < 500, "{} steps while nobody can take what is due", one.steps);
+    env.steps = 0;
+    env.advance(Duration::from_secs(2));
+    assert_eq!(env.state(unable), TaskState::Queued);
+    assert!(env.steps < 500, "{} steps while a due task has no agent", env.steps);
 }
 
 #[test]
-fn a_long_poll_ends_empty_when_its_wait_does() {
-    let mut one = One::with_agents(&[]);
-    let worker = one.register("echo");
-    let poll = one.take(worker, 200);
-    assert!(one.answer(poll).is_none(), "it waits");
-    one.pass(Duration::from_millis(250));
-    assert!(one.leases(poll).is_empty());
+fn long_poll_times_out_empty() {
+    let mut env = Harness::with_agents(&[]);
+    let worker = env.register("echo");
+    let poll = env.take(worker, 200);
+    assert!(env.response(poll).is_none(), "still waiting");
+    env.advance(Duration::from_millis(250));
+    assert!(env.leases(poll).is_empty());
 }
 
 #[test]
-fn a_request_waits_for_a_leader_and_ends_without_one() {
-    let mut one = One::with_agents(&[]);
-    one.lead(false);
-    let waits = one.ask(Request::Policies(Consistency::Linearizable));
-    assert!(one.answer(waits).is_none(), "no leader yet");
-    one.lead(true);
-    one.pass(Duration::from_millis(100));
-    assert!(matches!(one.answer(waits), Some(Ok(Reply::Policies(_)))));
+fn request_waits_for_leader_until_deadline() {
+    let mut env = Harness::with_agents(&[]);
+    env.lead(false);
+    let waits = env.request(Request::Policies(Consistency::Linearizable));
+    assert!(env.response(waits).is_none(), "no leader yet");
+    env.lead(true);
+    env.advance(Duration::from_millis(100));
+    assert!(matches!(env.response(waits), Some(Ok(Reply::Policies(_)))));
 
-    one.lead(false);
-    let lost = one.ask(Request::Policies(Consistency::Linearizable));
-    one.pass(WITHIN);
-    assert!(matches!(one.answer(lost), Some(Err(Refusal::Unavailable(_)))));
+    env.lead(false);
+    let lost = env.request(Request::Policies(Consistency::Linearizable));
+    env.advance(TIMEOUT);
+    assert!(matches!(env.response(lost), Some(Err(Refusal::Unavailable(_)))));
 }
 
 fn call(capability: &str) -> CallSpec {
@@ -619,24 +641,24 @@ fn call(capability: &str) -> CallSpec {
 }
 
 #[test]
-fn a_call_is_answered_by_an_agent_and_leaves_no_trace_in_the_log() {
-    let mut one = One::with_agents(&["search"]);
-    let before = one.index(GroupId::SYSTEM);
-    one.give(Input::Call { id: CallId(1), spec: Box::new(call("search")) });
-    let (work, order) = one.work.pop().expect("work was handed over");
+fn call_is_served_without_log_entries() {
+    let mut env = Harness::with_agents(&["search"]);
+    let before = env.index(GroupId::SYSTEM);
+    env.feed(Input::Call { id: CallId(1), spec: Box::new(call("search")) });
+    let (work, order) = env.work.pop().expect("work was started");
     assert_eq!((order.task, order.input), (None, Payload::Inline("ask".into())));
-    one.give(Input::WorkEnded(work, Ok(Payload::Inline("reply".into()))));
-    assert_eq!(one.told.len(), 2, "{:?}", one.told);
-    assert_eq!(one.told[0], Ok(CallEvent::Chunk("reply".into())));
-    assert!(matches!(one.told[1], Ok(CallEvent::Done { attempts: 1, .. })));
-    assert_eq!(one.index(GroupId::SYSTEM), before);
+    env.feed(Input::WorkEnded(work, Ok(Payload::Inline("reply".into()))));
+    assert_eq!(env.events.len(), 2, "{:?}", env.events);
+    assert_eq!(env.events[0], Ok(CallEvent::Chunk("reply".into())));
+    assert!(matches!(env.events[1], Ok(CallEvent::Done { attempts: 1, .. })));
+    assert_eq!(env.index(GroupId::SYSTEM), before);
 }
 
 #[test]
-fn a_call_that_nobody_can_answer_ends_at_its_deadline() {
-    let mut one = One::with_agents(&["search"]);
-    one.give(Input::Call { id: CallId(1), spec: Box::new(call("sing")) });
-    assert!(one.told.is_empty());
-    one.pass(Duration::from_millis(600));
-    assert!(matches!(&one.told[..], [Err(Refusal::Timeout(why))] if why.contains("sing")));
+fn call_without_agent_times_out() {
+    let mut env = Harness::with_agents(&["search"]);
+    env.feed(Input::Call { id: CallId(1), spec: Box::new(call("sing")) });
+    assert!(env.events.is_empty());
+    env.advance(Duration::from_millis(600));
+    assert!(matches!(&env.events[..], [Err(Refusal::Timeout(why))] if why.contains("sing")));
 }

@@ -1,5 +1,5 @@
-//! Slots that outside agents wait with, in the memory of whoever leads a shard. An offer is a
-//! count beyond the leases that its agent knew of; those given since are taken off.
+//! Credits of external workers, held by shard leaders. An offer counts the leases that a worker
+//! accepts beyond those it knew of, so leases granted since the offer are subtracted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,28 +7,27 @@ use std::time::Duration;
 use quorate_types::clocks::Clocks;
 use quorate_types::{AgentId, GroupId, Incarnation, Index, Time};
 
-/// An offer that is not repeated within this span is over.
-const OFFER_FOR: Duration = Duration::from_millis(1500);
+/// An offer expires unless it is repeated within this time.
+const OFFER_TTL: Duration = Duration::from_millis(1500);
 
 #[derive(Debug)]
 struct Offer {
     incarnation: Incarnation,
     open: u32,
-    /// Leases committed after the offer was made: of which group, at which index.
+    /// The log positions of leases committed after the offer was made.
     granted: Vec<(GroupId, Index)>,
 }
 
-/// The newest offer of each agent that waits.
+/// The latest offer of each polling worker.
 #[derive(Debug, Default)]
-pub(crate) struct Offers {
+pub(super) struct Offers {
     table: BTreeMap<AgentId, Offer>,
-    ends: Clocks<AgentId>,
+    expiries: Clocks<AgentId>,
 }
 
 impl Offers {
-    /// An offer made by an agent that knew of the leases up to `as_of` in each group; it replaces
-    /// every earlier one, and an empty one ends them.
-    pub(crate) fn take(
+    /// Stores an offer made with knowledge of the log up to `as_of`. An offer of 0 withdraws it.
+    pub(super) fn replace(
         &mut self,
         now: Time,
         agent: AgentId,
@@ -43,34 +42,32 @@ impl Offers {
             as_of.iter().any(|(known, upto)| *known == group && index <= *upto)
         };
         granted.retain(|(group, index)| !knew(*group, *index));
-        self.ends.set(agent, now + OFFER_FOR);
+        self.expiries.set(agent, now + OFFER_TTL);
         self.table.insert(agent, Offer { incarnation, open, granted });
     }
 
-    /// The entry at this index of a group gave the agent a lease.
-    pub(crate) fn granted(&mut self, agent: AgentId, at: (GroupId, Index)) {
+    pub(super) fn on_granted(&mut self, agent: AgentId, at: (GroupId, Index)) {
         if let Some(offer) = self.table.get_mut(&agent) {
             offer.granted.push(at);
         }
     }
 
-    /// Leases that this life of the agent may still be given.
-    pub(crate) fn left(&self, agent: AgentId, incarnation: Incarnation) -> u32 {
+    /// The number of leases that this incarnation of the agent still accepts.
+    pub(super) fn remaining(&self, agent: AgentId, incarnation: Incarnation) -> u32 {
         let offer = self.table.get(&agent).filter(|offer| offer.incarnation == incarnation);
         offer.map_or(0, |offer| {
             offer.open.saturating_sub(u32::try_from(offer.granted.len()).unwrap_or(u32::MAX))
         })
     }
 
-    /// Forgets offers that were not repeated in time.
-    pub(crate) fn expire(&mut self, now: Time) {
-        while let Some(agent) = self.ends.take(now) {
+    pub(super) fn expire(&mut self, now: Time) {
+        while let Some(agent) = self.expiries.take(now) {
             self.table.remove(&agent);
         }
     }
 
     fn remove(&mut self, agent: AgentId) -> Option<Offer> {
-        self.ends.stop(agent);
+        self.expiries.stop(agent);
         self.table.remove(&agent)
     }
 }
@@ -82,23 +79,23 @@ mod tests {
     const G0: GroupId = GroupId(0);
 
     #[test]
-    fn what_was_given_since_an_offer_was_made_is_taken_off() {
+    fn leases_granted_after_an_offer_are_subtracted() {
         let mut offers = Offers::default();
-        let (agent, life) = (AgentId(1), Incarnation(2));
-        offers.take(Time(0), agent, (life, 3), &[(G0, Index(10))]);
-        offers.granted(agent, (G0, Index(11)));
-        offers.granted(agent, (G0, Index(12)));
-        assert_eq!(offers.left(agent, life), 1);
-        assert_eq!(offers.left(agent, Incarnation(1)), 0, "another life offers nothing");
-        offers.take(Time(5), agent, (life, 2), &[(G0, Index(11))]);
-        assert_eq!(offers.left(agent, life), 1, "one of the two is in the new count already");
+        let (agent, incarnation) = (AgentId(1), Incarnation(2));
+        offers.replace(Time(0), agent, (incarnation, 3), &[(G0, Index(10))]);
+        offers.on_granted(agent, (G0, Index(11)));
+        offers.on_granted(agent, (G0, Index(12)));
+        assert_eq!(offers.remaining(agent, incarnation), 1);
+        assert_eq!(offers.remaining(agent, Incarnation(1)), 0, "another incarnation has no offer");
+        offers.replace(Time(5), agent, (incarnation, 2), &[(G0, Index(11))]);
+        assert_eq!(offers.remaining(agent, incarnation), 1, "one is in the new offer");
 
-        offers.expire(Time(0) + OFFER_FOR);
-        assert_eq!(offers.left(agent, life), 1, "the second offer lives longer than the first");
-        offers.expire(Time(5) + OFFER_FOR);
-        assert_eq!(offers.left(agent, life), 0);
-        offers.take(Time(9), agent, (life, 2), &[(G0, Index(12))]);
-        offers.take(Time(9), agent, (life, 0), &[(G0, Index(12))]);
-        assert_eq!(offers.left(agent, life), 0);
+        offers.expire(Time(0) + OFFER_TTL);
+        assert_eq!(offers.remaining(agent, incarnation), 1, "the second offer outlasts the first");
+        offers.expire(Time(5) + OFFER_TTL);
+        assert_eq!(offers.remaining(agent, incarnation), 0);
+        offers.replace(Time(9), agent, (incarnation, 2), &[(G0, Index(12))]);
+        offers.replace(Time(9), agent, (incarnation, 0), &[(G0, Index(12))]);
+        assert_eq!(offers.remaining(agent, incarnation), 0);
     }
 }

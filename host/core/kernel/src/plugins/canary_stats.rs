@@ -1,119 +1,117 @@
-//! What members say of how the calls of each version went. Whoever sees a rollout through asks them again and
-//! again. One that is far away answers late, and until then counts with what it said before.
+//! Per-version call statistics from all connected members, which the leader polls in rounds during
+//! a rollout. A distant member answers late, and counts with its previous report until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_types::{NodeId, Time};
+use quorate_types::rollout::Arm;
+use quorate_types::{NodeId, PolicyEpoch, Time};
 
-use super::Arms;
+pub(super) type StatsByVersion = BTreeMap<PolicyEpoch, Arm>;
 
-/// How it is at a member that has said nothing for so long is not known.
+/// A report older than this no longer describes its member.
 const STALE: Duration = Duration::from_secs(2);
-/// Nobody waits for a member that has said nothing for so long.
+/// A rollout stops waiting for a member that has been silent this long.
 const SILENT: Duration = Duration::from_secs(30);
 
-/// What is known of the members that can be reached.
 #[derive(Debug, Default)]
-pub(super) struct Looks {
-    /// What each said last, and when; before it has said anything, when it was first asked.
-    told: BTreeMap<NodeId, (Time, Option<Arms>)>,
-    /// Who has not answered yet.
-    asked: BTreeSet<NodeId>,
-    /// Whether this look has led to nothing yet.
+pub(super) struct CanaryStats {
+    /// Each member's last report and its time; before the first report, the time of the first poll.
+    reports: BTreeMap<NodeId, (Time, Option<StatsByVersion>)>,
+    awaited: BTreeSet<NodeId>,
+    /// Whether the current round has not been evaluated yet.
     open: bool,
 }
 
-impl Looks {
-    /// Begins a look. Whom to ask: all but those who still think about it.
-    pub(super) fn begin(&mut self, now: Time, peers: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        self.told.retain(|peer, _told| peers.contains(peer));
-        self.asked.retain(|peer| peers.contains(peer));
+impl CanaryStats {
+    /// Starts a round, and returns the peers to poll: those without a request in flight.
+    pub(super) fn start_round(&mut self, now: Time, peers: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        self.reports.retain(|peer, _report| peers.contains(peer));
+        self.awaited.retain(|peer| peers.contains(peer));
         self.open = true;
         for peer in peers {
-            self.told.entry(*peer).or_insert((now, None));
+            self.reports.entry(*peer).or_insert((now, None));
         }
-        peers.iter().copied().filter(|peer| self.asked.insert(*peer)).collect()
+        peers.iter().copied().filter(|peer| self.awaited.insert(*peer)).collect()
     }
 
-    /// A member has answered, or will not.
-    pub(super) fn tell(&mut self, now: Time, peer: NodeId, arms: Option<Arms>) {
-        if self.asked.remove(&peer) && arms.is_some() {
-            self.told.insert(peer, (now, arms));
+    /// Stores a member's report. `None` means that the request failed.
+    pub(super) fn record(&mut self, now: Time, peer: NodeId, stats: Option<StatsByVersion>) {
+        if self.awaited.remove(&peer) && stats.is_some() {
+            self.reports.insert(peer, (now, stats));
         }
     }
 
-    /// Whether nobody has to be waited for in a look that has led to nothing yet.
-    pub(super) fn is_whole(&self) -> bool {
-        self.open && self.asked.is_empty()
+    /// Whether an open round has all of its responses.
+    pub(super) fn is_complete(&self) -> bool {
+        self.open && self.awaited.is_empty()
     }
 
-    /// Ends a look; false if it had ended.
-    pub(super) fn end(&mut self) -> bool {
+    /// Closes the round, and returns whether it was open.
+    pub(super) fn close_round(&mut self) -> bool {
         std::mem::take(&mut self.open)
     }
 
-    /// How the calls went everywhere, with those `here`.
-    pub(super) fn sum(&self, here: Arms) -> Arms {
-        let mut all = here;
-        for (epoch, arm) in self.told.values().filter_map(|(_at, arms)| arms.as_ref()).flatten() {
-            all.entry(*epoch).or_default().join(arm);
+    /// Adds all members' reports to this node's statistics.
+    pub(super) fn sum(&self, local: StatsByVersion) -> StatsByVersion {
+        let mut all = local;
+        for (epoch, counters) in
+            self.reports.values().filter_map(|(_at, stats)| stats.as_ref()).flatten()
+        {
+            all.entry(*epoch).or_default().join(counters);
         }
         all
     }
 
-    /// Whether a member is missing of which it may still be heard how it is there.
+    /// Whether a member has no recent report but may still send one.
     pub(super) fn is_partial(&self, now: Time) -> bool {
-        let missing = |(at, arms): &(Time, Option<Arms>)| {
+        let missing = |(at, stats): &(Time, Option<StatsByVersion>)| {
             let silent_for = now.since(*at);
-            silent_for < SILENT && (silent_for > STALE || arms.is_none())
+            silent_for < SILENT && (silent_for > STALE || stats.is_none())
         };
-        self.told.values().any(missing)
+        self.reports.values().any(missing)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::PolicyEpoch;
-    use quorate_types::rollout::Arm;
-
     use super::*;
 
-    fn arms(traps: u64) -> Arms {
-        Arms::from([(PolicyEpoch(1), Arm { traps, ..Arm::default() })])
+    fn stats(traps: u64) -> StatsByVersion {
+        StatsByVersion::from([(PolicyEpoch(1), Arm { traps, ..Arm::default() })])
     }
 
-    fn traps(looks: &Looks) -> u64 {
-        looks.sum(arms(0))[&PolicyEpoch(1)].traps
+    fn traps(canary: &CanaryStats) -> u64 {
+        canary.sum(stats(0))[&PolicyEpoch(1)].traps
     }
 
     #[test]
-    fn who_is_far_away_counts_with_what_it_said_last_and_who_is_silent_is_waited_for_a_while() {
+    fn slow_member_counts_with_last_report_until_timeout() {
         let (near, far) = (NodeId(2), NodeId(3));
         let peers = BTreeSet::from([near, far]);
         let at = |ms| Time::from_millis(ms);
-        let mut looks = Looks::default();
-        assert_eq!(looks.begin(at(0), &peers), [near, far]);
-        looks.tell(at(1), near, Some(arms(1)));
-        assert!(!looks.is_whole() && looks.is_partial(at(1)), "one has said nothing yet");
-        assert!(looks.end() && !looks.end());
-        assert_eq!(looks.begin(at(300), &peers), [near], "the other still thinks about it");
-        looks.tell(at(301), near, Some(arms(2)));
-        looks.tell(at(400), far, Some(arms(40)));
-        assert!(looks.is_whole() && !looks.is_partial(at(400)));
-        assert_eq!(traps(&looks), 42);
+        let mut canary = CanaryStats::default();
+        assert_eq!(canary.start_round(at(0), &peers), [near, far]);
+        canary.record(at(1), near, Some(stats(1)));
+        assert!(!canary.is_complete() && canary.is_partial(at(1)), "one has not reported yet");
+        assert!(canary.close_round() && !canary.close_round());
+        assert_eq!(canary.start_round(at(300), &peers), [near], "the other's request is in flight");
+        canary.record(at(301), near, Some(stats(2)));
+        canary.record(at(400), far, Some(stats(40)));
+        assert!(canary.is_complete() && !canary.is_partial(at(400)));
+        assert_eq!(traps(&canary), 42);
 
-        assert!(looks.end());
-        assert_eq!(looks.begin(at(600), &peers), [near, far]);
-        looks.tell(at(601), near, Some(arms(3)));
-        assert_eq!(traps(&looks), 43, "what it said before counts");
-        looks.tell(at(1_600), far, None);
-        assert!(!looks.is_partial(at(2_000)) && looks.is_partial(at(2_500)));
-        looks.tell(at(30_000), near, Some(arms(3)));
-        assert_eq!(looks.begin(at(30_300), &peers), [near, far]);
-        looks.tell(at(30_301), near, Some(arms(3)));
-        assert!(!looks.is_partial(at(30_500)), "nobody waits for ever");
-        looks.begin(at(30_600), &BTreeSet::from([near]));
-        assert_eq!(traps(&looks), 3, "who cannot be reached does not count");
+        assert!(canary.close_round());
+        assert_eq!(canary.start_round(at(600), &peers), [near, far]);
+        canary.record(at(601), near, Some(stats(3)));
+        assert_eq!(traps(&canary), 43, "the previous report counts");
+        canary.record(at(1_600), far, None);
+        assert!(!canary.is_partial(at(2_000)) && canary.is_partial(at(2_500)));
+        canary.record(at(30_000), near, Some(stats(3)));
+        assert_eq!(canary.start_round(at(30_300), &peers), [near, far]);
+        canary.record(at(30_301), near, Some(stats(3)));
+        assert!(!canary.is_partial(at(30_500)), "the wait is bounded");
+        canary.start_round(at(30_600), &BTreeSet::from([near]));
+        assert_eq!(traps(&canary), 3, "a disconnected member does not count");
     }
 }

@@ -1,43 +1,37 @@
-//! Blobs that no record refers to. A node sees by its own view which of its blobs
-//! seem unused; that view may be old, so before one goes the node waits until it has
-//! applied every task that was acknowledged before it asked itself.
+//! The final check before blobs are deleted.
+//!
+//! The collector picks candidates from this node's view, which may be stale. So the node first
+//! applies every write that was acknowledged before the check, and then looks again.
 
 use std::time::Duration;
 
 use quorate_types::Digest;
 
-use crate::asks::{Origin, Own, Target};
-use crate::frame::{Done, Errand, Setback};
-use crate::io::{Effect, Now};
-use crate::kernel::Kernel;
+use super::Requests;
+use super::pending::Origin;
+use crate::context::Ctx;
+use crate::frame::{OpResult, Operation, Response};
+use crate::io::Effect;
+use crate::message::Target;
 
-/// Without an answer within this span the blobs stay; they are found again at the next look.
-const WITHIN: Duration = Duration::from_secs(10);
+/// If the check times out, the blobs stay until the next collection finds them again.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Kernel {
-    /// Blobs of this node that have seemed unused for long enough.
-    pub(crate) fn ask_unused(&mut self, now: Now, blobs: Vec<Digest>) {
-        let errand = Errand::Unused(blobs);
-        let here = Target::Node(self.config.node);
-        self.begin(now, Origin::Own(Own::Collect), here, errand, WITHIN);
+impl Requests {
+    pub(crate) fn check_unused(&mut self, cx: &mut Ctx<'_>, blobs: Vec<Digest>) {
+        let local = Target::Node(cx.config.node);
+        self.start(cx, Origin::BlobGc, local, Operation::Unused(blobs), CHECK_TIMEOUT);
     }
+}
 
-    /// Which of them no record refers to, once this node's view is recent enough.
-    pub(crate) fn read_unused(&self, blobs: &[Digest]) -> Done {
-        let unused = blobs.iter().filter(|blob| !self.view.refers_to(blob));
-        Done::Unused(unused.copied().collect())
-    }
+pub(super) fn unused(cx: &Ctx<'_>, blobs: &[Digest]) -> Response {
+    Response::Unused(blobs.iter().filter(|blob| !cx.view.refers_to(blob)).copied().collect())
+}
 
-    pub(crate) fn unused_answered(&mut self, result: Result<Done, Setback>) {
-        match result {
-            Ok(Done::Unused(blobs)) => {
-                if !blobs.is_empty() {
-                    self.effects.push_back(Effect::DropBlobs(blobs));
-                }
-            }
-            other @ (Ok(Done::Door(_) | Done::NodeUp(_) | Done::Barrier(_)) | Err(_)) => {
-                tracing::debug!(?other, "nobody says which blobs are unused; they stay");
-            }
-        }
+pub(super) fn on_checked(cx: &mut Ctx<'_>, result: OpResult) {
+    match result {
+        Ok(Response::Unused(blobs)) if blobs.is_empty() => {}
+        Ok(Response::Unused(blobs)) => cx.emit(Effect::DropBlobs(blobs)),
+        other => tracing::debug!(?other, "cannot confirm that blobs are unused; keeping them"),
     }
 }

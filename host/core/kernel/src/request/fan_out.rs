@@ -1,7 +1,7 @@
-//! Requests that several groups must each do a share of: submissions whose tasks
-//! belong to different shards, acts on keys of different shards, and signs of life of
-//! a worker that may hold leases of each. The node at whose door such a request stands parts it, and answers when the
-//! last share has ended.
+//! Splits a request that spans several groups, and replies once every part has finished.
+//!
+//! The receiving node does this for task submissions and KV writes in different shards, and for the
+//! heartbeats of a worker, which may hold leases in every shard.
 
 use std::collections::BTreeMap;
 
@@ -9,35 +9,34 @@ use quorate_types::kv::{self, Act, KvRequest};
 use quorate_types::view::Submitted;
 use quorate_types::{AgentId, GroupId, Incarnation, Refusal, Reply, Request, Submission};
 
-use crate::asks::{Origin, Own, Target, misfit};
-use crate::frame::{Done, Errand, Setback, reply};
-use crate::io::Now;
-use crate::kernel::Kernel;
+use super::pending::Origin;
+use super::{Requests, into_reply};
+use crate::context::Ctx;
+use crate::frame::{OpResult, reject, reply, unexpected};
+use crate::message::{PendingId, Target};
 
-/// An answer to each of some items, in order, as the shares bring them.
+/// One result per item of the original request, in order.
 #[derive(Debug)]
-struct Answers<T>(Vec<Option<Result<T, Refusal>>>);
+struct ItemResults<T>(Vec<Option<Result<T, Refusal>>>);
 
-impl<T: std::fmt::Debug> Answers<T> {
-    fn of(items: usize) -> Self {
+impl<T: std::fmt::Debug> ItemResults<T> {
+    fn new(items: usize) -> Self {
         Self(std::iter::repeat_with(|| None).take(items).collect())
     }
 
-    /// Takes a share's answers; a refusal where they are not as many as its items.
-    fn fill(&mut self, places: &[usize], each: Vec<Result<T, Refusal>>) -> Result<(), Refusal> {
-        if each.len() != places.len() {
-            return Err(misfit(&each));
-        }
-        for (at, answer) in places.iter().zip(each) {
-            self.0[*at] = Some(answer);
-        }
-        Ok(())
-    }
-
-    fn refuse(&mut self, places: &[usize], refusal: &Refusal) {
-        for at in places {
-            self.0[*at] = Some(Err(refusal.clone()));
-        }
+    /// Stores a part's results. A wrong number of results fails all of the part's items.
+    fn fill(&mut self, indexes: &[usize], results: Result<Vec<Result<T, Refusal>>, Refusal>) {
+        let error = match results {
+            Ok(each) if each.len() == indexes.len() => {
+                return indexes
+                    .iter()
+                    .zip(each)
+                    .for_each(|(at, result)| self.0[*at] = Some(result));
+            }
+            Ok(each) => unexpected(&each),
+            Err(error) => error,
+        };
+        indexes.iter().for_each(|at| self.0[*at] = Some(Err(error.clone())));
     }
 
     fn in_order(self) -> impl Iterator<Item = Result<T, Refusal>> {
@@ -45,177 +44,144 @@ impl<T: std::fmt::Debug> Answers<T> {
     }
 }
 
-/// What is gathered.
 #[derive(Debug)]
-enum Gathered {
-    /// An answer to each submission, in order.
-    Submitted(Answers<Submitted>),
-    /// What came of each act on keys, in order, and how many acts each request has.
-    Kept(Answers<kv::Done>, Vec<usize>),
-    /// The first refusal, if there was one.
-    Beaten(Option<Refusal>),
+enum Collected {
+    Submit(ItemResults<Submitted>),
+    /// The result of each operation, and the number of operations in each KV request.
+    Kv(ItemResults<kv::Done>, Vec<usize>),
+    /// The first error, if any.
+    Heartbeat(Option<Refusal>),
 }
 
 #[derive(Debug)]
-struct Parting {
-    /// Which of the request's items each share has.
-    shares: Vec<Vec<usize>>,
+pub(super) struct FanOut {
+    /// The indexes of the items in each part.
+    parts: Vec<Vec<usize>>,
     waiting: usize,
-    gathered: Gathered,
+    collected: Collected,
 }
 
-/// Parted requests, by their asks.
-#[derive(Debug, Default)]
-pub(crate) struct Partings(BTreeMap<u64, Parting>);
-
-impl Partings {
-    /// Nobody waits for it any more. Its shares come to their ends.
-    pub(crate) fn forget(&mut self, ask: u64) {
-        self.0.remove(&ask);
-    }
-}
-
-impl Parting {
-    fn take(&mut self, share: usize, result: Result<Done, Setback>) {
+impl FanOut {
+    fn collect(&mut self, part: usize, result: Result<Reply, Refusal>) {
         self.waiting -= 1;
-        let refusal = match result {
-            Ok(done) => match self.keep(share, done) {
-                Ok(()) => return,
-                Err(misfit) => misfit,
-            },
-            Err(Setback::Refused(refusal)) => refusal,
-            Err(Setback::NotLeader(_)) => Refusal::Unavailable("the leader changed".to_owned()),
-        };
-        let places = &self.shares[share];
-        match &mut self.gathered {
-            Gathered::Submitted(answers) => answers.refuse(places, &refusal),
-            Gathered::Kept(answers, _lengths) => answers.refuse(places, &refusal),
-            Gathered::Beaten(first) => *first = first.take().or(Some(refusal)),
+        let indexes = &self.parts[part];
+        match (&mut self.collected, result) {
+            (Collected::Submit(all), Ok(Reply::Submitted(each))) => all.fill(indexes, Ok(each)),
+            (Collected::Kv(all, _), Ok(Reply::Kv(each))) => {
+                all.fill(indexes, Ok(each.into_iter().flatten().collect()));
+            }
+            (Collected::Heartbeat(_), Ok(Reply::Done)) => {}
+            (collected, failed) => {
+                let error = failed.map_or_else(|error| error, |other| unexpected(&other));
+                match collected {
+                    Collected::Submit(all) => all.fill(indexes, Err(error)),
+                    Collected::Kv(all, _) => all.fill(indexes, Err(error)),
+                    Collected::Heartbeat(first) => _ = first.get_or_insert(error),
+                }
+            }
         }
     }
 
-    /// Takes what a share came to; a refusal where it is not of the kind that was asked for.
-    fn keep(&mut self, share: usize, done: Done) -> Result<(), Refusal> {
-        let Done::Door(reply) = done else { return Err(misfit(&done)) };
-        let places = &self.shares[share];
-        match &mut self.gathered {
-            Gathered::Submitted(answers) => {
-                let Reply::Submitted(each) = *reply else { return Err(misfit(&reply)) };
-                answers.fill(places, each)
+    fn into_result(self) -> OpResult {
+        reply(match self.collected {
+            Collected::Submit(all) => Reply::Submitted(all.in_order().collect()),
+            Collected::Kv(all, lengths) => {
+                let mut all = all.in_order();
+                Reply::Kv(lengths.into_iter().map(|len| all.by_ref().take(len).collect()).collect())
             }
-            Gathered::Kept(answers, _lengths) => {
-                let Reply::Kv(each) = *reply else { return Err(misfit(&reply)) };
-                answers.fill(places, each.into_iter().flatten().collect())
-            }
-            Gathered::Beaten(_) if *reply == Reply::Done => Ok(()),
-            Gathered::Beaten(_) => Err(misfit(&reply)),
-        }
-    }
-
-    fn end(self) -> Result<Done, Setback> {
-        reply(match self.gathered {
-            Gathered::Submitted(answers) => Reply::Submitted(answers.in_order().collect()),
-            Gathered::Kept(answers, lengths) => {
-                let mut answers = answers.in_order();
-                let each =
-                    lengths.into_iter().map(|length| answers.by_ref().take(length).collect());
-                Reply::Kv(each.collect())
-            }
-            Gathered::Beaten(Some(refusal)) => return Err(Setback::Refused(refusal)),
-            Gathered::Beaten(None) => Reply::Done,
+            Collected::Heartbeat(Some(error)) => return reject(error),
+            Collected::Heartbeat(None) => Reply::Done,
         })
     }
 }
 
-impl Kernel {
-    /// Sends each submission to its shard.
-    pub(crate) fn part_submissions(&mut self, now: Now, ask: u64, batch: Vec<Submission>) {
-        let mut shares: BTreeMap<GroupId, (Vec<usize>, Vec<Submission>)> = BTreeMap::new();
-        let answers = Answers::of(batch.len());
+/// A group, the indexes of its items, and the request that carries them.
+type Part = (GroupId, Vec<usize>, Request);
+
+impl Requests {
+    pub(super) fn fan_out_tasks(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        batch: Vec<Submission>,
+    ) {
+        let mut parts: BTreeMap<GroupId, (Vec<usize>, Vec<Submission>)> = BTreeMap::new();
+        let collected = Collected::Submit(ItemResults::new(batch.len()));
         for (at, submission) in batch.into_iter().enumerate() {
-            let group = self.config.layout.of_submission(&submission);
-            let (places, share) = shares.entry(group).or_default();
-            places.push(at);
-            share.push(submission);
+            let group = cx.config.layout.of_submission(&submission);
+            let (indexes, part) = parts.entry(group).or_default();
+            indexes.push(at);
+            part.push(submission);
         }
-        let shares = shares.into_iter();
-        let shares = shares.map(|(group, (at, share))| (group, at, Request::Submit(share)));
-        self.part(now, ask, Gathered::Submitted(answers), shares.collect());
+        let parts = parts.into_iter().map(|(group, (at, part))| (group, at, Request::Submit(part)));
+        self.fan_out(cx, id, collected, parts.collect());
     }
 
-    /// Sends each act on keys to its shard. Those of one request stay together as far as they go.
-    pub(crate) fn part_kv(&mut self, now: Now, ask: u64, requests: Vec<KvRequest>) {
-        let layout = self.config.layout;
-        let mut shares: BTreeMap<GroupId, (Vec<usize>, Vec<KvRequest>)> = BTreeMap::new();
+    /// Splits KV requests by shard. Operations of one request on the same shard stay together.
+    pub(super) fn fan_out_kv(&mut self, cx: &mut Ctx<'_>, id: PendingId, requests: Vec<KvRequest>) {
+        let mut parts: BTreeMap<GroupId, (Vec<usize>, Vec<KvRequest>)> = BTreeMap::new();
         let lengths: Vec<usize> = requests.iter().map(|request| request.acts.len()).collect();
-        let mut place = 0;
+        let mut count = 0;
         for request in requests {
-            let groups: Vec<GroupId> = request.groups(layout).collect();
-            let KvRequest { namespace, nonce, acts } = request;
-            let mut parts: BTreeMap<GroupId, Vec<Act>> = BTreeMap::new();
-            for (group, act) in groups.into_iter().zip(acts) {
-                shares.entry(group).or_default().0.push(place);
-                parts.entry(group).or_default().push(act);
-                place += 1;
+            let groups: Vec<GroupId> = request.groups(cx.config.layout).collect();
+            let KvRequest { namespace, nonce, acts: operations } = request;
+            let mut by_group: BTreeMap<GroupId, Vec<Act>> = BTreeMap::new();
+            for (group, operation) in groups.into_iter().zip(operations) {
+                parts.entry(group).or_default().0.push(count);
+                by_group.entry(group).or_default().push(operation);
+                count += 1;
             }
-            for (group, acts) in parts {
-                let part = KvRequest { namespace: namespace.clone(), nonce, acts };
-                shares.entry(group).or_default().1.push(part);
+            for (group, operations) in by_group {
+                let part = KvRequest { namespace: namespace.clone(), nonce, acts: operations };
+                parts.entry(group).or_default().1.push(part);
             }
         }
-        let gathered = Gathered::Kept(Answers::of(place), lengths);
-        let shares = shares.into_iter();
-        let shares = shares.map(|(group, (at, share))| (group, at, Request::Kv(share)));
-        self.part(now, ask, gathered, shares.collect());
+        let parts = parts.into_iter().map(|(group, (at, part))| (group, at, Request::Kv(part)));
+        self.fan_out(cx, id, Collected::Kv(ItemResults::new(count), lengths), parts.collect());
     }
 
-    /// Tells the leader of each shard that an outside agent lives.
-    pub(crate) fn part_beat(&mut self, now: Now, ask: u64, agent: AgentId, life: Incarnation) {
-        let shards = self.config.layout.shards();
-        let shares = shards.map(|group| (group, Vec::new(), Request::Beat(agent, life, None)));
-        self.part(now, ask, Gathered::Beaten(None), shares.collect());
-    }
-
-    /// Sends each group its share: the places of the items that it has, and what is asked of it.
-    fn part(
+    pub(super) fn fan_out_heartbeat(
         &mut self,
-        now: Now,
-        ask: u64,
-        gathered: Gathered,
-        shares: Vec<(GroupId, Vec<usize>, Request)>,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        agent: AgentId,
+        incarnation: Incarnation,
     ) {
-        let Some(within) = self.asks.left(now, ask) else { return };
-        let (places, requests): (Vec<_>, Vec<_>) =
-            shares.into_iter().map(|(group, at, request)| (at, (group, request))).unzip();
-        let parting = Parting { waiting: places.len(), shares: places, gathered };
-        self.partings.0.insert(ask, parting);
-        for (share, (group, request)) in requests.into_iter().enumerate() {
-            let origin = Origin::Own(Own::Share(ask, share));
-            let errand = Errand::Door(Box::new(request));
-            self.begin(now, origin, Target::Leader(group), errand, within);
+        let part = |group| (group, Vec::new(), Request::Beat(agent, incarnation, None));
+        let parts = cx.config.layout.shards().map(part).collect();
+        self.fan_out(cx, id, Collected::Heartbeat(None), parts);
+    }
+
+    fn fan_out(&mut self, cx: &mut Ctx<'_>, id: PendingId, collected: Collected, parts: Vec<Part>) {
+        let Some(timeout) = self.time_left(cx, id) else { return };
+        let (parts, requests): (Vec<_>, Vec<_>) =
+            parts.into_iter().map(|(group, at, request)| (at, (group, request))).unzip();
+        self.fan_outs.insert(id, FanOut { waiting: parts.len(), parts, collected });
+        for (part, (group, request)) in requests.into_iter().enumerate() {
+            self.start(cx, Origin::Part(id, part), Target::Leader(group), request.into(), timeout);
         }
-        self.end_parting(now, ask);
+        self.try_finish_fan_out(cx, id);
     }
 
-    /// A share has ended.
-    pub(crate) fn share_ended(
+    /// Collects a part's result. The parts of a cancelled request still run, and are ignored here.
+    pub(super) fn on_part_finished(
         &mut self,
-        now: Now,
-        ask: u64,
-        share: usize,
-        result: Result<Done, Setback>,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        part: usize,
+        result: OpResult,
     ) {
-        if let Some(parting) = self.partings.0.get_mut(&ask) {
-            parting.take(share, result);
-            self.end_parting(now, ask);
+        if let Some(fan_out) = self.fan_outs.get_mut(&id) {
+            fan_out.collect(part, into_reply(result));
+            self.try_finish_fan_out(cx, id);
         }
     }
 
-    fn end_parting(&mut self, now: Now, ask: u64) {
-        if self.partings.0.get(&ask).is_some_and(|parting| parting.waiting == 0)
-            && let Some(parting) = self.partings.0.remove(&ask)
+    fn try_finish_fan_out(&mut self, cx: &mut Ctx<'_>, id: PendingId) {
+        if self.fan_outs.get(&id).is_some_and(|fan_out| fan_out.waiting == 0)
+            && let Some(fan_out) = self.fan_outs.remove(&id)
         {
-            self.finish(now, ask, parting.end());
+            self.finish(cx, id, fan_out.into_result());
         }
     }
 }

@@ -1,166 +1,212 @@
-//! Requests under way, and by what each of them is found.
+//! The table of pending requests, indexed by id, by requester and by next timeout.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::clocks::Clocks;
-use quorate_types::{GroupId, NodeId, Time};
+use quorate_types::member::{MemberRequest, NewLeader};
+use quorate_types::{GroupId, NodeId, Refusal, Time};
 
-use super::RESEND_AFTER;
-use crate::frame::Errand;
-use crate::io::{AskId, Now, Ticket, WorkId};
-use crate::target::Target;
+use crate::frame::Operation;
+use crate::io::AskId;
+use crate::message::{PendingId, Purpose, Target};
 
-/// What this node itself asks for.
+/// The first retry delay when a reachable leader declines a request. That leader was just elected
+/// or deposed, which usually resolves in a round trip or two. Each retry waits 1.5 times as long.
+pub(super) const BACKOFF_INITIAL: Duration = Duration::from_millis(3);
+/// A request without a response is sent again after this long, since frames can be lost.
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The recipient of a request's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Own {
-    /// A number for its life.
-    NodeUp,
-    /// A record of a local agent, by its place in the configuration.
-    Register(usize),
-    /// That an agent's life here has ended, or that it can do something else.
-    Tell,
-    /// That the end of a piece of work be recorded.
-    Finish(WorkId),
-    /// A peer's word on a component, for the swap of this ask.
-    Prepare(u64),
-    /// A peer's status, for the gathering of this ask.
-    Status(u64),
-    /// How the calls of this member went by each policy.
-    Arms(NodeId),
-    /// Which of its blobs may go.
-    Collect,
-    /// How far this group's log must be applied, for reads.
-    Barrier(GroupId),
-    /// A member's word that it may be removed, for the removal of this ask.
-    Leave(u64),
-    /// That the voters of the ask be reserved, before they change.
-    Reserve(u64),
-    /// That they alone stay reserved, after they have.
-    Settle(u64),
-    /// The feature level of a cluster that has just begun.
-    Raise,
-    /// A group's share of the request of this ask.
-    Share(u64, usize),
-}
-
-/// Who waits for the answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    Door(AskId),
+pub(super) enum Origin {
+    Client(AskId),
+    /// A peer, with the id that the request has there.
     Peer(NodeId, u64),
-    Own(Own),
+    /// Another subsystem.
+    Internal(Purpose),
+    /// The request that was split by group, with the index of this part.
+    Part(PendingId, usize),
+    ReadIndex(GroupId),
+    BlobGc,
 }
 
-/// A peer, or none for a door of this node; and the number that the ask has there.
-type Asker = (Option<NodeId>, u64);
+/// A peer, or `None` for this node's API, with the id that it uses for a request.
+type Requester = (Option<NodeId>, u64);
 
 impl Origin {
-    const fn asker(self) -> Option<Asker> {
+    const fn requester(self) -> Option<Requester> {
         match self {
-            Self::Door(door) => Some((None, door.0)),
-            Self::Peer(peer, theirs) => Some((Some(peer), theirs)),
-            Self::Own(_) => None,
+            Self::Client(id) => Some((None, id.0)),
+            Self::Peer(peer, id) => Some((Some(peer), id)),
+            Self::Internal(_) | Self::Part(..) | Self::ReadIndex(_) | Self::BlobGc => None,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stage {
-    /// Waits for a leader, or to be tried again at this time.
+pub(super) enum Stage {
+    /// Waiting for a leader, or for a retry at this time.
     Parked(Time),
     /// Sent to this node at this time.
     Sent(NodeId, Time),
-    /// This node has it: in the log, at a barrier, or with a part of the kernel.
-    Here,
+    /// Executing here: in the log, at a barrier, or in another subsystem.
+    Local,
+}
+
+/// The progress of a request to transfer leadership to any other node.
+#[derive(Debug)]
+pub(super) struct StepDown {
+    first_leader: NodeId,
+    /// Whether an attempt got no response, so that `first_leader` may have stepped down.
+    pub(super) unanswered: bool,
 }
 
 #[derive(Debug)]
-pub(crate) struct Ask {
-    pub(crate) origin: Origin,
-    pub(crate) target: Target,
-    pub(crate) errand: Errand,
-    pub(crate) deadline: Time,
-    pub(crate) stage: Stage,
-    /// An earlier try was not answered, so that nobody knows whether it was done.
-    pub(crate) is_open: bool,
-    /// How long it waits when a leader next does not take it.
+pub(super) struct Pending {
+    pub(super) origin: Origin,
+    pub(super) target: Target,
+    pub(super) operation: Operation,
+    pub(super) deadline: Time,
+    pub(super) stage: Stage,
+    /// Whether an earlier attempt may have taken effect.
+    pub(super) in_doubt: bool,
     pub(super) backoff: Duration,
+    pub(super) step_down: Option<StepDown>,
+    pub(super) error_at_deadline: Option<Refusal>,
+    pub(super) error_on_commit: Option<Refusal>,
 }
 
-impl Ask {
-    /// When time moves it on: to another try, or to its end.
+impl Pending {
+    /// The time of the next retry, or the deadline.
     fn due(&self) -> Time {
         match self.stage {
             Stage::Parked(until) => self.deadline.min(until),
-            Stage::Sent(_to, at) => self.deadline.min(at + RESEND_AFTER),
-            Stage::Here => self.deadline,
+            Stage::Sent(_to, at) => self.deadline.min(at + RESEND_INTERVAL),
+            Stage::Local => self.deadline,
         }
     }
-}
 
-/// The table.
-#[derive(Debug, Default)]
-pub(crate) struct Asks {
-    pub(crate) table: BTreeMap<u64, Ask>,
-    pub(super) tickets: BTreeMap<Ticket, u64>,
-    /// Every ask by when time moves it on.
-    pub(super) due: Clocks<u64>,
-    /// By who waits outside of the kernel.
-    pub(super) askers: BTreeMap<Asker, u64>,
-    next: u64,
-}
-
-impl Asks {
-    /// Numbers begin behind `boot`, which is drawn anew in every life: what was said to an earlier one
-    /// finds nobody.
-    pub(crate) fn begin(boot: u64) -> Self {
-        // Room for 2^32 of them.
-        Self { next: boot >> 32 << 32, ..Self::default() }
+    pub(super) fn is_sent_to(&self, node: NodeId) -> bool {
+        matches!(self.stage, Stage::Sent(to, _) if to == node)
     }
 
-    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+    pub(super) fn is_step_down(&self) -> bool {
+        let request = self.operation.as_member_request();
+        matches!(request, Some(MemberRequest::Lead(NewLeader { to: None, .. })))
+    }
+
+    /// Notes an attempt at `leader`. Returns true for a step-down request whose leader has changed
+    /// since the first attempt, because the new leader must not step down as well.
+    pub(super) fn is_step_down_done(&mut self, leader: NodeId) -> bool {
+        if !self.is_step_down() {
+            return false;
+        }
+        let first = StepDown { first_leader: leader, unanswered: false };
+        let step_down = self.step_down.get_or_insert(first);
+        step_down.unanswered |= matches!(self.stage, Stage::Sent(..));
+        step_down.first_leader != leader
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PendingTable {
+    by_id: BTreeMap<PendingId, Pending>,
+    by_requester: BTreeMap<Requester, PendingId>,
+    due: Clocks<PendingId>,
+    last_id: PendingId,
+}
+
+impl PendingTable {
+    /// Ids take their upper 32 bits from the random `boot` id, so that a response meant for an
+    /// earlier run of this node matches no request.
+    pub(super) fn new(boot: u64) -> Self {
+        Self { last_id: boot >> 32 << 32, ..Self::default() }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    pub(super) fn get(&self, id: PendingId) -> Option<&Pending> {
+        self.by_id.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: PendingId) -> Option<&mut Pending> {
+        self.by_id.get_mut(&id)
+    }
+
+    pub(super) fn update(&mut self, id: PendingId, change: impl FnOnce(&mut Pending)) {
+        self.by_id.entry(id).and_modify(change);
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (PendingId, &mut Pending)> {
+        self.by_id.iter_mut().map(|(id, pending)| (*id, pending))
+    }
+
+    pub(super) fn find(&self, origin: Origin) -> Option<PendingId> {
+        self.by_requester.get(&origin.requester()?).copied()
+    }
+
+    pub(super) fn received_from(&self, peer: NodeId) -> Vec<PendingId> {
+        let range = self.by_requester.range((Some(peer), 0)..=(Some(peer), u64::MAX));
+        range.map(|(_requester, id)| *id).collect()
+    }
+
+    pub(super) fn sent_to(&self, peer: NodeId) -> Vec<PendingId> {
+        self.by_id.iter().filter(|(_id, one)| one.is_sent_to(peer)).map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn next_due(&self) -> Option<Time> {
         self.due.first()
     }
 
-    pub(crate) fn bind(&mut self, ticket: Ticket, id: u64) {
-        self.tickets.insert(ticket, id);
+    pub(super) fn take_due(&mut self, now: Time) -> Option<PendingId> {
+        self.due.take(now)
     }
 
-    pub(crate) fn unbind(&mut self, ticket: Ticket) -> Option<u64> {
-        self.tickets.remove(&ticket)
-    }
-
-    /// Until an ask's deadline.
-    pub(crate) fn left(&self, now: Now, id: u64) -> Option<Duration> {
-        Some(self.table.get(&id)?.deadline.since(now.mono))
-    }
-
-    pub(super) fn insert(&mut self, ask: Ask) -> u64 {
-        self.next += 1;
-        let id = self.next;
-        self.due.set(id, ask.due());
-        if let Some(asker) = ask.origin.asker() {
-            self.askers.insert(asker, id);
-        }
-        self.table.insert(id, ask);
+    pub(super) fn insert(
+        &mut self,
+        now: Time,
+        origin: Origin,
+        target: Target,
+        operation: Operation,
+        timeout: Duration,
+    ) -> PendingId {
+        let pending = Pending {
+            origin,
+            target,
+            operation,
+            deadline: now + timeout,
+            stage: Stage::Parked(now),
+            in_doubt: false,
+            backoff: BACKOFF_INITIAL,
+            step_down: None,
+            error_at_deadline: None,
+            error_on_commit: None,
+        };
+        self.last_id += 1;
+        let id = self.last_id;
+        self.due.set(id, pending.due());
+        self.by_requester.extend(origin.requester().map(|requester| (requester, id)));
+        self.by_id.insert(id, pending);
         id
     }
 
-    pub(super) fn remove(&mut self, id: u64) -> Option<Ask> {
-        let ask = self.table.remove(&id)?;
+    pub(super) fn remove(&mut self, id: PendingId) -> Option<Pending> {
+        let pending = self.by_id.remove(&id)?;
         self.due.stop(id);
-        if let Some(asker) = ask.origin.asker() {
-            self.askers.remove(&asker);
+        if let Some(requester) = pending.origin.requester() {
+            self.by_requester.remove(&requester);
         }
-        Some(ask)
+        Some(pending)
     }
 
-    pub(super) fn set_stage(&mut self, id: u64, stage: Stage) {
-        if let Some(ask) = self.table.get_mut(&id) {
-            ask.is_open |= matches!(ask.stage, Stage::Sent(..));
-            ask.stage = stage;
-            self.due.set(id, ask.due());
+    pub(super) fn set_stage(&mut self, id: PendingId, stage: Stage) {
+        if let Some(pending) = self.by_id.get_mut(&id) {
+            pending.in_doubt |= matches!(pending.stage, Stage::Sent(..));
+            pending.stage = stage;
+            self.due.set(id, pending.due());
         }
     }
 }

@@ -1,135 +1,114 @@
-//! Reads that see every write acknowledged before they began (ReadIndex, Ongaro's
-//! thesis, section 6.4), at whichever node they stand.
+//! Linearizable reads on any node (ReadIndex, Ongaro's thesis, section 6.4).
 //!
-//! A read names the groups that it speaks of. Of each of them the leader is asked
-//! how far its log must be applied; once this node has come so far, it answers from
-//! what it has. One question serves all reads that came before it was put, and while
-//! it is under way those that come wait for the next.
+//! For each group that a read touches, the node asks the leader for a read index, and answers from
+//! its own view once it has applied that far. One index serves all reads that arrived before it was
+//! requested. Reads that arrive in the meantime wait for the next one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_types::{GroupId, Index, Refusal, Time};
 
-use crate::asks::{Origin, Own, Target};
-use crate::frame::{Done, Errand, Setback};
-use crate::io::Now;
-use crate::kernel::Kernel;
+use super::Requests;
+use super::pending::Origin;
+use crate::context::Ctx;
+use crate::frame::{OpResult, Operation, OperationError, Response, reject};
+use crate::message::{PendingId, Target};
 
-/// A question without an answer is put again after this span; the reads have deadlines of their own.
-const BARRIER_WITHIN: Duration = Duration::from_secs(10);
+/// A read index is requested again after this long. Each read also has its own deadline.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after a failed request, which prevents a busy loop when failures are immediate.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// And after a pause, when it was refused.
-const REST: Duration = Duration::from_millis(20);
-
-/// One group's reads.
+/// The reads of one group.
 #[derive(Debug, Default)]
 struct Queue {
-    /// Those that the next question will serve.
-    next: Vec<u64>,
-    /// Those that the one under way will.
-    under_way: Option<Vec<u64>>,
-    /// Those that wait until this node has applied as much.
-    applied: BTreeSet<(Index, u64)>,
-    /// After a question that came to nothing, when the next is put.
-    rest: Option<Time>,
+    next: Vec<PendingId>,
+    in_flight: Option<Vec<PendingId>>,
+    /// Reads that wait until this node has applied their index.
+    awaiting_apply: BTreeSet<(Index, PendingId)>,
+    retry_at: Option<Time>,
 }
 
-/// Reads under way, by their asks: the groups that each still waits for.
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
-    table: BTreeMap<u64, BTreeSet<GroupId>>,
+pub(super) struct Reads {
+    /// The groups that each read still waits for.
+    waiting: BTreeMap<PendingId, BTreeSet<GroupId>>,
     queues: BTreeMap<GroupId, Queue>,
 }
 
 impl Reads {
-    /// When a question is put again.
-    pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        self.queues.values().filter_map(|queue| queue.rest).min()
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.queues.values().filter_map(|queue| queue.retry_at).min()
     }
 
-    /// Nobody waits for it any more.
-    pub(crate) fn forget(&mut self, ask: u64) {
-        self.table.remove(&ask);
-    }
-
-    /// A read has waited for this group long enough; true where it was the last.
-    fn passed(&mut self, ask: u64, group: GroupId) -> bool {
-        let Some(groups) = self.table.get_mut(&ask) else { return false };
-        groups.remove(&group);
-        let ready = groups.is_empty();
-        if ready {
-            self.table.remove(&ask);
+    /// Queues a request for `answer_read`, to run once the view of these groups is current.
+    pub(super) fn enqueue(&mut self, id: PendingId, groups: impl Iterator<Item = GroupId>) {
+        let groups: BTreeSet<GroupId> = groups.collect();
+        for group in &groups {
+            self.queues.entry(*group).or_default().next.push(id);
         }
-        ready
+        self.waiting.insert(id, groups);
+    }
+
+    pub(super) fn remove(&mut self, id: PendingId) {
+        self.waiting.remove(&id);
+    }
+
+    /// Whether a read waits for a group that has no known leader.
+    pub(super) fn lacks_leader(&self, cx: &Ctx<'_>, id: PendingId) -> bool {
+        self.waiting.get(&id).into_iter().flatten().any(|group| cx.state.leader(*group).is_none())
+    }
+
+    /// Marks one group as current for a read, and returns whether it was the last.
+    fn mark_current(&mut self, id: PendingId, group: GroupId) -> bool {
+        let Some(groups) = self.waiting.get_mut(&id) else { return false };
+        groups.remove(&group);
+        groups.is_empty() && self.waiting.remove(&id).is_some()
     }
 }
 
-impl Kernel {
-    /// Answers an ask by `answer_read` once what is known here of these groups is recent enough.
-    pub(crate) fn read_fresh(&mut self, ask: u64, groups: impl Iterator<Item = GroupId>) {
-        let groups: BTreeSet<GroupId> = groups.collect();
-        for group in &groups {
-            self.reads.queues.entry(*group).or_default().next.push(ask);
-        }
-        self.reads.table.insert(ask, groups);
-    }
-
-    pub(crate) fn settle_reads(&mut self, now: Now) {
-        for group in self.config.layout.groups() {
+impl Requests {
+    pub(crate) fn request_read_indexes(&mut self, cx: &mut Ctx<'_>) {
+        for group in cx.config.layout.groups() {
             let Some(queue) = self.reads.queues.get_mut(&group) else { continue };
-            if queue.rest.is_some_and(|until| until > now.mono) {
+            queue.retry_at.take_if(|at| *at <= cx.now.mono);
+            if queue.retry_at.is_some() || queue.in_flight.is_some() || queue.next.is_empty() {
                 continue;
             }
-            queue.rest = None;
-            if queue.under_way.is_some() || queue.next.is_empty() {
-                continue;
-            }
-            queue.under_way = Some(std::mem::take(&mut queue.next));
-            let origin = Origin::Own(Own::Barrier(group));
-            self.begin(now, origin, Target::Leader(group), Errand::Barrier, BARRIER_WITHIN);
+            queue.in_flight = Some(std::mem::take(&mut queue.next));
+            let (origin, target) = (Origin::ReadIndex(group), Target::Leader(group));
+            self.start(cx, origin, target, Operation::Barrier, READ_INDEX_TIMEOUT);
         }
     }
 
-    /// Whether a read waits for a group of which no leader is known.
-    pub(crate) fn waits_for_leader(&self, ask: u64) -> bool {
-        let groups = self.reads.table.get(&ask);
-        groups.is_some_and(|groups| groups.iter().any(|group| self.leader(*group).is_none()))
-    }
-
-    /// A group's leader has said how far its log must be applied, or nobody has.
-    pub(crate) fn barrier_told(&mut self, now: Now, group: GroupId, result: Result<Done, Setback>) {
+    pub(super) fn on_read_index(&mut self, cx: &mut Ctx<'_>, group: GroupId, result: OpResult) {
         let Some(queue) = self.reads.queues.get_mut(&group) else { return };
-        let asks = queue.under_way.take().unwrap_or_default();
+        let ids = queue.in_flight.take().unwrap_or_default().into_iter();
         match result {
-            Ok(Done::Barrier(index)) => {
-                queue.applied.extend(asks.into_iter().map(|ask| (index, ask)));
-                self.reads_applied(now, group);
+            Ok(Response::Barrier(index)) => {
+                queue.awaiting_apply.extend(ids.map(|id| (index, id)));
+                self.serve_reads(cx, group);
             }
-            Err(Setback::Refused(busy @ Refusal::Busy { .. })) => {
-                for ask in asks {
-                    self.finish(now, ask, Err(Setback::Refused(busy.clone())));
-                }
+            Err(OperationError::Refused(busy @ Refusal::Busy { .. })) => {
+                ids.for_each(|id| self.finish(cx, id, reject(busy.clone())));
             }
             Ok(_) | Err(_) => {
-                // Put again for those that still wait; none does past its deadline. Not at once:
-                // what refuses at once would go round for ever.
-                let table = &self.reads.table;
-                queue.next.extend(asks.into_iter().filter(|ask| table.contains_key(ask)));
-                queue.rest = Some(now.mono + REST);
+                queue.next.extend(ids.filter(|id| self.reads.waiting.contains_key(id)));
+                queue.retry_at = Some(cx.now.mono + RETRY_DELAY);
             }
         }
     }
 
-    /// This node has applied more of a group's log.
-    pub(crate) fn reads_applied(&mut self, now: Now, group: GroupId) {
-        let applied = self.applied.get(&group).copied().unwrap_or_default();
+    /// Answers the reads whose index this node has applied.
+    pub(crate) fn serve_reads(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
+        let applied = cx.state.applied.get(&group).copied().unwrap_or_default();
         while let Some(queue) = self.reads.queues.get_mut(&group)
-            && queue.applied.first().is_some_and(|(index, _ask)| *index <= applied)
-            && let Some((_index, ask)) = queue.applied.pop_first()
+            && queue.awaiting_apply.first().is_some_and(|(index, _id)| *index <= applied)
+            && let Some((_index, id)) = queue.awaiting_apply.pop_first()
         {
-            if self.reads.passed(ask, group) {
-                self.answer_read(now, ask, false);
+            if self.reads.mark_current(id, group) {
+                self.answer_read(cx, id, false);
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Every frame on the `Control` and `Call` lanes keeps the encoding of its frozen sample.
 
-#[path = "../../../../../tests/fixtures/samples.rs"]
+#[path = "../../../../../../tests/fixtures/samples.rs"]
 mod samples;
-#[path = "../../../../../tests/fixtures/values.rs"]
+#[path = "../../../../../../tests/fixtures/values.rs"]
 mod values;
 
 use quorate_types::council::{Followed, Mandate};
@@ -21,7 +21,9 @@ use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Te
 
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
-use crate::frame::{Control, Done, Errand, Routed, Said, Setback, decode, encode};
+use crate::frame::{
+    CallFrame, CallUpdate, ControlFrame, Operation, OperationError, Response, decode, encode,
+};
 
 fn requests() -> Samples<Request> {
     let (stale, slot) = (Consistency::Stale, || "balancer".to_owned());
@@ -302,41 +304,43 @@ fn replies() -> Samples<Reply> {
 
 #[test]
 fn control_frames_match_frozen_samples() {
-    let mut operations = variants!(Errand;
-        "client" => Door(Box::new(Request::Members)),
+    let mut operations = variants!(Operation;
+        "client" => Api(Box::new(Request::Members)),
         "node-up" => NodeUp { api: Some("127.0.0.1:7400".into()), shards: 2, boot: u64::MAX },
         "barrier" => Barrier,
         "unused-blobs" => Unused(vec![DIGEST]),
         "leave" => Leave,
     );
-    operations.extend(wrap("client", requests(), |request| Errand::Door(Box::new(request))));
-    let mut results = variants!(Done;
-        "client" => Door(Box::new(Reply::Done)),
+    operations.extend(wrap("client", requests(), |request| Operation::Api(Box::new(request))));
+    let mut results = variants!(Response;
+        "client" => Api(Box::new(Reply::Done)),
         "node-up" => NodeUp(INCARNATION),
         "barrier" => Barrier(INDEX),
         "unused-blobs" => Unused(vec![DIGEST]),
     );
-    results.extend(wrap("client", replies(), |reply| Done::Door(Box::new(reply))));
-    let mut failures = variants!(Setback;
+    results.extend(wrap("client", replies(), |reply| Response::Api(Box::new(reply))));
+    let mut failures = variants!(OperationError;
         "rejected" => Refused(error()),
         "not-leader" => NotLeader(Some(NODE)),
     );
-    failures.extend(wrap("rejected", errors(), Setback::Refused));
+    failures.extend(wrap("rejected", errors(), OperationError::Refused));
 
-    let mut frames = variants!(Control;
-        "request" => Ask { id: 1, group: None, errand: Errand::Barrier, within_ms: 500 },
-        "response" => Answer { id: 1, result: Err(Setback::NotLeader(None)) },
+    let mut frames = variants!(ControlFrame;
+        "request" => Request { id: 1, group: None, operation: Operation::Barrier, timeout_ms: 500 },
+        "response" => Response { id: 1, result: Err(OperationError::NotLeader(None)) },
         "alive" => Alive(vec![(AGENT, INCARNATION)]),
         "started" => Started(vec![(task(), TOKEN)]),
         "offer" => Offer {
             agent: AGENT, incarnation: INCARNATION, open: 2, as_of: vec![(GROUP, INDEX)],
         },
-        "leader-pinned" => Put(GROUP),
+        "leader-pinned" => Pin(GROUP),
     );
-    let request = |errand| Control::Ask { id: 1, group: Some(GROUP), errand, within_ms: 500 };
+    let request =
+        |operation| ControlFrame::Request { id: 1, group: Some(GROUP), operation, timeout_ms: 500 };
     frames.extend(wrap("request", operations, request));
-    frames.extend(wrap("response", results, |done| Control::Answer { id: 1, result: Ok(done) }));
-    frames.extend(wrap("error", failures, |error| Control::Answer { id: 1, result: Err(error) }));
+    let response = |result| ControlFrame::Response { id: 1, result };
+    frames.extend(wrap("response", results, |done| response(Ok(done))));
+    frames.extend(wrap("error", failures, |error| response(Err(error))));
     check("control-frames", &frames, encode, |frame| decode(frame).expect("a frame"));
 }
 
@@ -354,20 +358,24 @@ fn call_frames_match_frozen_samples() {
         // The routing key stays on the caller's node.
         key: None,
     });
-    let mut frames = variants!(Routed;
-        "start" => Begin {
-            call, attempt, agent: AGENT, incarnation: INCARNATION, within_ms: 500, spec,
+    let mut frames = variants!(CallFrame;
+        "start" => Start {
+            call, attempt, agent: AGENT, incarnation: INCARNATION, timeout_ms: 500, spec,
         },
         "abandon" => Abandon { call, attempt },
-        "response" => Said { call, attempt, said: Said::Done(0) },
+        "response" => Update { call, attempt, update: CallUpdate::Done(0) },
     );
-    let responses = variants!(Said;
+    let responses = variants!(CallUpdate;
         "chunk" => Chunk("hello".into()),
         "done" => Done(5),
         "busy" => Busy,
         "unknown" => Unknown,
         "failed" => Failed("why".into()),
     );
-    frames.extend(wrap("response", responses, |said| Routed::Said { call, attempt, said }));
+    frames.extend(wrap("response", responses, |update| CallFrame::Update {
+        call,
+        attempt,
+        update,
+    }));
     check("call-frames", &frames, encode, |frame| decode(frame).expect("a frame"));
 }

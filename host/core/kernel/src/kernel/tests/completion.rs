@@ -1,226 +1,228 @@
-//! Ends of work that are too long to be told whole, or come too late.
+//! Results of work that are oversized, late, deferred or rejected for overload.
 
-use quorate_types::WireEvent;
 use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
 
 use super::*;
-use crate::frame::{self, Routed, Said};
+use crate::frame::{CallFrame, CallUpdate};
 use crate::io::WorkFault;
 
 #[test]
-fn a_fault_of_megabytes_is_recorded_as_far_as_it_is_kept() {
-    let mut one = One::with_agents(&["echo"]);
-    let task = one.submit("echo");
-    let (work, _order) = one.work.pop().expect("it was begun");
+fn oversized_error_message_is_truncated() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let task = env.submit("echo");
+    let (work, _order) = env.work.pop().expect("work was started");
     let message = "\u{fc}".repeat(3 << 20);
-    one.sent.clear();
-    one.give(Input::WorkEnded(
-        work,
-        Err(WorkFault { retry: false, ..WorkFault::passing(message) }),
-    ));
-    assert_eq!(one.state(task), TaskState::DeadLetter);
+    env.sent.clear();
+    let fault = WorkFault { retry: false, ..WorkFault::passing(message) };
+    env.feed(Input::WorkEnded(work, Err(fault)));
+    assert_eq!(env.state(task), TaskState::DeadLetter);
 
-    one.give(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
-    let (work, _order) = one.work.pop().expect("it was begun");
+    env.feed(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
+    let (work, _order) = env.work.pop().expect("work was started");
     let message = format!("x{}", "\u{fc}".repeat(3 << 20));
-    one.give(Input::WorkEnded(
-        work,
-        Err(WorkFault { retry: false, ..WorkFault::passing(message) }),
-    ));
-    let [Err(Refusal::Agent(why))] = &one.told[..] else { panic!("it failed") };
-    assert_eq!(why.len(), REASON_BYTES_MAX - 1, "no letter is cut in two");
+    let fault = WorkFault { retry: false, ..WorkFault::passing(message) };
+    env.feed(Input::WorkEnded(work, Err(fault)));
+    let [Err(Refusal::Agent(why))] = &env.events[..] else { panic!("it failed") };
+    assert_eq!(why.len(), REASON_BYTES_MAX - 1, "no character is split");
 }
 
 #[test]
-fn a_result_that_the_log_will_not_take_fails_its_task_and_is_not_sent_for_ever() {
-    let mut one = One::with_agents(&["echo"]);
-    let task = one.submit("echo");
-    let (work, _order) = one.work.pop().expect("it was begun");
+fn oversized_result_fails_task_without_retries() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let task = env.submit("echo");
+    let (work, _order) = env.work.pop().expect("work was started");
     let large = Payload::Inline(vec![0; INLINE_BYTES_MAX + 1].into());
-    one.give(Input::WorkEnded(work, Ok(large)));
-    assert_eq!(one.state(task), TaskState::DeadLetter);
-    let before = one.index(GroupId::SYSTEM);
-    one.pass(Duration::from_secs(2));
-    assert_eq!(one.index(GroupId::SYSTEM), before, "nothing more is proposed for it");
-    let next = one.submit("echo");
-    assert_eq!(one.state(next), TaskState::Leased, "its slot is free");
+    env.feed(Input::WorkEnded(work, Ok(large)));
+    assert_eq!(env.state(task), TaskState::DeadLetter);
+    let before = env.index(GroupId::SYSTEM);
+    env.advance(Duration::from_secs(2));
+    assert_eq!(env.index(GroupId::SYSTEM), before, "nothing more is proposed for it");
+    let next = env.submit("echo");
+    assert_eq!(env.state(next), TaskState::Leased, "its slot is free");
 }
 
 #[test]
-fn a_hosted_call_ends_at_its_deadline_though_nobody_abandons_it() {
-    let mut one = One::with_agents(&["echo"]);
-    one.host(1, 500);
-    one.pass(Duration::from_millis(490));
-    assert_eq!(one.work.len(), 1, "it runs");
-    one.pass(Duration::from_millis(20));
-    assert!(one.work.is_empty(), "it was cancelled");
-    one.steps = 0;
-    one.pass(Duration::from_secs(1));
-    assert!(one.steps < 20, "{} steps for a call that is over", one.steps);
+fn hosted_call_is_cancelled_at_deadline() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.host(1, 500);
+    env.advance(Duration::from_millis(490));
+    assert_eq!(env.work.len(), 1, "the call runs");
+    env.advance(Duration::from_millis(20));
+    assert!(env.work.is_empty(), "the call was cancelled");
+    env.steps = 0;
+    env.advance(Duration::from_secs(1));
+    assert!(env.steps < 20, "{} steps for a call that is over", env.steps);
 }
 
-/// An agent that says: not now, ask again after so long.
+/// The result of an agent that defers work by `ms` milliseconds.
 fn unavailable(ms: u64) -> Result<Payload, WorkFault> {
     let again_after = Some(Duration::from_millis(ms));
     Err(WorkFault { again_after, ..WorkFault::passing("it is unavailable".to_owned()) })
 }
 
-/// Its node has no room for it.
-fn crowded() -> Result<Payload, WorkFault> {
+/// The result of an overloaded node.
+fn overloaded() -> Result<Payload, WorkFault> {
     unavailable(100).map_err(|fault| WorkFault { crowded: true, ..fault })
 }
 
-impl One {
-    /// Node 2 has the agent here do a call.
-    fn host(&mut self, call: u64, within_ms: u64) {
+impl Harness {
+    /// Starts a call from node 2 on the hosted agent.
+    fn host(&mut self, call: u64, timeout_ms: u64) {
         let agents = self.ledger().agents().map(|agent| (agent.id, agent.incarnation));
-        let (agent, incarnation) = agents.last().expect("it lives");
+        let (agent, incarnation) = agents.last().expect("the agent is registered");
         let spec = Box::new(super::call("echo"));
         let (call, attempt) = (CallId(call), 1);
-        let begin = Routed::Begin { call, attempt, agent, incarnation, within_ms, spec };
+        let begin = CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec };
         let frame = frame::encode(&begin);
-        self.give(Input::Wire(WireEvent::Frame { from: NodeId(2), lane: Lane::Call, frame }));
+        self.feed(Input::Wire(WireEvent::Frame { from: NodeId(2), lane: Lane::Call, frame }));
     }
 
-    fn end_last(&mut self, result: Result<Payload, WorkFault>) {
-        let (work, _order) = self.work.pop().expect("it was handed in");
-        self.give(Input::WorkEnded(work, result));
+    fn finish_last(&mut self, result: Result<Payload, WorkFault>) {
+        let (work, _order) = self.work.pop().expect("work was started");
+        self.feed(Input::WorkEnded(work, result));
     }
 }
 
 #[test]
-fn a_task_waits_for_its_agent_as_long_as_that_says_and_loses_no_attempt() {
-    let mut one = One::with_agents(&["echo"]);
-    let task = one.submit("echo");
+fn deferred_task_is_redelivered_in_same_attempt() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let task = env.submit("echo");
     for _time in 0..5 {
-        one.end_last(unavailable(30_000));
-        one.pass(Duration::from_millis(29_990));
-        assert!(one.work.is_empty(), "it is not asked before");
-        one.pass(Duration::from_millis(20));
-        let attempts: Vec<u32> = one.work.iter().map(|(_work, order)| order.attempt).collect();
+        env.finish_last(unavailable(30_000));
+        env.advance(Duration::from_millis(29_990));
+        assert!(env.work.is_empty(), "no early redelivery");
+        env.advance(Duration::from_millis(20));
+        let attempts: Vec<u32> = env.work.iter().map(|(_work, order)| order.attempt).collect();
         assert_eq!(attempts, [1]);
     }
-    one.end_last(Ok(Payload::default()));
-    assert_eq!(one.state(task), TaskState::Completed);
+    env.finish_last(Ok(Payload::default()));
+    assert_eq!(env.state(task), TaskState::Completed);
 }
 
 #[test]
-fn an_agent_that_is_unavailable_beyond_the_run_timeout_fails_the_attempt_with_its_own_words() {
-    let mut one = One::with_agents(&["echo"]);
+fn deferral_past_run_timeout_fails_with_agent_error() {
+    let mut env = Harness::with_agents(&["echo"]);
     let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
-    let task = one.submit_spec(TaskSpec { timeouts, ..task("echo") });
-    one.end_last(unavailable(30_000));
-    one.pass(Duration::from_millis(900));
-    assert_eq!(one.state(task), TaskState::Leased);
-    one.pass(Duration::from_millis(200));
-    let view = one.ledger().task(task).expect("a record");
+    let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
+    env.finish_last(unavailable(30_000));
+    env.advance(Duration::from_millis(900));
+    assert_eq!(env.state(task), TaskState::Leased);
+    env.advance(Duration::from_millis(200));
+    let view = env.ledger().task(task).expect("a record");
     assert_eq!(view.failures, 1);
     assert_eq!(view.error.as_deref(), Some("it is unavailable"));
 }
 
 #[test]
-fn a_call_waits_for_its_agent_within_its_deadline() {
-    let mut one = One::with_agents(&["echo"]);
+fn call_is_deferred_only_within_deadline() {
+    let mut env = Harness::with_agents(&["echo"]);
     let spec = CallSpec { deadline_ms: 10_000, ..call("echo") };
-    one.give(Input::Call { id: CallId(1), spec: Box::new(spec.clone()) });
-    one.end_last(unavailable(4_000));
-    one.pass(Duration::from_millis(3_990));
-    assert!(one.work.is_empty() && one.told.is_empty(), "{:?}", one.told);
-    one.pass(Duration::from_millis(20));
-    one.end_last(Ok(Payload::default()));
-    assert!(matches!(one.told[..], [Ok(CallEvent::Done { attempts: 1, .. })]), "{:?}", one.told);
+    env.feed(Input::Call { id: CallId(1), spec: Box::new(spec.clone()) });
+    env.finish_last(unavailable(4_000));
+    env.advance(Duration::from_millis(3_990));
+    assert!(env.work.is_empty() && env.events.is_empty(), "{:?}", env.events);
+    env.advance(Duration::from_millis(20));
+    env.finish_last(Ok(Payload::default()));
+    assert!(
+        matches!(env.events[..], [Ok(CallEvent::Done { attempts: 1, .. })]),
+        "{:?}",
+        env.events
+    );
 
-    one.give(Input::Call { id: CallId(2), spec: Box::new(spec) });
-    one.end_last(unavailable(30_000));
-    let [_done, Err(Refusal::Agent(why))] = &one.told[..] else { panic!("{:?}", one.told) };
-    assert_eq!(why, "it is unavailable", "no use in waiting");
+    env.feed(Input::Call { id: CallId(2), spec: Box::new(spec) });
+    env.finish_last(unavailable(30_000));
+    let [_done, Err(Refusal::Agent(why))] = &env.events[..] else { panic!("{:?}", env.events) };
+    assert_eq!(why, "it is unavailable", "the delay exceeds the deadline");
 }
 
 #[test]
-fn a_call_that_a_node_has_no_room_for_is_refused_as_busy_and_the_agent_is_not_to_blame() {
-    let mut one = One::with_agents(&["echo"]);
-    one.queues = true;
-    one.host(1, 10_000);
-    one.sent.clear();
-    one.end_last(crowded());
-    let said = one.sent.iter().map(|(_to, _lane, frame)| frame::decode(frame));
-    let said: Vec<Routed> = said.collect::<Result<_, _>>().expect("frames about the call");
-    assert!(matches!(said[..], [Routed::Said { said: Said::Busy, .. }]), "{said:?}");
+fn overloaded_node_rejects_call_as_busy() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.queue_work = true;
+    env.host(1, 10_000);
+    env.sent.clear();
+    env.finish_last(overloaded());
+    let actual = env.sent.iter().map(|(_to, _lane, frame)| frame::decode(frame));
+    let actual: Vec<CallFrame> = actual.collect::<Result<_, _>>().expect("frames about the call");
+    assert!(
+        matches!(actual[..], [CallFrame::Update { update: CallUpdate::Busy, .. }]),
+        "{actual:?}"
+    );
 }
 
 #[test]
-fn a_task_that_a_node_has_no_room_for_is_not_kept_there() {
-    let mut one = One::with_agents(&["echo"]);
-    one.queues = true;
-    let task = one.submit("echo");
-    let full = |one: &mut One| {
-        one.end_last(crowded());
-        one.pass(Duration::from_millis(200));
-        let view = one.ledger().task(task).expect("a record");
+fn overloaded_node_returns_task() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.queue_work = true;
+    let task = env.submit("echo");
+    let full = |env: &mut Harness| {
+        env.finish_last(overloaded());
+        env.advance(Duration::from_millis(200));
+        let view = env.ledger().task(task).expect("a record");
         (view.attempts, view.failures)
     };
-    assert!((0..10).all(|_| full(&mut one) == (1, 0)), "there may be room in a moment");
-    one.pass(Duration::from_secs(10));
-    assert_eq!(full(&mut one), (2, 0), "another agent is asked, and nobody has failed");
+    assert!((0..10).all(|_| full(&mut env) == (1, 0)), "the node holds the task at first");
+    env.advance(Duration::from_secs(10));
+    assert_eq!(full(&mut env), (2, 0), "the task is reassigned without a failure");
 }
 
 #[test]
-fn work_that_was_cut_short_for_want_of_room_is_another_attempt_and_no_failure() {
-    let mut one = One::with_agents(&["echo"]);
-    let task = one.submit("echo");
+fn work_aborted_by_overload_is_retried_without_failure() {
+    let mut env = Harness::with_agents(&["echo"]);
+    let task = env.submit("echo");
     let cut_short = || WorkFault { crowded: true, ..WorkFault::passing("no memory".to_owned()) };
-    one.end_last(Err(cut_short()));
-    one.pass(Duration::from_secs(9));
-    assert!(one.work.is_empty(), "what it did may not be done twice under one number");
-    one.pass(Duration::from_secs(2));
-    let view = one.ledger().task(task).expect("a record");
-    assert_eq!((view.attempts, view.failures, one.work.len()), (2, 0, 1));
+    env.finish_last(Err(cut_short()));
+    env.advance(Duration::from_secs(9));
+    assert!(env.work.is_empty(), "a partly run attempt is not redelivered");
+    env.advance(Duration::from_secs(2));
+    let view = env.ledger().task(task).expect("a record");
+    assert_eq!((view.attempts, view.failures, env.work.len()), (2, 0, 1));
 
-    one.end_last(Ok(Payload::default()));
-    one.give(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
-    one.end_last(Err(cut_short()));
-    assert!(matches!(one.told[..], [Err(Refusal::Agent(_))]) && one.work.is_empty());
+    env.finish_last(Ok(Payload::default()));
+    env.feed(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
+    env.finish_last(Err(cut_short()));
+    assert!(matches!(env.events[..], [Err(Refusal::Agent(_))]) && env.work.is_empty());
 }
 
 #[test]
-fn the_time_of_a_task_runs_from_when_its_agent_begins() {
-    let mut one = One::with_agents(&["echo"]);
-    one.queues = true;
+fn run_timeout_starts_when_agent_starts() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.queue_work = true;
     let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
-    let task = one.submit_spec(TaskSpec { timeouts, ..task("echo") });
-    one.pass(Duration::from_secs(5));
-    let (work, _order) = one.work[0].clone();
-    one.give(Input::WorkSaid(work, Word::Begun));
-    one.pass(Duration::from_millis(900));
-    assert_eq!(one.work.len(), 1, "what stood before it does not count");
-    one.pass(Duration::from_millis(150));
-    assert_eq!(one.ledger().task(task).expect("a record").failures, 1);
+    let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
+    env.advance(Duration::from_secs(5));
+    let (work, _order) = env.work[0].clone();
+    env.feed(Input::WorkSaid(work, Word::Begun));
+    env.advance(Duration::from_millis(900));
+    assert_eq!(env.work.len(), 1, "time in the queue does not count");
+    env.advance(Duration::from_millis(150));
+    assert_eq!(env.ledger().task(task).expect("a record").failures, 1);
 }
 
 #[test]
-fn a_hosted_agent_that_does_not_begin_in_time_loses_the_task() {
-    let mut one = One::with_agents(&["echo"]);
-    one.queues = true;
-    let waits = one.submit_spec(prompt_task("echo", 3_000));
-    one.pass(Duration::from_millis(2_900));
-    assert_eq!(one.state(waits), TaskState::Leased);
-    one.pass(Duration::from_millis(200));
-    let view = one.ledger().task(waits).expect("a record");
+fn hosted_agent_loses_task_at_start_timeout() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.queue_work = true;
+    let waits = env.submit_spec(with_start_timeout("echo", 3_000));
+    env.advance(Duration::from_millis(2_900));
+    assert_eq!(env.state(waits), TaskState::Leased);
+    env.advance(Duration::from_millis(200));
+    let view = env.ledger().task(waits).expect("a record");
     assert_eq!((view.attempts, view.failures), (2, 0), "another attempt, and no failure");
 }
 
 #[test]
-fn a_task_runs_as_long_as_it_says_and_ten_minutes_where_it_says_nothing() {
-    let mut one = One::with_agents(&["echo"]);
+fn run_timeout_defaults_to_ten_minutes() {
+    let mut env = Harness::with_agents(&["echo"]);
     let timeouts = Timeouts { run_ms: Some(3_600_000), ..Timeouts::default() };
-    let long = one.submit_spec(TaskSpec { timeouts, ..task("echo") });
-    let silent = one.submit("echo");
-    one.pass(Duration::from_secs(590));
+    let long = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
+    let silent = env.submit("echo");
+    env.advance(Duration::from_secs(590));
     let failures =
-        |one: &One| [long, silent].map(|task| one.ledger().task(task).expect("there").failures);
-    assert_eq!(failures(&one), [0, 0]);
-    one.pass(Duration::from_secs(20));
-    assert_eq!(failures(&one), [0, 1]);
-    one.pass(Duration::from_secs(2_900));
-    assert_eq!(failures(&one)[0], 0);
+        |env: &Harness| [long, silent].map(|task| env.ledger().task(task).expect("there").failures);
+    assert_eq!(failures(&env), [0, 0]);
+    env.advance(Duration::from_secs(20));
+    assert_eq!(failures(&env), [0, 1]);
+    env.advance(Duration::from_secs(2_900));
+    assert_eq!(failures(&env)[0], 0);
 }

@@ -1,5 +1,5 @@
-//! Keys and leases at their leader: what waits goes into one entry, and a lease
-//! lives as long as it shows signs of life to whoever leads.
+//! KV requests at the leader: batching of writes, size limits of replies, and lease
+//! keepalives and expiry.
 
 use quorate_types::cbor;
 use quorate_types::kv::{
@@ -7,10 +7,8 @@ use quorate_types::kv::{
 };
 use quorate_types::limits::{FRAME_BYTES_MAX, KV_READS_MAX, KV_VALUE_BYTES_MAX};
 
-use quorate_types::WireEvent;
-
 use super::*;
-use crate::frame::{self, Control, Errand};
+use crate::frame::Operation;
 use crate::io::LogSetback;
 
 const TTL: Duration = Duration::from_secs(2);
@@ -24,73 +22,75 @@ fn request(acts: Vec<Act>) -> Request {
     Request::Kv(vec![KvRequest { namespace: "default".to_owned(), nonce: None, acts }])
 }
 
-fn act(one: &mut One, act: Act) -> Result<Done, Refusal> {
-    let Reply::Kv(mut answers) = one.reply(request(vec![act])) else { panic!("acts are answered") };
-    answers.remove(0).remove(0)
+fn act(env: &mut Harness, act: Act) -> Result<Done, Refusal> {
+    let Reply::Kv(mut responses) = env.reply(request(vec![act])) else {
+        panic!("expected KV results")
+    };
+    responses.remove(0).remove(0)
 }
 
-fn grant(one: &mut One) -> LeaseId {
+fn grant(env: &mut Harness) -> LeaseId {
     let segment = "app".to_owned();
     let ttl_ms = u64::try_from(TTL.as_millis()).expect("small");
-    let Ok(Done::Granted(info)) = act(one, Act::Grant { segment, ttl_ms }) else {
+    let Ok(Done::Granted(info)) = act(env, Act::Grant { segment, ttl_ms }) else {
         panic!("a lease is granted")
     };
     info.lease
 }
 
-fn is_there(one: &mut One, key: &str) -> bool {
+fn is_there(env: &mut Harness, key: &str) -> bool {
     let read = KvRead::Get { namespace: "default".to_owned(), key: key.to_owned() };
-    let reply = one.reply(Request::KvRead(vec![read], Consistency::Linearizable));
+    let reply = env.reply(Request::KvRead(vec![read], Consistency::Linearizable));
     let Reply::KvFound(found, false) = reply else { panic!("{reply:?}") };
     matches!(found.as_slice(), [Ok(KvFound::Get(Some(_), _))])
 }
 
-fn answered(one: &mut One, id: AskId) -> KvAnswer {
-    let reply = one.answer(id).expect("answered").expect("not refused");
-    let Reply::Kv(mut answers) = reply else { panic!("{reply:?}") };
-    answers.remove(0)
+fn kv_result(env: &mut Harness, id: AskId) -> KvAnswer {
+    let reply = env.response(id).expect("answered").expect("not refused");
+    let Reply::Kv(mut responses) = reply else { panic!("{reply:?}") };
+    responses.remove(0)
 }
 
-/// Asks several times within one step.
-fn ask_together(one: &mut One, requests: Vec<Request>) -> Vec<AskId> {
+/// Sends several requests in one step.
+fn request_together(env: &mut Harness, requests: Vec<Request>) -> Vec<AskId> {
     let ids: Vec<AskId> = requests
         .into_iter()
         .map(|request| {
-            one.next_ask += 1;
-            let id = AskId(one.next_ask);
-            one.kernel.handle(one.now(), Input::Ask { id, request, within: WITHIN });
+            env.last_id += 1;
+            let id = AskId(env.last_id);
+            env.kernel.handle(env.now(), Input::Ask { id, request, within: TIMEOUT });
             id
         })
         .collect();
-    one.kernel.settle(one.now());
-    for input in one.carry_out() {
-        one.give(input);
+    env.kernel.settle(env.now());
+    for input in env.run_effects() {
+        env.feed(input);
     }
     ids
 }
 
 #[test]
-fn what_waits_goes_into_one_entry_and_each_gets_its_own_answer() {
-    let mut one = One::with_agents(&[]);
-    let before = one.index(GroupId::SYSTEM);
+fn writes_of_one_step_share_an_entry() {
+    let mut env = Harness::with_agents(&[]);
+    let before = env.index(GroupId::SYSTEM);
     let requests = ["app/a", "app/b", "/wrong"].map(|key| request(vec![put(key, "x", None)]));
-    let ids = ask_together(&mut one, requests.to_vec());
-    assert_eq!(one.index(GroupId::SYSTEM), before + 1, "one entry");
-    let outcomes: Vec<_> = ids.iter().map(|id| answered(&mut one, *id).remove(0)).collect();
+    let ids = request_together(&mut env, requests.to_vec());
+    assert_eq!(env.index(GroupId::SYSTEM), before + 1, "one entry");
+    let outcomes: Vec<_> = ids.iter().map(|id| kv_result(&mut env, *id).remove(0)).collect();
     assert!(matches!(outcomes[0], Ok(Done::Op(OpDone::Put { version: 1, .. }))));
     assert!(matches!(outcomes[1], Ok(Done::Op(OpDone::Put { version: 1, .. }))));
     assert!(matches!(outcomes[2], Err(Refusal::Invalid(_))));
 }
 
 #[test]
-fn what_is_too_large_for_an_entry_keeps_nobody_else_out_of_the_log() {
-    let mut one = One::with_agents(&[]);
-    one.held = Some(Vec::new());
+fn oversized_write_gets_its_own_entry() {
+    let mut env = Harness::with_agents(&[]);
+    env.held = Some(Vec::new());
     let large = "x".repeat(KV_VALUE_BYTES_MAX);
     let many = (0..40).map(|n| put(&format!("app/{n}"), &large, None)).collect();
     let small = || request(vec![put("app/a", "x", None)]);
-    let ids = ask_together(&mut one, vec![small(), request(many), small()]);
-    let held = one.held.take().expect("held");
+    let ids = request_together(&mut env, vec![small(), request(many), small()]);
+    let held = env.held.take().expect("held");
     let sizes: Vec<usize> = held
         .iter()
         .map(|effect| {
@@ -103,214 +103,215 @@ fn what_is_too_large_for_an_entry_keeps_nobody_else_out_of_the_log() {
         && second > 2 << 20),
         "{sizes:?}"
     );
-    let Effect::Propose(ticket, ..) = held[1] else { unreachable!("it was one") };
-    one.give(Input::Proposed(ticket, Err(LogSetback::TooLarge)));
-    let refused = one.answer(ids[1]).expect("answered");
+    let Effect::Propose(ticket, ..) = held[1] else {
+        unreachable!("all held effects are proposals")
+    };
+    env.feed(Input::Proposed(ticket, Err(LogSetback::TooLarge)));
+    let refused = env.response(ids[1]).expect("answered");
     assert!(matches!(refused, Err(Refusal::TooLarge { .. })), "{refused:?}");
-    assert!(one.answer(ids[0]).is_none() && one.answer(ids[2]).is_none(), "they wait");
+    assert!(env.response(ids[0]).is_none() && env.response(ids[2]).is_none(), "they wait");
 }
 
 #[test]
-fn nobody_is_refused_for_what_others_brought() {
-    let mut one = One::with_agents(&[]);
-    one.held = Some(Vec::new());
+fn oversized_batch_is_split_and_retried() {
+    let mut env = Harness::with_agents(&[]);
+    env.held = Some(Vec::new());
     let requests = ["app/a", "app/b"].map(|key| request(vec![put(key, "x", None)]));
-    let ids = ask_together(&mut one, requests.to_vec());
-    let held = std::mem::take(one.held.as_mut().expect("held"));
+    let ids = request_together(&mut env, requests.to_vec());
+    let held = std::mem::take(env.held.as_mut().expect("held"));
     let [Effect::Propose(ticket, ..)] = held[..] else { panic!("{held:?}") };
-    one.give(Input::Proposed(ticket, Err(LogSetback::TooLarge)));
-    assert_eq!(one.held.as_ref().map(Vec::len), Some(2), "each is proposed by itself");
-    one.release();
+    env.feed(Input::Proposed(ticket, Err(LogSetback::TooLarge)));
+    assert_eq!(env.held.as_ref().map(Vec::len), Some(2), "each is proposed by itself");
+    env.release();
     for id in ids {
-        assert!(answered(&mut one, id).remove(0).is_ok());
+        assert!(kv_result(&mut env, id).remove(0).is_ok());
     }
 }
 
 #[test]
-fn what_others_read_does_not_hide_that_an_act_is_done() {
-    let mut one = One::with_agents(&[]);
+fn truncated_reply_still_reports_applied_writes() {
+    let mut env = Harness::with_agents(&[]);
     let large = "x".repeat(60 << 10);
-    act(&mut one, put("app/large", &large, None)).expect("put");
+    act(&mut env, put("app/large", &large, None)).expect("put");
     let get = Op::Get { key: "app/large".to_owned() };
     let reads = Act::Txn(Txn { then: vec![get; 16], ..Txn::default() });
     let acts = [vec![reads; 5], vec![put("app/a", "x", None)]].concat();
     let of = |act| KvRequest { namespace: "default".to_owned(), nonce: None, acts: vec![act] };
-    let reply = one.reply(Request::Kv(acts.into_iter().map(of).collect()));
-    assert!(cbor::length(&reply) < FRAME_BYTES_MAX, "one node sends it another");
-    let Reply::Kv(answers) = reply else { panic!("{reply:?}") };
-    let told: Vec<bool> = answers.iter().map(|answer| answer[0].is_ok()).collect();
-    assert_eq!(told, [true, true, true, false, false, true]);
-    let Err(refusal) = &answers[4][0] else { unreachable!("it is none") };
-    assert!(refusal.to_string().contains("is done"), "{refusal}");
+    let reply = env.reply(Request::Kv(acts.into_iter().map(of).collect()));
+    assert!(cbor::length(&reply) < FRAME_BYTES_MAX, "the reply fits in a frame");
+    let Reply::Kv(responses) = reply else { panic!("{reply:?}") };
+    let succeeded: Vec<bool> = responses.iter().map(|answer| answer[0].is_ok()).collect();
+    assert_eq!(succeeded, [true, true, true, false, false, true]);
+    let Err(refusal) = &responses[4][0] else { unreachable!("this result is an error") };
+    assert!(refusal.to_string().contains("was applied"), "{refusal}");
 }
 
 #[test]
-fn questions_share_what_a_frame_takes() {
-    let mut one = One::with_agents(&[]);
+fn batched_reads_fit_in_one_frame() {
+    let mut env = Harness::with_agents(&[]);
     for nth in 0..16 {
         let large = "x".repeat(60 << 10);
-        act(&mut one, put(&format!("app/{nth}"), &large, None)).expect("put");
+        act(&mut env, put(&format!("app/{nth}"), &large, None)).expect("put");
     }
     let read = |count| {
         let (namespace, prefix) = ("default".to_owned(), "app/".to_owned());
         let range = KvRead::Range { namespace, prefix, cursor: None, limit: 1000 };
         Request::KvRead(vec![range; count], Consistency::Linearizable)
     };
-    let reply = one.reply(read(KV_READS_MAX));
-    assert!(cbor::length(&reply) < FRAME_BYTES_MAX, "one node sends it another");
+    let reply = env.reply(read(KV_READS_MAX));
+    assert!(cbor::length(&reply) < FRAME_BYTES_MAX, "the reply fits in a frame");
     let Reply::KvFound(found, false) = reply else { panic!("{reply:?}") };
     assert_eq!(found.iter().filter(|found| found.is_ok()).count(), 3);
     assert!(matches!(found.last(), Some(Err(Refusal::TooLarge { .. }))));
-    let id = one.ask(read(KV_READS_MAX + 1));
-    let more = one.answer(id);
+    let id = env.request(read(KV_READS_MAX + 1));
+    let more = env.response(id);
     assert!(matches!(more, Some(Err(Refusal::Invalid(_)))), "{more:?}");
 }
 
 #[test]
-fn an_entry_that_was_lost_is_proposed_again_with_all_that_was_in_it() {
-    let mut one = One::with_agents(&[]);
-    one.held = Some(Vec::new());
+fn lost_batch_is_proposed_again_in_full() {
+    let mut env = Harness::with_agents(&[]);
+    env.held = Some(Vec::new());
     let requests = ["app/a", "app/b"].map(|key| request(vec![put(key, "x", None)]));
-    let ids = ask_together(&mut one, requests.to_vec());
-    let held = one.held.take().expect("held");
+    let ids = request_together(&mut env, requests.to_vec());
+    let held = env.held.take().expect("held");
     let [Effect::Propose(ticket, ..)] = held[..] else { panic!("{held:?}") };
-    one.give(Input::Proposed(ticket, Err(LogSetback::Unknown)));
-    one.pass(Duration::from_secs(1));
+    env.feed(Input::Proposed(ticket, Err(LogSetback::Unknown)));
+    env.advance(Duration::from_secs(1));
     for id in ids {
-        assert!(answered(&mut one, id).remove(0).is_ok());
+        assert!(kv_result(&mut env, id).remove(0).is_ok());
     }
-    assert!(is_there(&mut one, "app/a") && is_there(&mut one, "app/b"));
+    assert!(is_there(&mut env, "app/a") && is_there(&mut env, "app/b"));
 }
 
-/// The log's setbacks to one proposal after the other, and what the asker has heard then.
-fn heard_after(setbacks: [LogSetback; 2]) -> (One, Option<Result<Reply, Refusal>>) {
-    let mut one = One::with_agents(&[]);
-    one.held = Some(Vec::new());
-    let id = ask_together(&mut one, vec![request(vec![put("app/a", "x", None)])])[0];
-    for (nth, setback) in setbacks.into_iter().enumerate() {
-        let held = one.held.as_ref().expect("held");
+/// Fails two successive proposals of one request, and returns the client's response so far.
+fn response_after(failures: [LogSetback; 2]) -> (Harness, Option<Result<Reply, Refusal>>) {
+    let mut env = Harness::with_agents(&[]);
+    env.held = Some(Vec::new());
+    let id = request_together(&mut env, vec![request(vec![put("app/a", "x", None)])])[0];
+    for (nth, failure) in failures.into_iter().enumerate() {
+        let held = env.held.as_ref().expect("held");
         let Some(Effect::Propose(ticket, ..)) = held.get(nth) else { panic!("{held:?}") };
-        one.give(Input::Proposed(*ticket, Err(setback)));
-        one.pass(Duration::from_millis(5));
+        env.feed(Input::Proposed(*ticket, Err(failure)));
+        env.advance(Duration::from_millis(5));
     }
-    let heard = one.answer(id);
-    (one, heard)
+    let response = env.response(id);
+    (env, response)
 }
 
 #[test]
-fn what_may_have_been_done_is_never_refused_as_if_it_were_not() {
+fn request_in_doubt_is_never_rejected_as_busy() {
     // The second try finds the log full; the first may be committed yet.
-    let (mut one, heard) = heard_after([LogSetback::Unknown, LogSetback::DiskFull]);
-    assert_eq!(heard, None);
-    one.pass(WITHIN);
-    let late = one.answer(AskId(1));
+    let (mut env, response) = response_after([LogSetback::Unknown, LogSetback::DiskFull]);
+    assert_eq!(response, None);
+    env.advance(TIMEOUT);
+    let late = env.response(AskId(1));
     assert!(matches!(late, Some(Err(Refusal::Timeout(_) | Refusal::Unavailable(_)))), "{late:?}");
-    // Here the first is known not to be.
-    let (_, heard) = heard_after([LogSetback::NotLeader, LogSetback::Busy]);
-    assert!(matches!(heard, Some(Err(Refusal::Busy { .. }))), "{heard:?}");
+    // Here the first attempt is known to have failed.
+    let (_, response) = response_after([LogSetback::NotLeader, LogSetback::Busy]);
+    assert!(matches!(response, Some(Err(Refusal::Busy { .. }))), "{response:?}");
 }
 
 #[test]
-fn a_lease_lives_by_its_signs_of_life_and_ends_without() {
-    let mut one = One::with_agents(&[]);
-    let lease = grant(&mut one);
-    act(&mut one, put("app/a", "x", Some(lease))).expect("put");
-    for _sign in 0..3 {
-        one.pass(TTL * 3 / 4);
-        assert_eq!(one.reply(Request::KvKeep(lease)), Reply::Renewed(2000));
+fn lease_expires_without_keepalives() {
+    let mut env = Harness::with_agents(&[]);
+    let lease = grant(&mut env);
+    act(&mut env, put("app/a", "x", Some(lease))).expect("put");
+    for _keepalive in 0..3 {
+        env.advance(TTL * 3 / 4);
+        assert_eq!(env.reply(Request::KvKeep(lease)), Reply::Renewed(2000));
     }
-    assert!(is_there(&mut one, "app/a"));
-    one.pass(TTL + Duration::from_millis(1));
-    assert!(!is_there(&mut one, "app/a"));
-    let id = one.ask(Request::KvKeep(lease));
-    let late = one.answer(id).expect("answered");
+    assert!(is_there(&mut env, "app/a"));
+    env.advance(TTL + Duration::from_millis(1));
+    assert!(!is_there(&mut env, "app/a"));
+    let id = env.request(Request::KvKeep(lease));
+    let late = env.response(id).expect("answered");
     assert!(matches!(late, Err(Refusal::NotFound(_))), "{late:?}");
 }
 
 #[test]
-fn a_sign_of_life_helps_though_what_is_to_be_applied_takes_long() {
-    let mut one = One::with_agents(&[]);
-    let lease = grant(&mut one);
-    one.pass(TTL * 3 / 4);
-    let keep = Input::Ask { id: AskId(1_000), request: Request::KvKeep(lease), within: WITHIN };
-    one.kernel.handle(one.now(), keep);
-    one.kernel.settle(one.now());
-    let Some(Effect::Barrier(ticket, group)) = one.kernel.poll_effect() else {
+fn keepalive_renews_before_slow_barrier_and_replies_after() {
+    let mut env = Harness::with_agents(&[]);
+    let lease = grant(&mut env);
+    env.advance(TTL * 3 / 4);
+    let keep = Input::Ask { id: AskId(1_000), request: Request::KvKeep(lease), within: TIMEOUT };
+    env.kernel.handle(env.now(), keep);
+    env.kernel.settle(env.now());
+    let Some(Effect::Barrier(ticket, group)) = env.kernel.poll_effect() else {
         panic!("a barrier")
     };
-    one.pass(TTL / 2);
-    assert!(one.ledger().kv_lease_ttl(lease).is_some(), "its client spoke in time");
-    one.give(Input::Barrier(ticket, Ok(Index(one.index(group)))));
-    assert_eq!(one.answer(AskId(1_000)), Some(Ok(Reply::Renewed(2000))));
+    env.advance(TTL / 2);
+    assert!(env.ledger().kv_lease_ttl(lease).is_some(), "the keepalive arrived in time");
+    env.feed(Input::Barrier(ticket, Ok(Index(env.index(group)))));
+    assert_eq!(env.response(AskId(1_000)), Some(Ok(Reply::Renewed(2000))));
 }
 
 #[test]
-fn leases_that_were_revoked_make_no_other_end_late() {
-    let mut one = One::with_agents(&[]);
+fn revoked_leases_do_not_delay_expiry() {
+    let mut env = Harness::with_agents(&[]);
     for _ in 0..200 {
-        let lease = grant(&mut one);
-        assert_eq!(act(&mut one, Act::Revoke(lease)), Ok(Done::Revoked));
+        let lease = grant(&mut env);
+        assert_eq!(act(&mut env, Act::Revoke(lease)), Ok(Done::Revoked));
     }
-    let lease = grant(&mut one);
-    one.pass(TTL + Duration::from_millis(1));
-    assert_eq!(one.ledger().kv_lease_ttl(lease), None);
+    let lease = grant(&mut env);
+    env.advance(TTL + Duration::from_millis(1));
+    assert_eq!(env.ledger().kv_lease_ttl(lease), None);
 }
 
 #[test]
-fn what_a_peer_asks_again_is_proposed_once() {
-    let mut one = One::with_agents(&[]);
-    one.held = Some(Vec::new());
-    let mut ask = |id| {
-        let errand = Errand::Door(Box::new(request(vec![put("app/a", "x", None)])));
-        let ask = Control::Ask { id, group: Some(GroupId::SYSTEM), errand, within_ms: 5_000 };
-        let (from, lane, frame) = (NodeId(2), Lane::Control, frame::encode(&ask));
-        one.give(Input::Wire(WireEvent::Frame { from, lane, frame }));
-        one.held.as_ref().map(Vec::len)
+fn resent_peer_request_is_proposed_once() {
+    let mut env = Harness::with_agents(&[]);
+    env.held = Some(Vec::new());
+    let mut send = |id| {
+        let operation = Operation::Api(Box::new(request(vec![put("app/a", "x", None)])));
+        let group = Some(GroupId::SYSTEM);
+        env.control(NodeId(2), &ControlFrame::Request { id, group, operation, timeout_ms: 5_000 });
+        env.held.as_ref().map(Vec::len)
     };
-    assert_eq!([7, 7, 8].map(&mut ask), [Some(1), Some(1), Some(2)]);
-    one.release();
-    assert_eq!(one.sent.len(), 2, "each has its answer");
+    assert_eq!([7, 7, 8].map(&mut send), [Some(1), Some(1), Some(2)]);
+    env.release();
+    assert_eq!(env.sent.len(), 2, "each has its answer");
 }
 
 #[test]
-fn a_new_leader_gives_every_lease_one_full_term() {
-    let mut one = One::with_agents(&[]);
-    let lease = grant(&mut one);
-    act(&mut one, put("app/a", "x", Some(lease))).expect("put");
-    one.pass(TTL * 3 / 4);
-    one.lead(false);
-    one.pass(TTL);
-    one.lead(true);
-    one.pass(TTL * 3 / 4);
-    assert!(is_there(&mut one, "app/a"), "the time without a leader does not count");
-    one.pass(TTL / 2);
-    assert!(!is_there(&mut one, "app/a"));
+fn new_leader_gives_leases_full_ttl() {
+    let mut env = Harness::with_agents(&[]);
+    let lease = grant(&mut env);
+    act(&mut env, put("app/a", "x", Some(lease))).expect("put");
+    env.advance(TTL * 3 / 4);
+    env.lead(false);
+    env.advance(TTL);
+    env.lead(true);
+    env.advance(TTL * 3 / 4);
+    assert!(is_there(&mut env, "app/a"), "the time without a leader does not count");
+    env.advance(TTL / 2);
+    assert!(!is_there(&mut env, "app/a"));
 }
 
 #[test]
-fn a_lease_that_another_leader_gave_has_a_clock_here_too() {
-    let mut one = One::with_agents(&[]);
+fn lease_granted_by_previous_leader_expires() {
+    let mut env = Harness::with_agents(&[]);
     let segment = "app".to_owned();
     let acts = vec![Act::Grant { segment, ttl_ms: 2000 }];
     let request = KvRequest { namespace: "default".to_owned(), nonce: None, acts };
-    let outcome = one.apply(quorate_ledger::ShardCommand::Kv(vec![request]));
-    let Outcome::Kv(answers) = outcome else { panic!("{outcome:?}") };
-    let Ok(Done::Granted(info)) = &answers[0][0] else { panic!("{answers:?}") };
-    act(&mut one, put("app/a", "x", Some(info.lease))).expect("put");
-    one.pass(TTL + Duration::from_millis(1));
-    assert!(!is_there(&mut one, "app/a"));
+    let outcome = env.apply(quorate_ledger::ShardCommand::Kv(vec![request]));
+    let Outcome::Kv(responses) = outcome else { panic!("{outcome:?}") };
+    let Ok(Done::Granted(info)) = &responses[0][0] else { panic!("{responses:?}") };
+    act(&mut env, put("app/a", "x", Some(info.lease))).expect("put");
+    env.advance(TTL + Duration::from_millis(1));
+    assert!(!is_there(&mut env, "app/a"));
 }
 
 #[test]
-fn no_sign_of_life_helps_a_lease_whose_end_is_proposed() {
-    let mut one = One::with_agents(&[]);
-    let lease = grant(&mut one);
-    one.held = Some(Vec::new());
-    one.pass(TTL + Duration::from_millis(1));
-    assert_eq!(one.held.as_ref().map(Vec::len), Some(1), "its end waits for the log");
-    let id = one.ask(Request::KvKeep(lease));
-    assert!(matches!(one.answer(id), Some(Err(Refusal::NotFound(_)))));
-    one.release();
-    let id = one.ask(Request::KvKeep(lease));
-    assert!(matches!(one.answer(id), Some(Err(Refusal::NotFound(_)))));
+fn keepalive_fails_once_expiry_is_proposed() {
+    let mut env = Harness::with_agents(&[]);
+    let lease = grant(&mut env);
+    env.held = Some(Vec::new());
+    env.advance(TTL + Duration::from_millis(1));
+    assert_eq!(env.held.as_ref().map(Vec::len), Some(1), "the expiry is in flight");
+    let id = env.request(Request::KvKeep(lease));
+    assert!(matches!(env.response(id), Some(Err(Refusal::NotFound(_)))));
+    env.release();
+    let id = env.request(Request::KvKeep(lease));
+    assert!(matches!(env.response(id), Some(Err(Refusal::NotFound(_)))));
 }

@@ -1,66 +1,62 @@
-//! Who is given which group to lead.
+//! Automatic and manual leadership transfers.
 
 use quorate_membership::{Config, Effect as Gossip};
 use quorate_types::member::{MemberRequest, NewLeader};
 use quorate_types::{Gone, WireEvent};
 
 use super::*;
-use crate::frame::Control;
+use crate::frame::OperationError;
 
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
-/// Longer than a cluster is left alone after something moved.
+/// Longer than the quiet period after a change.
 const QUIET: Duration = Duration::from_secs(30);
 
-/// One of three nodes, all well, that leads three groups.
-fn leads_all() -> One {
+/// A node that leads all three groups of a healthy three-node cluster.
+fn leads_all() -> Harness {
     let layout = Layout::new(2).expect("two shards");
     let members = [NODE, N2, N3];
-    let mut one = One::laid_out(layout, &[], &members);
+    let mut env = Harness::with_layout(layout, &[], &members);
     for node in [N2, N3] {
         let config = Config::new(node, members.into(), Incarnation(1));
         let mut peer = Membership::new(config, node.0);
-        peer.peer_up(one.now, NODE);
-        one.peers.insert(node, peer);
-        one.give(Input::Wire(WireEvent::PeerUp(node)));
+        peer.peer_up(env.now, NODE);
+        env.peers.insert(node, peer);
+        env.feed(Input::Wire(WireEvent::PeerUp(node)));
     }
     for group in layout.groups() {
         let (voters, learners) = (members.to_vec(), Vec::new());
-        one.give(Input::GroupMembers { group, voters, learners });
+        env.feed(Input::GroupMembers { group, voters, learners });
     }
-    one.lead(true);
-    one
+    env.lead(true);
+    env
 }
 
-impl One {
-    /// What peers answer to gossip.
+impl Harness {
+    /// Delivers a gossip frame to a peer, and returns the peer's responses.
     pub(super) fn gossip(&mut self, to: NodeId, frame: &[u8]) -> Vec<Input> {
         let Some(peer) = self.peers.get_mut(&to) else { return Vec::new() };
         peer.handle_frame(self.now, NODE, frame).expect("a frame of gossip");
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while let Some(effect) = peer.poll_effect() {
             if let Gossip::Send { to: NODE, frame } = effect {
-                answers.push(Input::Wire(WireEvent::Frame { from: to, lane: Lane::Gossip, frame }));
+                let event = WireEvent::Frame { from: to, lane: Lane::Gossip, frame };
+                responses.push(Input::Wire(event));
             }
         }
-        answers
+        responses
     }
 
-    fn control(&mut self, from: NodeId, frame: &Control) {
-        let frame = crate::frame::encode(frame);
-        self.give(Input::Wire(WireEvent::Frame { from, lane: Lane::Control, frame }));
-    }
-
-    /// The newest ask that it has sent to another node.
-    fn last_asked(&mut self) -> u64 {
-        let id = |(_to, _lane, frame): (NodeId, Lane, Bytes)| match crate::frame::decode(&frame) {
-            Ok(Control::Ask { id, .. }) => Some(id),
+    /// The id of the last request sent to another node.
+    fn last_request(&mut self) -> u64 {
+        let id = |(_to, _lane, frame): (NodeId, Lane, Bytes)| match frame::decode(&frame) {
+            Ok(ControlFrame::Request { id, .. }) => Some(id),
             Ok(_) | Err(_) => None,
         };
-        self.sent.drain(..).rev().find_map(id).expect("it was sent")
+        self.sent.drain(..).rev().find_map(id).expect("a request")
     }
 
-    fn handed(&self) -> Vec<NodeId> {
+    fn transfers(&self) -> Vec<NodeId> {
         let to = |change: &GroupChange| {
             if let GroupChange::HandOver(to) = change { Some(*to) } else { None }
         };
@@ -69,46 +65,46 @@ impl One {
 }
 
 #[test]
-fn whoever_leads_all_gives_some_away_once_it_is_quiet() {
-    let mut one = leads_all();
-    one.pass(Duration::from_secs(5));
-    assert_eq!(one.handed(), []);
-    one.pass(QUIET);
-    assert_eq!(one.handed().first(), Some(&N2));
+fn leader_of_all_groups_rebalances_after_quiet_period() {
+    let mut env = leads_all();
+    env.advance(Duration::from_secs(5));
+    assert_eq!(env.transfers(), []);
+    env.advance(QUIET);
+    assert_eq!(env.transfers().first(), Some(&N2));
 }
 
 #[test]
-fn what_was_put_on_a_node_by_command_stays_there() {
-    let mut one = leads_all();
+fn pinned_groups_stay_until_they_leave() {
+    let mut env = leads_all();
     for group in Layout::new(2).expect("two shards").groups() {
-        one.control(N2, &Control::Put(group));
+        env.control(N2, &ControlFrame::Pin(group));
     }
-    one.pass(QUIET);
-    assert_eq!(one.handed(), []);
-    // It leaves, by an election, and comes back the same way: nobody put it here this time.
+    env.advance(QUIET);
+    assert_eq!(env.transfers(), []);
+    // The group leaves and returns by election, which clears the pin.
     let group = GroupId(1);
     for (leader, term) in [(N3, 2), (NODE, 3)] {
-        one.give(Input::Leadership { group, leader: Some(leader), term: Term(term) });
+        env.feed(Input::Leadership { group, leader: Some(leader), term: Term(term) });
     }
-    one.pass(QUIET);
-    assert_eq!(one.handed().first(), Some(&N2));
+    env.advance(QUIET);
+    assert_eq!(env.transfers().first(), Some(&N2));
 }
 
 #[test]
-fn a_new_leader_is_told_that_a_command_put_the_group_there() {
+fn manual_transfer_pins_group_at_new_leader() {
     for to in [Some(N3), None] {
-        let mut one = leads_all();
+        let mut env = leads_all();
         let group = GroupId(2);
         let lead = MemberRequest::Lead(NewLeader { group, to });
-        assert_eq!(one.reply(Request::Membership(lead)), Reply::Done);
-        one.give(Input::Leadership { group, leader: None, term: Term(2) });
-        one.give(Input::Leadership { group, leader: Some(N3), term: Term(2) });
-        let put = crate::frame::encode(&Control::Put(group));
-        let told = |sent: &&(NodeId, Lane, Bytes)| **sent == (N3, Lane::Control, put.clone());
-        assert_eq!(one.sent.iter().filter(told).count(), 1);
-        // Another election is no command.
-        one.give(Input::Leadership { group, leader: Some(N2), term: Term(3) });
-        assert!(!one.sent.contains(&(N2, Lane::Control, put)));
+        assert_eq!(env.reply(Request::Membership(lead)), Reply::Done);
+        env.feed(Input::Leadership { group, leader: None, term: Term(2) });
+        env.feed(Input::Leadership { group, leader: Some(N3), term: Term(2) });
+        let pin = frame::encode(&ControlFrame::Pin(group));
+        let is_pin = |sent: &&(NodeId, Lane, Bytes)| **sent == (N3, Lane::Control, pin.clone());
+        assert_eq!(env.sent.iter().filter(is_pin).count(), 1);
+        // A later election sends no pin.
+        env.feed(Input::Leadership { group, leader: Some(N2), term: Term(3) });
+        assert!(!env.sent.contains(&(N2, Lane::Control, pin)));
     }
 }
 
@@ -116,53 +112,53 @@ fn led_by(leader: Option<NodeId>, term: u64) -> Input {
     Input::Leadership { group: GroupId(1), leader, term: Term(term) }
 }
 
-/// One that is asked to have any other node than N2 lead a group, and the question.
-fn relieves_n2() -> (One, AskId) {
-    let mut one = leads_all();
-    one.give(led_by(Some(N2), 2));
+/// A node with a pending request that N2 step down from a group, and that request's id.
+fn step_down_n2() -> (Harness, AskId) {
+    let mut env = leads_all();
+    env.feed(led_by(Some(N2), 2));
     let lead = MemberRequest::Lead(NewLeader { group: GroupId(1), to: None });
-    let asked = one.ask(Request::Membership(lead));
-    (one, asked)
+    let requested = env.request(Request::Membership(lead));
+    (env, requested)
 }
 
 #[test]
-fn whoever_a_command_has_made_leader_does_not_hand_the_group_on() {
-    let (mut one, asked) = relieves_n2();
-    one.give(led_by(None, 3));
-    // Longer than it takes to be tried again.
-    one.pass(Duration::from_secs(2));
-    assert_eq!(one.answer(asked), None, "nobody leads yet");
-    one.give(led_by(Some(NODE), 3));
-    assert_eq!(one.answer(asked), Some(Ok(Reply::Done)));
-    assert_eq!(one.changes, []);
+fn step_down_is_done_once_leader_changes() {
+    let (mut env, requested) = step_down_n2();
+    env.feed(led_by(None, 3));
+    // Longer than the resend interval.
+    env.advance(Duration::from_secs(2));
+    assert_eq!(env.response(requested), None, "no leader yet");
+    env.feed(led_by(Some(NODE), 3));
+    assert_eq!(env.response(requested), Some(Ok(Reply::Done)));
+    assert_eq!(env.changes, []);
 }
 
 #[test]
-fn whoever_was_lost_before_it_answered_may_have_handed_the_group_on() {
-    let (mut one, asked) = relieves_n2();
-    one.give(Input::Wire(WireEvent::PeerGone(N2, Gone::Closed)));
-    one.give(Input::Wire(WireEvent::PeerUp(N2)));
-    one.pass(Duration::from_millis(5));
-    let id = one.last_asked();
-    one.control(N2, &Control::Answer { id, result: Err(crate::frame::Setback::NotLeader(None)) });
-    one.give(led_by(Some(NODE), 3));
-    assert_eq!((one.answer(asked), one.changes), (Some(Ok(Reply::Done)), Vec::new()));
+fn unanswered_step_down_counts_if_leader_changes() {
+    let (mut env, requested) = step_down_n2();
+    env.feed(Input::Wire(WireEvent::PeerGone(N2, Gone::Closed)));
+    env.feed(Input::Wire(WireEvent::PeerUp(N2)));
+    env.advance(Duration::from_millis(5));
+    let id = env.last_request();
+    env.control(N2, &ControlFrame::Response { id, result: Err(OperationError::NotLeader(None)) });
+    env.feed(led_by(Some(NODE), 3));
+    assert_eq!((env.response(requested), env.changes), (Some(Ok(Reply::Done)), Vec::new()));
 }
 
 #[test]
-fn whoever_led_when_another_was_asked_hands_the_group_on() {
-    let (mut one, asked) = relieves_n2();
-    // It is sent again and again to whoever seems to lead.
+fn declined_step_down_is_retried_at_new_leader() {
+    let (mut env, requested) = step_down_n2();
+    // The request is retried at the last known leader.
     for leader in [None, None, Some(NODE)] {
-        let id = one.last_asked();
+        let id = env.last_request();
         if leader.is_some() {
-            one.give(led_by(leader, 3));
-            assert_eq!(one.answer(asked), None, "the one that was asked will say whether it moved");
+            env.feed(led_by(leader, 3));
+            assert_eq!(env.response(requested), None, "the request waits for N2's response");
         }
-        let result = Err(crate::frame::Setback::NotLeader(None));
-        one.control(N2, &Control::Answer { id, result });
-        one.pass(Duration::from_millis(5));
+        let result = Err(OperationError::NotLeader(None));
+        env.control(N2, &ControlFrame::Response { id, result });
+        env.advance(Duration::from_millis(5));
     }
-    assert_eq!(one.changes, [GroupChange::Lead(None)]);
-    assert_eq!(one.answer(asked), Some(Ok(Reply::Done)));
+    assert_eq!(env.changes, [GroupChange::Lead(None)]);
+    assert_eq!(env.response(requested), Some(Ok(Reply::Done)));
 }

@@ -1,4 +1,4 @@
-//! Hosted agents that crash, change their version, or are not trusted.
+//! Crashes, upgrades and trust checks of hosted agents.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,7 @@ use quorate_types::plugin::{LibraryChange, Manifest, Publisher, PublisherKey};
 use quorate_types::word::{Progress, Word};
 
 use super::*;
-use crate::io::WorkFault;
-use crate::supervision::{RestartRule, Supervisor};
+use crate::io::{RestartRule, Supervisor, WorkFault};
 
 fn version(name: &str) -> Digest {
     Digest::of(name.as_bytes())
@@ -32,182 +31,186 @@ fn crash() -> Result<Payload, WorkFault> {
     Err(WorkFault { crashed: true, ..WorkFault::passing("unreachable".to_owned()) })
 }
 
-impl One {
-    /// What the node says of the agent's slot.
-    fn stand(&mut self) -> String {
-        let Reply::Node(node) = self.reply(Request::NodeStatus) else { panic!("asked how it is") };
+impl Harness {
+    /// The node's status for the agent's slot.
+    fn slot_status(&mut self) -> String {
+        let Reply::Node(node) = self.reply(Request::NodeStatus) else {
+            panic!("expected a node status")
+        };
         node.policies["agent:echo"].clone()
     }
 
-    /// Every piece of work in hand ends so.
-    fn end_all(&mut self, result: &Result<Payload, WorkFault>) {
+    fn version_for(&self, capability: &str) -> Digest {
+        let versions = self.kernel.subsystems.agents.versions();
+        versions.for_capability(&self.kernel.state.config, 0, Some(&capability.to_owned()))
+    }
+
+    /// Finishes all running work with this result.
+    fn finish_all(&mut self, result: &Result<Payload, WorkFault>) {
         for (work, _order) in std::mem::take(&mut self.work) {
-            self.give(Input::WorkEnded(work, result.clone()));
+            self.feed(Input::WorkEnded(work, result.clone()));
         }
     }
 
-    /// What the log says of the agents: their lives, and why they ended.
-    fn lives(&self) -> Vec<(u64, Option<String>)> {
+    /// Each agent's incarnation and retirement reason in the ledger.
+    fn incarnations(&self) -> Vec<(u64, Option<String>)> {
         let agents = (1..).map_while(|id| self.ledger().agent(AgentId(id)));
-        let life = |agent: &quorate_ledger::Agent| {
+        let incarnation = |agent: &quorate_ledger::Agent| {
             (agent.incarnation.0, agent.retired.as_ref().map(|retired| retired.reason.clone()))
         };
-        agents.map(life).collect()
+        agents.map(incarnation).collect()
     }
 }
 
 #[test]
-fn work_ends_with_the_version_that_began_it_and_the_next_begins_with_the_new_one() {
-    let mut one = One::with_agents(&["echo"]);
-    one.submit("echo");
-    one.apply(activate("second"));
-    assert_eq!(one.prepared, 1, "it is compiled before any work begins with it");
-    one.submit("echo");
-    let versions: Vec<Digest> = one.work.iter().map(|(_work, order)| order.version).collect();
+fn running_work_keeps_its_version_after_upgrade() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.submit("echo");
+    env.apply(activate("second"));
+    assert_eq!(env.prepared, 1, "the version is compiled before it gets work");
+    env.submit("echo");
+    let versions: Vec<Digest> = env.work.iter().map(|(_work, order)| order.version).collect();
     assert_eq!(versions, [Digest::default(), version("second")]);
-    assert!(one.lives().iter().all(|(life, ended)| (*life, ended) == (1, &None)));
+    assert!(
+        env.incarnations().iter().all(|(incarnation, ended)| (*incarnation, ended) == (1, &None))
+    );
 }
 
 #[test]
-fn a_component_that_was_compiled_for_one_agent_is_no_version_of_another() {
-    let mut one = One::with_agents(&["echo", "dig"]);
-    one.apply(activate_in("agent:dig", "second"));
-    one.unprepared = Some(Unfit::NotReady("it calls itself `dig`".to_owned()));
-    one.apply(activate("second"));
-    one.submit("dig");
-    one.submit("echo");
-    let versions: Vec<Digest> = one.work.iter().map(|(_work, order)| order.version).collect();
+fn prepared_component_applies_only_to_its_slot() {
+    let mut env = Harness::with_agents(&["echo", "dig"]);
+    env.apply(activate_in("agent:dig", "second"));
+    env.prepare_error = Some(Unfit::NotReady("it calls itself `dig`".to_owned()));
+    env.apply(activate("second"));
+    env.submit("dig");
+    env.submit("echo");
+    let versions: Vec<Digest> = env.work.iter().map(|(_work, order)| order.version).collect();
     assert_eq!(versions, [version("second"), Digest::default()]);
 }
 
 #[test]
-fn a_version_that_cannot_be_had_leaves_the_old_one_at_work_and_is_fetched_again() {
-    let mut one = One::with_agents(&["echo"]);
-    one.unprepared = Some(Unfit::Absent("no peer has it".to_owned()));
-    one.apply(activate("second"));
-    one.submit("echo");
-    assert_eq!(one.work[0].1.version, Digest::default());
-    assert!(one.stand().contains("being fetched"), "{}", one.stand());
-    one.pass(Duration::from_secs(5));
-    assert!((3..6).contains(&one.prepared), "{} times in five seconds", one.prepared);
-    one.unprepared = None;
-    one.pass(Duration::from_secs(8));
-    one.submit("echo");
-    assert_eq!(one.work[1].1.version, version("second"));
-    assert_eq!(one.stand(), "ready");
+fn missing_version_is_refetched_while_old_one_runs() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.prepare_error = Some(Unfit::Absent("no peer has it".to_owned()));
+    env.apply(activate("second"));
+    env.submit("echo");
+    assert_eq!(env.work[0].1.version, Digest::default());
+    assert!(env.slot_status().contains("being fetched"), "{}", env.slot_status());
+    env.advance(Duration::from_secs(5));
+    assert!((3..6).contains(&env.prepared), "{} times in five seconds", env.prepared);
+    env.prepare_error = None;
+    env.advance(Duration::from_secs(8));
+    env.submit("echo");
+    assert_eq!(env.work[1].1.version, version("second"));
+    assert_eq!(env.slot_status(), "ready");
 }
 
 #[test]
-fn crashes_over_one_task_after_the_other_restart_an_agent_and_its_work_goes_on() {
-    let mut one = One::with_agents(&["echo"]);
+fn consecutive_crashes_restart_agent() {
+    let mut env = Harness::with_agents(&["echo"]);
     let mut last = TaskId(0);
     for _crash in 0..5 {
-        assert_eq!(one.lives(), [(1, None)]);
-        last = one.submit("echo");
-        one.end_all(&crash());
+        assert_eq!(env.incarnations(), [(1, None)]);
+        last = env.submit("echo");
+        env.finish_all(&crash());
     }
-    assert!(one.lives()[0].1.as_ref().is_some_and(|why| why.contains("it comes back in 1 s")));
-    one.pass(Duration::from_millis(1_500));
-    assert_eq!(one.lives(), [(2, None)]);
-    while !one.work.is_empty() {
-        assert!(one.work.iter().all(|(_work, order)| order.life == Incarnation(2)));
-        one.end_all(&Ok(Payload::default()));
+    assert!(
+        env.incarnations()[0].1.as_ref().is_some_and(|why| why.contains("it comes back in 1 s"))
+    );
+    env.advance(Duration::from_millis(1_500));
+    assert_eq!(env.incarnations(), [(2, None)]);
+    while !env.work.is_empty() {
+        assert!(env.work.iter().all(|(_work, order)| order.life == Incarnation(2)));
+        env.finish_all(&Ok(Payload::default()));
     }
-    assert_eq!(one.state(last), TaskState::Completed);
+    assert_eq!(env.state(last), TaskState::Completed);
 }
 
 #[test]
-fn one_task_or_one_caller_takes_an_agent_from_nobody() {
-    let mut one = One::with_agents(&["echo"]);
+fn one_task_or_caller_cannot_restart_agent() {
+    let mut env = Harness::with_agents(&["echo"]);
     let retry = quorate_types::Retry { attempts_max: 10, ..quorate_types::Retry::default() };
-    let bad = one.submit_spec(TaskSpec { retry, ..task("echo") });
-    while one.state(bad) != TaskState::DeadLetter {
-        one.end_all(&crash());
-        one.pass(Duration::from_millis(100));
+    let bad = env.submit_spec(TaskSpec { retry, ..task("echo") });
+    while env.state(bad) != TaskState::DeadLetter {
+        env.finish_all(&crash());
+        env.advance(Duration::from_millis(100));
     }
     for number in 0..10 {
-        one.give(Input::Call { id: CallId(number), spec: Box::new(call("echo")) });
-        one.end_all(&crash());
+        env.feed(Input::Call { id: CallId(number), spec: Box::new(call("echo")) });
+        env.finish_all(&crash());
     }
-    assert_eq!(one.lives(), [(1, None)]);
+    assert_eq!(env.incarnations(), [(1, None)]);
 }
 
 #[test]
-fn good_work_between_crashes_keeps_an_agent_alive() {
-    let mut one = One::with_agents(&["echo"]);
-    for turn in 0..20 {
-        one.submit("echo");
-        one.end_all(&if turn % 4 == 3 { Ok(Payload::default()) } else { crash() });
+fn success_resets_crash_count() {
+    let mut env = Harness::with_agents(&["echo"]);
+    for round in 0..20 {
+        env.submit("echo");
+        env.finish_all(&if round % 4 == 3 { Ok(Payload::default()) } else { crash() });
     }
-    assert_eq!(one.lives(), [(1, None)]);
+    assert_eq!(env.incarnations(), [(1, None)]);
 }
 
 #[test]
-fn agents_of_a_group_begin_one_after_the_other() {
-    let mut one = One::made(&[("default", "echo"), ("default", "sing")], &[NODE]);
+fn grouped_agents_register_in_order() {
+    let mut env = Harness::with_members(&[("default", "echo"), ("default", "sing")], &[NODE]);
     let rule = RestartRule::Rest;
     let ordered =
         Supervisor { agents: vec![1, 0], rule, crashes_max: 3, within: Duration::from_secs(10) };
-    one.kernel.home.employed.supervision =
-        crate::supervision::Supervision::new(2, std::slice::from_ref(&ordered));
-    one.lead(true);
-    let names: Vec<_> = one.ledger().agents().map(|agent| agent.spec.name.clone()).collect();
-    assert_eq!(names, ["sing-agent", "echo-agent"], "by the order in which they came");
+    env.kernel.subsystems.agents.set_supervisor(2, ordered);
+    env.lead(true);
+    let names: Vec<_> = env.ledger().agents().map(|agent| agent.spec.name.clone()).collect();
+    assert_eq!(names, ["sing-agent", "echo-agent"], "in registration order");
 }
 
 #[test]
-fn a_group_that_is_restarted_too_often_stays_away_for_long_or_until_it_has_another_version() {
-    let mut one = One::with_agents(&["echo"]);
+fn repeated_restarts_suspend_group_until_timeout_or_upgrade() {
+    let mut env = Harness::with_agents(&["echo"]);
     let rule = RestartRule::One;
     let strict =
         Supervisor { agents: vec![0], rule, crashes_max: 1, within: Duration::from_secs(10) };
-    one.kernel.home.employed.supervision =
-        crate::supervision::Supervision::new(1, std::slice::from_ref(&strict));
-    let crash_four_times = |one: &mut One| {
+    env.kernel.subsystems.agents.set_supervisor(1, strict);
+    let crash_four_times = |env: &mut Harness| {
         for _restart in 0..4 {
-            one.submit("echo");
-            one.end_all(&crash());
-            one.pass(Duration::from_secs(5));
+            env.submit("echo");
+            env.finish_all(&crash());
+            env.advance(Duration::from_secs(5));
         }
     };
-    crash_four_times(&mut one);
-    let (life, ended) = one.lives().remove(0);
-    assert_eq!(life, 4);
+    crash_four_times(&mut env);
+    let (incarnation, ended) = env.incarnations().remove(0);
+    assert_eq!(incarnation, 4);
     assert!(ended.is_some_and(|why| why.contains("unreachable") && why.contains("in 600 s")));
-    let down = quorate_ledger::NodeDown {
-        node: NODE,
-        incarnation: Incarnation(1),
-        reason: "taken for dead".to_owned(),
-    };
-    one.apply(SystemCommand::NodeDown(down));
-    one.pass(Duration::from_secs(590));
-    assert_eq!(one.lives()[0].0, 4, "it stays away, whatever becomes of its node");
-    one.pass(Duration::from_secs(10));
-    assert_eq!(one.lives(), [(5, None)], "others want its work");
+    env.apply(node_down());
+    env.advance(Duration::from_secs(590));
+    assert_eq!(env.incarnations()[0].0, 4, "the suspension outlasts the node's incarnation");
+    env.advance(Duration::from_secs(10));
+    assert_eq!(env.incarnations(), [(5, None)], "the suspension ends");
 
-    crash_four_times(&mut one);
-    assert_eq!(one.lives()[0].0, 8);
-    one.apply(activate("mended"));
-    assert_eq!(one.lives(), [(9, None)]);
+    crash_four_times(&mut env);
+    assert_eq!(env.incarnations()[0].0, 8);
+    env.apply(activate("fixed"));
+    assert_eq!(env.incarnations(), [(9, None)]);
 }
 
 #[test]
-fn an_agent_that_nobody_signed_begins_no_life_before_or_after_publishers_are_asked_for() {
-    let mut one = One::made(&[("default", "echo")], &[NODE]);
-    one.kernel.config.agents[0].seal = Seal::Missing;
-    one.lead(true);
-    one.pass(Duration::from_secs(10));
-    assert_eq!(one.lives(), [], "that the cluster has yet to agree on a level opens no door");
-    one.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_LIBRARY));
-    one.pass(Duration::from_secs(10));
-    assert_eq!(one.lives(), []);
-    one.kernel.config.agents[0].seal = Seal::Needless;
-    one.pass(Duration::from_secs(3));
-    assert_eq!(one.lives(), [(1, None)], "until none is asked for");
+fn unsigned_agent_never_registers() {
+    let mut env = Harness::with_members(&[("default", "echo")], &[NODE]);
+    env.kernel.state.config.agents[0].seal = Seal::Missing;
+    env.lead(true);
+    env.advance(Duration::from_secs(10));
+    assert_eq!(env.incarnations(), [], "a low feature level does not skip the check");
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_LIBRARY));
+    env.advance(Duration::from_secs(10));
+    assert_eq!(env.incarnations(), []);
+    env.kernel.state.config.agents[0].seal = Seal::Needless;
+    env.advance(Duration::from_secs(3));
+    assert_eq!(env.incarnations(), [(1, None)], "it starts once no signature is required");
 }
 
 #[test]
-fn a_signed_agent_begins_once_the_cluster_trusts_its_publisher() {
+fn signed_agent_registers_once_publisher_is_trusted() {
     let key = PublisherKey::new([7; 32]);
     let manifest = Manifest {
         name: "echo".to_owned(),
@@ -216,164 +219,161 @@ fn a_signed_agent_begins_once_the_cluster_trusts_its_publisher() {
         grants: BTreeSet::new(),
         publisher: key,
     };
-    let mut one = One::made(&[("default", "echo")], &[NODE]);
-    one.kernel.config.agents[0].seal = Seal::Signed(Box::new(manifest));
-    one.lead(true);
-    one.pass(Duration::from_secs(10));
-    assert_eq!(one.lives(), [], "nobody can be asked yet");
-    one.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
-    one.pass(Duration::from_secs(10));
-    assert_eq!(one.lives(), [], "it is a stranger");
-    let audit = one.ledger().audit(10);
+    let mut env = Harness::with_members(&[("default", "echo")], &[NODE]);
+    env.kernel.state.config.agents[0].seal = Seal::Signed(Box::new(manifest));
+    env.lead(true);
+    env.advance(Duration::from_secs(10));
+    assert_eq!(env.incarnations(), [], "there is no trust list yet");
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
+    env.advance(Duration::from_secs(10));
+    assert_eq!(env.incarnations(), [], "the publisher is unknown");
+    let audit = env.ledger().audit(10);
     let denied: Vec<_> = audit.iter().filter(|line| line.denied.is_some()).collect();
     assert!(denied.len() == 1 && denied[0].subject.starts_with("echo-agent at node"), "{audit:?}");
     let publisher = Publisher { key, name: "acme".to_owned(), grants: BTreeSet::new() };
-    one.apply(SystemCommand::ChangeLibrary(LibraryChange::Trust(publisher)));
-    one.pass(Duration::from_secs(3));
-    assert_eq!(one.lives(), [(1, None)]);
+    env.apply(SystemCommand::ChangeLibrary(LibraryChange::Trust(publisher)));
+    env.advance(Duration::from_secs(3));
+    assert_eq!(env.incarnations(), [(1, None)]);
 }
 
 #[test]
-fn whoever_waits_is_told_parts_of_a_reply_and_how_far_a_task_is() {
-    let mut one = One::with_agents(&["echo"]);
-    one.give(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
-    let (work, _order) = one.work.pop().expect("the call began");
-    one.give(Input::WorkSaid(work, Word::Part("one, ".into())));
-    one.give(Input::WorkEnded(work, Ok(Payload::Inline("two".into()))));
-    let parts = one.told.iter().filter_map(|event| match event {
+fn reply_chunks_and_task_progress_are_reported() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.feed(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
+    let (work, _order) = env.work.pop().expect("the call began");
+    env.feed(Input::WorkSaid(work, Word::Part("one, ".into())));
+    env.feed(Input::WorkEnded(work, Ok(Payload::Inline("two".into()))));
+    let parts = env.events.iter().filter_map(|event| match event {
         Ok(CallEvent::Chunk(part)) => Some(part.clone()),
         _ => None,
     });
     assert_eq!(parts.collect::<Vec<_>>().concat(), b"one, two");
-    assert!(matches!(one.told.last(), Some(Ok(CallEvent::Done { .. }))), "{:?}", one.told);
+    assert!(matches!(env.events.last(), Some(Ok(CallEvent::Done { .. }))), "{:?}", env.events);
 
-    let task = one.submit("echo");
-    assert_eq!(one.reply(Request::Progress(task)), Reply::Progress(None));
+    let task = env.submit("echo");
+    assert_eq!(env.reply(Request::Progress(task)), Reply::Progress(None));
     let progress = Progress { done_ppm: 250_000, note: "reading".to_owned() };
-    let (work, _order) = one.work.pop().expect("the task began");
-    one.give(Input::WorkSaid(work, Word::Progress(progress.clone())));
-    assert_eq!(one.reply(Request::Progress(task)), Reply::Progress(Some(progress)));
+    let (work, _order) = env.work.pop().expect("the task began");
+    env.feed(Input::WorkSaid(work, Word::Progress(progress.clone())));
+    assert_eq!(env.reply(Request::Progress(task)), Reply::Progress(Some(progress)));
 }
 
 #[test]
-fn what_a_dead_agent_had_in_hand_says_nothing_of_its_next_life() {
-    let mut one = One::with_agents(&["echo"]);
+fn crashes_of_retired_incarnation_are_ignored() {
+    let mut env = Harness::with_agents(&["echo"]);
     for number in 0..8 {
         let spec = CallSpec { trace: TraceId(number.into()), ..call("echo") };
-        one.give(Input::Call { id: CallId(number), spec: Box::new(spec) });
+        env.feed(Input::Call { id: CallId(number), spec: Box::new(spec) });
     }
-    assert_eq!(one.work.len(), 8, "calls beyond its slots wait at it");
-    one.end_all(&crash());
-    assert!(one.lives()[0].1.as_ref().is_some_and(|why| why.contains("it comes back in 1 s")));
-    one.pass(Duration::from_millis(1_500));
-    assert_eq!(one.lives(), [(2, None)], "eight crashes at once are one restart");
+    assert_eq!(env.work.len(), 8, "calls beyond the slots are queued");
+    env.finish_all(&crash());
+    assert!(
+        env.incarnations()[0].1.as_ref().is_some_and(|why| why.contains("it comes back in 1 s"))
+    );
+    env.advance(Duration::from_millis(1_500));
+    assert_eq!(env.incarnations(), [(2, None)], "eight crashes at once are one restart");
 }
 
 #[test]
-fn one_that_waited_for_a_version_begins_when_that_is_taken_back() {
-    let mut one = One::with_agents(&["echo"]);
-    one.apply(activate("second"));
-    one.unprepared = Some(Unfit::NotReady("it does not compile here".to_owned()));
-    one.apply(activate("third"));
-    let down = quorate_ledger::NodeDown {
-        node: NODE,
-        incarnation: Incarnation(1),
-        reason: "taken for dead".to_owned(),
-    };
-    one.apply(SystemCommand::NodeDown(down));
-    one.pass(Duration::from_secs(1));
-    assert!(one.lives()[0].1.is_some(), "it does not begin without what the log has");
-    one.apply(activate("second"));
-    assert_eq!(one.lives(), [(2, None)]);
-    one.steps = 0;
-    one.pass(Duration::from_secs(200));
-    assert!(one.steps < 3_000, "{} steps for what nobody wants any more", one.steps);
+fn agent_awaiting_version_registers_after_rollback() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.apply(activate("second"));
+    env.prepare_error = Some(Unfit::NotReady("it does not compile here".to_owned()));
+    env.apply(activate("third"));
+    env.apply(node_down());
+    env.advance(Duration::from_secs(1));
+    assert!(env.incarnations()[0].1.is_some(), "the agent waits for the logged version");
+    env.apply(activate("second"));
+    assert_eq!(env.incarnations(), [(2, None)]);
+    env.steps = 0;
+    env.advance(Duration::from_secs(200));
+    assert!(env.steps < 3_000, "{} steps for an obsolete fetch", env.steps);
 }
 
 #[test]
-fn who_lives_already_is_not_registered_again_by_an_old_timer() {
-    let mut one = One::with_agents(&["echo"]);
+fn stale_timer_does_not_register_agent_twice() {
+    let mut env = Harness::with_agents(&["echo"]);
     for _crash in 0..5 {
-        one.submit("echo");
-        one.end_all(&crash());
+        env.submit("echo");
+        env.finish_all(&crash());
     }
-    one.apply(activate("mended"));
-    assert_eq!(one.lives(), [(2, None)], "it does not wait for the end of its pause");
-    one.pass(Duration::from_secs(5));
-    assert_eq!(one.lives(), [(2, None)]);
+    env.apply(activate("fixed"));
+    assert_eq!(env.incarnations(), [(2, None)], "a new version ends the pause");
+    env.advance(Duration::from_secs(5));
+    assert_eq!(env.incarnations(), [(2, None)]);
 }
 
 #[test]
-fn an_agent_whose_next_version_can_do_more_is_asked_for_that_too() {
-    let mut one = One::with_agents(&["echo"]);
-    one.learnt = Some("whisper".to_owned());
-    one.apply(activate("second"));
-    assert_eq!(one.lives(), [(2, None)], "it begins a life with what it can do now");
-    let whispered = one.submit("whisper");
-    let echoed = one.submit("echo");
-    assert_eq!([whispered, echoed].map(|task| one.state(task)), [TaskState::Leased; 2]);
+fn upgrade_changes_capabilities_by_registering_again() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.extra_capability = Some("whisper".to_owned());
+    env.apply(activate("second"));
+    assert_eq!(env.incarnations(), [(2, None)], "the agent registers again with new capabilities");
+    let whispered = env.submit("whisper");
+    let echoed = env.submit("echo");
+    assert_eq!([whispered, echoed].map(|task| env.state(task)), [TaskState::Leased; 2]);
 
-    one.learnt = None;
-    one.apply(activate("third"));
-    assert_eq!(one.lives(), [(3, None)]);
+    env.extra_capability = None;
+    env.apply(activate("third"));
+    assert_eq!(env.incarnations(), [(3, None)]);
     assert_eq!(
-        [whispered, echoed].map(|task| one.state(task)),
+        [whispered, echoed].map(|task| env.state(task)),
         [TaskState::Queued, TaskState::Leased]
     );
 }
 
 #[test]
-fn what_an_agent_has_in_hand_goes_on_while_it_learns_to_do_more() {
-    let mut one = One::with_agents(&["echo"]);
-    one.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
-    let echoed = one.submit("echo");
-    one.learnt = Some("whisper".to_owned());
-    one.apply(activate("second"));
-    assert_eq!(one.lives(), [(1, None)], "its life goes on");
-    let whispered = one.submit("whisper");
-    assert_eq!([echoed, whispered].map(|task| one.state(task)), [TaskState::Leased; 2]);
-    let versions: Vec<Digest> = one.work.iter().map(|(_work, order)| order.version).collect();
-    assert_eq!(versions, [Digest::default(), version("second")], "each ends as it began");
+fn capability_change_keeps_incarnation_and_running_work() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
+    let echoed = env.submit("echo");
+    env.extra_capability = Some("whisper".to_owned());
+    env.apply(activate("second"));
+    assert_eq!(env.incarnations(), [(1, None)], "the incarnation is unchanged");
+    let whispered = env.submit("whisper");
+    assert_eq!([echoed, whispered].map(|task| env.state(task)), [TaskState::Leased; 2]);
+    let versions: Vec<Digest> = env.work.iter().map(|(_work, order)| order.version).collect();
+    assert_eq!(versions, [Digest::default(), version("second")], "running work keeps its version");
 
-    one.end_all(&Ok(Payload::Inline(Bytes::new())));
-    assert_eq!([echoed, whispered].map(|task| one.state(task)), [TaskState::Completed; 2]);
+    env.finish_all(&Ok(Payload::Inline(Bytes::new())));
+    assert_eq!([echoed, whispered].map(|task| env.state(task)), [TaskState::Completed; 2]);
 
-    let whispered = one.submit("whisper");
-    one.learnt = None;
-    one.apply(activate("third"));
-    assert_eq!(one.lives(), [(1, None)], "nor does it end where it can do less");
+    let whispered = env.submit("whisper");
+    env.extra_capability = None;
+    env.apply(activate("third"));
+    assert_eq!(env.incarnations(), [(1, None)], "losing a capability keeps the incarnation too");
     assert_eq!(
-        [one.submit("whisper"), whispered].map(|task| one.state(task)),
+        [env.submit("whisper"), whispered].map(|task| env.state(task)),
         [TaskState::Queued, TaskState::Leased]
     );
-    let by = |capability: &str| one.kernel.version_for(0, Some(&capability.to_owned()));
+    let by = |capability: &str| env.version_for(capability);
     assert_eq!([by("whisper"), by("echo")], [version("second"), version("third")]);
-    one.apply(activate("fourth"));
-    let by = |capability: &str| one.kernel.version_for(0, Some(&capability.to_owned()));
+    env.apply(activate("fourth"));
+    let by = |capability: &str| env.version_for(capability);
     assert_eq!([by("whisper"), by("echo")], [version("second"), version("fourth")]);
-    one.end_all(&Ok(Payload::Inline(Bytes::new())));
-    assert_eq!(one.state(whispered), TaskState::Completed);
+    env.finish_all(&Ok(Payload::Inline(Bytes::new())));
+    assert_eq!(env.state(whispered), TaskState::Completed);
 }
 
 #[test]
-fn an_agent_that_its_node_file_limits_does_not_do_more_with_another_version() {
-    let mut one = One::with_agents(&["echo"]);
-    one.kernel.config.agents[0].limited = true;
-    one.learnt = Some("whisper".to_owned());
-    one.apply(activate("second"));
-    assert_eq!(one.lives(), [(1, None)]);
-    let whispered = one.submit("whisper");
-    assert_eq!(one.state(whispered), TaskState::Queued);
+fn fixed_capabilities_survive_upgrade() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.kernel.state.config.agents[0].limited = true;
+    env.extra_capability = Some("whisper".to_owned());
+    env.apply(activate("second"));
+    assert_eq!(env.incarnations(), [(1, None)]);
+    let whispered = env.submit("whisper");
+    assert_eq!(env.state(whispered), TaskState::Queued);
 }
 
 #[test]
-fn a_version_from_long_ago_is_prepared_again_before_work_begins_with_it() {
-    let mut one = One::with_agents(&["echo"]);
+fn evicted_version_is_prepared_again() {
+    let mut env = Harness::with_agents(&["echo"]);
     for name in ["first", "second", "third", "fourth"] {
-        one.apply(activate(name));
+        env.apply(activate(name));
     }
-    one.apply(activate("first"));
-    assert_eq!(one.prepared, 5);
-    one.submit("echo");
-    assert_eq!(one.work[0].1.version, version("first"));
+    env.apply(activate("first"));
+    assert_eq!(env.prepared, 5);
+    env.submit("echo");
+    assert_eq!(env.work[0].1.version, version("first"));
 }

@@ -1,4 +1,4 @@
-//! The list of members, and what follows from it.
+//! The member list, learners, voter changes and voter reservations.
 
 use std::collections::BTreeSet;
 
@@ -29,16 +29,16 @@ fn voters(ids: &[u64]) -> MemberRequest {
     MemberRequest::Voters(NewVoters { group: GroupId::SYSTEM, voters })
 }
 
-impl One {
-    /// What this node's log says of the group's members.
+impl Harness {
+    /// Reports the system group's Raft membership.
     fn group(&mut self, voters: &[u64], learners: &[u64]) {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
         let (voters, learners) = (ids(voters), ids(learners));
-        self.give(Input::GroupMembers { group: GroupId::SYSTEM, voters, learners });
+        self.feed(Input::GroupMembers { group: GroupId::SYSTEM, voters, learners });
     }
 
     fn lose(&mut self, node: NodeId) {
-        self.give(Input::Wire(WireEvent::PeerGone(node, Gone::Refused)));
+        self.feed(Input::Wire(WireEvent::PeerGone(node, Gone::Refused)));
     }
 
     fn listed(&self) -> Vec<u64> {
@@ -46,96 +46,96 @@ impl One {
     }
 
     fn refusal(&mut self, request: MemberRequest) -> Refusal {
-        let id = self.ask(membership(request));
-        self.answer(id).expect("answered at once").expect_err("refused")
+        let id = self.request(membership(request));
+        self.response(id).expect("answered at once").expect_err("refused")
     }
 }
 
-/// A leader that votes alone; two more members are connected, and follow it.
-fn with_two_learners() -> One {
-    let mut one = One::with_agents(&[]);
-    one.group(&[1], &[]);
+/// A leader that is the only voter, with two connected learners.
+fn with_two_learners() -> Harness {
+    let mut env = Harness::with_agents(&[]);
+    env.group(&[1], &[]);
     for id in [2, 3] {
-        one.reply(membership(newcomer(id)));
-        one.give(Input::Wire(WireEvent::PeerUp(NodeId(id))));
+        env.reply(membership(newcomer(id)));
+        env.feed(Input::Wire(WireEvent::PeerUp(NodeId(id))));
     }
-    one.group(&[1], &[2, 3]);
-    one.changes.clear();
-    one
+    env.group(&[1], &[2, 3]);
+    env.changes.clear();
+    env
 }
 
 #[test]
-fn a_leader_begins_the_list_and_lets_members_follow_its_group() {
-    let mut one = One::with_agents(&[]);
-    assert_eq!(one.listed(), [1], "its cluster file has one");
-    one.group(&[1], &[]);
-    assert_eq!(one.changes, []);
-    assert_eq!(one.reply(membership(newcomer(2))), Reply::Done);
-    assert_eq!(one.listed(), [1, 2]);
-    assert_eq!(one.changes, [GroupChange::AddLearner(N2)]);
-    one.group(&[1], &[2]);
-    assert!(one.kernel.config.members.contains_key(&N2), "the list is this node's own now");
-    assert_eq!(one.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
-    assert_eq!(one.changes[1..], [GroupChange::RemoveLearner(N2)]);
-    one.group(&[1], &[]);
-    assert_eq!(one.changes.len(), 2, "nothing more follows");
+fn leader_seeds_member_list_and_reconciles_learners() {
+    let mut env = Harness::with_agents(&[]);
+    assert_eq!(env.listed(), [1], "seeded from the configuration");
+    env.group(&[1], &[]);
+    assert_eq!(env.changes, []);
+    assert_eq!(env.reply(membership(newcomer(2))), Reply::Done);
+    assert_eq!(env.listed(), [1, 2]);
+    assert_eq!(env.changes, [GroupChange::AddLearner(N2)]);
+    env.group(&[1], &[2]);
+    assert!(env.kernel.state.config.members.contains_key(&N2), "the list was adopted");
+    assert_eq!(env.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
+    assert_eq!(env.changes[1..], [GroupChange::RemoveLearner(N2)]);
+    env.group(&[1], &[]);
+    assert_eq!(env.changes.len(), 2, "nothing more follows");
 }
 
 #[test]
-fn voters_change_when_told_and_whoever_votes_is_not_removed() {
-    let mut one = with_two_learners();
-    assert_eq!(one.reply(membership(voters(&[1, 2, 3]))), Reply::Done);
+fn voters_change_on_request_and_cannot_be_removed() {
+    let mut env = with_two_learners();
+    assert_eq!(env.reply(membership(voters(&[1, 2, 3]))), Reply::Done);
     let set = BTreeSet::from([NODE, N2, NodeId(3)]);
-    assert_eq!(one.changes, [GroupChange::Voters(set)]);
-    one.group(&[1, 2, 3], &[]);
-    let votes = one.refusal(MemberRequest::Remove(N2));
+    assert_eq!(env.changes, [GroupChange::Voters(set)]);
+    env.group(&[1, 2, 3], &[]);
+    let votes = env.refusal(MemberRequest::Remove(N2));
     assert!(votes.to_string().contains("votes in group g0"), "{votes}");
-    let strange = one.refusal(voters(&[1, 2, 9]));
-    assert!(strange.to_string().contains("n9 is not a member"), "{strange}");
+    let unknown = env.refusal(voters(&[1, 2, 9]));
+    assert!(unknown.to_string().contains("n9 is not a member"), "{unknown}");
     let lead = MemberRequest::Lead(NewLeader { group: GroupId::SYSTEM, to: Some(N2) });
-    assert_eq!(one.reply(membership(lead)), Reply::Done);
-    assert_eq!(one.changes[1..], [GroupChange::Lead(Some(N2))]);
+    assert_eq!(env.reply(membership(lead)), Reply::Done);
+    assert_eq!(env.changes[1..], [GroupChange::Lead(Some(N2))]);
 }
 
 #[test]
-fn what_came_to_nothing_is_tried_again() {
-    let mut one = One::made(&[], &[NODE]);
-    one.held = Some(Vec::new());
-    one.lead(true);
-    let held = one.held.take().expect("it holds");
+fn failed_seed_is_retried() {
+    let mut env = Harness::with_members(&[], &[NODE]);
+    env.held = Some(Vec::new());
+    env.lead(true);
+    let held = env.held.take().expect("proposals are held");
     for effect in held {
         let Effect::Propose(ticket, ..) = effect else { panic!("{effect:?}") };
-        one.give(Input::Proposed(ticket, Err(LogSetback::Unknown)));
+        env.feed(Input::Proposed(ticket, Err(LogSetback::Unknown)));
     }
-    assert_eq!(one.listed(), [0; 0]);
+    assert_eq!(env.listed(), [0; 0]);
     // A request meanwhile waits for the list.
-    let early = one.ask(membership(newcomer(2)));
-    assert_eq!(one.answer(early), None);
-    one.pass(Duration::from_secs(2));
-    assert_eq!(one.answer(early), Some(Ok(Reply::Done)));
-    assert_eq!(one.listed(), [1, 2]);
+    let early = env.request(membership(newcomer(2)));
+    assert_eq!(env.response(early), None);
+    env.advance(Duration::from_secs(2));
+    assert_eq!(env.response(early), Some(Ok(Reply::Done)));
+    assert_eq!(env.listed(), [1, 2]);
 }
 
 #[test]
-fn a_change_that_may_be_possible_soon_is_asked_for_again() {
-    let mut one = with_two_learners();
+fn transiently_failed_change_is_retried() {
+    let mut env = with_two_learners();
     let not_yet = |why: &str| GroupSetback::NotYet(Refusal::Conflict(why.to_owned()));
-    one.setbacks = vec![not_yet("first"), not_yet("second")];
-    let id = one.ask(membership(voters(&[1, 2, 3])));
-    assert_eq!(one.answer(id), None, "the node that has the asker waits");
-    one.pass(Duration::from_secs(1));
-    assert_eq!(one.answer(id), Some(Ok(Reply::Done)));
-    one.setbacks = vec![not_yet("for ever"); 100_000];
-    let id = one.ask(membership(voters(&[1])));
-    one.pass(WITHIN);
-    let refused = one.answer(id).expect("in time").expect_err("refused");
+    env.failures = vec![not_yet("first"), not_yet("second")];
+    let id = env.request(membership(voters(&[1, 2, 3])));
+    assert_eq!(env.response(id), None, "the request is parked");
+    env.advance(Duration::from_secs(1));
+    assert_eq!(env.response(id), Some(Ok(Reply::Done)));
+    env.failures = vec![not_yet("for ever"); 100_000];
+    let id = env.request(membership(voters(&[1])));
+    env.advance(TIMEOUT);
+    let refused = env.response(id).expect("in time").expect_err("refused");
     assert!(refused.to_string().contains("for ever"), "{refused}");
-    // The last try may take longer than is left.
-    one.setbacks = vec![not_yet("nobody answers")];
-    let id = one.ask(membership(voters(&[1])));
-    one.endless = true;
-    one.pass(WITHIN);
-    let refused = one.answer(id).expect("in time").expect_err("refused");
+    // The last attempt may outlast the deadline.
+    env.failures = vec![not_yet("nobody answers")];
+    let id = env.request(membership(voters(&[1])));
+    env.changes_hang = true;
+    env.advance(TIMEOUT);
+    let refused = env.response(id).expect("in time").expect_err("refused");
     assert!(refused.to_string().contains("nobody answers"), "{refused}");
 }
 
@@ -144,165 +144,165 @@ fn reserved(group: u32, ids: &[u64]) -> SystemCommand {
     SystemCommand::ReserveVoters(Reservation { group: GroupId(group), voters })
 }
 
-/// A leader of three members at the level that has reservations; it votes alone.
-fn of_three() -> One {
-    let mut one = with_two_learners();
-    one.apply(SystemCommand::RaiseFeatureLevel(2));
-    one
+/// The only voter of three members, at the feature level with reservations.
+fn of_three() -> Harness {
+    let mut env = with_two_learners();
+    env.apply(SystemCommand::RaiseFeatureLevel(2));
+    env
 }
 
 #[test]
-fn voters_are_reserved_before_they_change_and_the_new_ones_alone_afterwards() {
-    let mut one = of_three();
-    one.held = Some(Vec::new());
-    let asked = one.ask(membership(voters(&[1, 2, 3])));
-    assert_eq!(one.changes, [], "not before they are reserved");
-    one.release();
+fn voters_are_reserved_before_change_and_trimmed_after() {
+    let mut env = of_three();
+    env.held = Some(Vec::new());
+    let requested = env.request(membership(voters(&[1, 2, 3])));
+    assert_eq!(env.changes, [], "not before they are reserved");
+    env.release();
     let set = BTreeSet::from([NODE, N2, NodeId(3)]);
-    assert_eq!(one.changes, [GroupChange::Voters(set.clone())]);
-    assert_eq!(one.answer(asked), Some(Ok(Reply::Done)));
-    assert_eq!(one.ledger().roster().reserved(GroupId::SYSTEM), Some(&set));
-    one.group(&[1, 2, 3], &[]);
-    one.reply(membership(voters(&[1])));
-    assert_eq!(one.ledger().roster().reserved(GroupId::SYSTEM), Some(&BTreeSet::from([NODE])));
-    // Its own log of the group is behind, and the reservation counts.
-    one.lose(N2);
-    assert_eq!(one.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
+    assert_eq!(env.changes, [GroupChange::Voters(set.clone())]);
+    assert_eq!(env.response(requested), Some(Ok(Reply::Done)));
+    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), Some(&set));
+    env.group(&[1, 2, 3], &[]);
+    env.reply(membership(voters(&[1])));
+    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), Some(&BTreeSet::from([NODE])));
+    // This node's log of the group is behind, so the reservation decides.
+    env.lose(N2);
+    assert_eq!(env.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
 }
 
 #[test]
-fn a_change_of_voters_that_was_given_up_holds_nobody_back() {
-    let mut one = of_three();
-    one.held = Some(Vec::new());
-    let asked = one.ask(membership(voters(&[1, 2, 3])));
-    one.pass(2 * WITHIN);
-    one.answer(asked).expect("in time").expect_err("the log committed nothing");
-    one.held = None;
-    one.lose(N2);
-    assert_eq!(one.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
+fn abandoned_voter_change_does_not_block_removal() {
+    let mut env = of_three();
+    env.held = Some(Vec::new());
+    let requested = env.request(membership(voters(&[1, 2, 3])));
+    env.advance(2 * TIMEOUT);
+    env.response(requested).expect("in time").expect_err("the log committed nothing");
+    env.held = None;
+    env.lose(N2);
+    assert_eq!(env.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
 }
 
 #[test]
-fn who_is_about_to_vote_in_a_group_led_elsewhere_is_not_removed() {
-    let mut one = of_three();
-    assert_eq!(one.apply(reserved(1, &[1, 2])), Outcome::Done);
-    one.lose(N2);
-    let refused = one.refusal(MemberRequest::Remove(N2));
+fn reserved_voter_cannot_be_removed() {
+    let mut env = of_three();
+    assert_eq!(env.apply(reserved(1, &[1, 2])), Outcome::Done);
+    env.lose(N2);
+    let refused = env.refusal(MemberRequest::Remove(N2));
     assert!(refused.to_string().contains("votes in group g1"), "{refused}");
 }
 
 #[test]
-fn who_is_removed_first_is_not_made_a_voter() {
-    let mut one = of_three();
-    one.held = Some(Vec::new());
-    let asked = one.ask(membership(voters(&[1, 2, 3])));
-    // Whoever led the system group then removed one of them.
-    one.apply(SystemCommand::RemoveMember(N2));
-    one.release();
-    let refused = one.answer(asked).expect("answered").expect_err("refused");
+fn removed_member_cannot_become_voter() {
+    let mut env = of_three();
+    env.held = Some(Vec::new());
+    let requested = env.request(membership(voters(&[1, 2, 3])));
+    // Meanwhile the system group's leader removes one of the new voters.
+    env.apply(SystemCommand::RemoveMember(N2));
+    env.release();
+    let refused = env.response(requested).expect("answered").expect_err("refused");
     assert!(refused.to_string().contains("n2 is not a member"), "{refused}");
-    assert!(!one.changes.iter().any(|change| matches!(change, GroupChange::Voters(_))));
+    assert!(!env.changes.iter().any(|change| matches!(change, GroupChange::Voters(_))));
 }
 
 #[test]
-fn an_even_set_of_voters_is_refused_and_reserves_nobody() {
-    let mut one = of_three();
-    let even = one.refusal(voters(&[1, 2]));
+fn even_voter_count_is_rejected_without_reservation() {
+    let mut env = of_three();
+    let even = env.refusal(voters(&[1, 2]));
     assert!(matches!(&even, Refusal::Invalid(why) if why.contains("odd number")), "{even}");
-    one.lose(N2);
-    assert_eq!(one.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
+    env.lose(N2);
+    assert_eq!(env.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
 }
 
 #[test]
-fn a_new_voter_that_is_not_connected_is_waited_for_and_not_reserved() {
-    let mut one = of_three();
-    one.lose(N2);
-    let asked = one.ask(membership(voters(&[1, 2, 3])));
-    one.pass(WITHIN);
-    let refused = one.answer(asked).expect("in time").expect_err("refused");
+fn disconnected_new_voter_is_awaited_without_reservation() {
+    let mut env = of_three();
+    env.lose(N2);
+    let requested = env.request(membership(voters(&[1, 2, 3])));
+    env.advance(TIMEOUT);
+    let refused = env.response(requested).expect("in time").expect_err("refused");
     assert!(refused.to_string().contains("n2 is not connected"), "{refused}");
-    assert_eq!(one.ledger().roster().reserved(GroupId::SYSTEM), None);
+    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), None);
 
-    let asked = one.ask(membership(voters(&[1, 2, 3])));
-    one.give(Input::Wire(WireEvent::PeerUp(N2)));
-    one.pass(Duration::from_secs(1));
-    assert_eq!(one.answer(asked), Some(Ok(Reply::Done)));
-    one.group(&[1, 2, 3], &[]);
-    one.lose(N2);
-    assert_eq!(one.reply(membership(voters(&[1, 2, 3]))), Reply::Done, "it votes already");
+    let requested = env.request(membership(voters(&[1, 2, 3])));
+    env.feed(Input::Wire(WireEvent::PeerUp(N2)));
+    env.advance(Duration::from_secs(1));
+    assert_eq!(env.response(requested), Some(Ok(Reply::Done)));
+    env.group(&[1, 2, 3], &[]);
+    env.lose(N2);
+    assert_eq!(env.reply(membership(voters(&[1, 2, 3]))), Reply::Done, "it votes already");
 }
 
 #[test]
-fn a_change_of_voters_that_was_begun_is_not_refused_for_what_it_waited_for() {
-    let mut one = of_three();
-    one.lose(N2);
-    one.endless = true;
-    let asked = one.ask(membership(voters(&[1, 2, 3])));
-    one.give(Input::Wire(WireEvent::PeerUp(N2)));
-    one.pass(WITHIN);
-    assert!(matches!(one.answer(asked), Some(Err(Refusal::Timeout(_)))), "it may yet be done");
+fn started_voter_change_times_out_instead_of_failing() {
+    let mut env = of_three();
+    env.lose(N2);
+    env.changes_hang = true;
+    let requested = env.request(membership(voters(&[1, 2, 3])));
+    env.feed(Input::Wire(WireEvent::PeerUp(N2)));
+    env.advance(TIMEOUT);
+    assert!(matches!(env.response(requested), Some(Err(Refusal::Timeout(_)))), "in doubt");
 }
 
 #[test]
-fn a_second_change_of_voters_leaves_the_reservation_of_the_first_alone() {
-    let mut one = of_three();
-    one.endless = true;
-    one.ask(membership(voters(&[1, 2, 3])));
-    let second = one.ask(membership(voters(&[1])));
-    one.pass(WITHIN);
+fn concurrent_voter_change_keeps_first_reservation() {
+    let mut env = of_three();
+    env.changes_hang = true;
+    env.request(membership(voters(&[1, 2, 3])));
+    let second = env.request(membership(voters(&[1])));
+    env.advance(TIMEOUT);
     let set = BTreeSet::from([NODE, N2, NodeId(3)]);
-    assert_eq!(one.ledger().roster().reserved(GroupId::SYSTEM), Some(&set));
-    let refused = one.answer(second).expect("in time").expect_err("refused");
+    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), Some(&set));
+    let refused = env.response(second).expect("in time").expect_err("refused");
     assert!(refused.to_string().contains("are being changed"), "{refused}");
 }
 
 #[test]
-fn a_second_change_of_voters_begins_when_the_first_is_settled() {
-    let mut one = of_three();
-    one.held = Some(Vec::new());
-    one.ask(membership(voters(&[1, 2, 3])));
-    let reserve = one.held.replace(Vec::new()).expect("it holds");
+fn second_voter_change_waits_for_first() {
+    let mut env = of_three();
+    env.held = Some(Vec::new());
+    env.request(membership(voters(&[1, 2, 3])));
+    let reserve = env.held.replace(Vec::new()).expect("proposals are held");
     let [Effect::Propose(ticket, group, entry)] = &reserve[..] else { panic!("{reserve:?}") };
-    for input in one.commit(*ticket, *group, entry) {
-        one.give(input);
+    for input in env.commit(*ticket, *group, entry) {
+        env.feed(input);
     }
-    let second = one.ask(membership(voters(&[1])));
-    assert_eq!(one.held.as_ref().map(Vec::len), Some(1), "what settles the first, and no more");
-    one.release();
-    one.pass(Duration::from_secs(1));
-    assert_eq!(one.answer(second), Some(Ok(Reply::Done)));
+    let second = env.request(membership(voters(&[1])));
+    assert_eq!(env.held.as_ref().map(Vec::len), Some(1), "only the first change's trim");
+    env.release();
+    env.advance(Duration::from_secs(1));
+    assert_eq!(env.response(second), Some(Ok(Reply::Done)));
 }
 
 #[test]
-fn at_the_first_level_nothing_is_reserved() {
-    let mut one = with_two_learners();
-    assert_eq!(one.reply(membership(voters(&[1, 2, 3]))), Reply::Done);
-    assert_eq!(one.ledger().roster().reserved(GroupId::SYSTEM), None);
-    one.lose(N2);
-    one.lose(NodeId(3));
-    // Alone it knows all members' programs: its own.
-    let silent = one.refusal(MemberRequest::Level(NewLevel { to: None }));
+fn feature_level_one_has_no_reservations() {
+    let mut env = with_two_learners();
+    assert_eq!(env.reply(membership(voters(&[1, 2, 3]))), Reply::Done);
+    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), None);
+    env.lose(N2);
+    env.lose(NodeId(3));
+    // A raise needs a report from every member, including the disconnected ones.
+    let silent = env.refusal(MemberRequest::Level(NewLevel { to: None }));
     assert!(silent.to_string().contains("n2, n3 did not answer"), "{silent}");
-    let lower = one.refusal(MemberRequest::Level(NewLevel { to: Some(0) }));
+    let lower = env.refusal(MemberRequest::Level(NewLevel { to: Some(0) }));
     assert!(lower.to_string().contains("never lowered"), "{lower}");
 }
 
 #[test]
-fn who_was_removed_keeps_nobody_waiting() {
-    let mut one = of_three();
-    one.lead(false);
-    let early = one.ask(membership(newcomer(4)));
-    assert_eq!(one.answer(early), None, "a leader may yet be found");
-    one.apply(SystemCommand::RemoveMember(NODE));
-    one.pass(Duration::from_secs(1));
-    let told = one.answer(early).expect("answered").expect_err("refused");
-    assert!(matches!(told, Refusal::Unavailable(_)), "{told}");
+fn removed_node_rejects_requests_promptly() {
+    let mut env = of_three();
+    env.lead(false);
+    let early = env.request(membership(newcomer(4)));
+    assert_eq!(env.response(early), None, "a leader may yet be found");
+    env.apply(SystemCommand::RemoveMember(NODE));
+    env.advance(Duration::from_secs(1));
+    let error = env.response(early).expect("answered").expect_err("refused");
+    assert!(matches!(error, Refusal::Unavailable(_)), "{error}");
     for request in
         [membership(newcomer(4)), Request::Policies(Consistency::Linearizable), Request::Cluster]
     {
-        let id = one.ask(request);
-        let late = one.answer(id).expect("answered at once").expect_err("refused");
+        let id = env.request(request);
+        let late = env.response(id).expect("answered at once").expect_err("refused");
         assert!(late.to_string().contains("was removed from the cluster"), "{late}");
     }
-    assert_eq!(one.kernel.ready(), Err("this node was removed from the cluster".to_owned()));
+    assert_eq!(env.kernel.ready(), Err("this node was removed from the cluster".to_owned()));
 }

@@ -1,13 +1,12 @@
-//! Several groups at one kernel: each request finds its own, and what spans them is
-//! put together.
+//! One kernel with several groups: routing of requests to their group, and fan-out of those that
+//! span groups.
 
 use std::collections::BTreeSet;
 
-use quorate_types::WireEvent;
 use quorate_types::door::{AgentFilter, TaskFilter};
 
 use super::*;
-use crate::frame::{self, Control, Done, Errand, Setback};
+use crate::frame::{Operation, OperationError, Response};
 
 const S1: GroupId = GroupId(1);
 const S2: GroupId = GroupId(2);
@@ -17,22 +16,22 @@ fn two() -> Layout {
     Layout::new(2).expect("a number of shards")
 }
 
-impl One {
+impl Harness {
     /// A kernel that leads every group of a cluster of one, with two shards.
     fn sharded(agents: &[(&str, &str)]) -> Self {
-        let mut one = Self::laid_out(two(), agents, &[NODE]);
-        one.lead(true);
-        one
+        let mut env = Self::with_layout(two(), agents, &[NODE]);
+        env.lead(true);
+        env
     }
 
-    /// Polls until an outside agent has a lease for each of its slots.
+    /// Polls until an external worker has a lease for each of its slots.
     fn take_four(&mut self, (agent, incarnation): (AgentId, Incarnation)) -> Vec<TaskId> {
         let mut held = Vec::new();
         for _poll in 0..4 {
             let max = 4;
             let poll = Request::Take { agent, incarnation, max, wait_ms: 500, holding: None };
-            let poll = self.ask(poll);
-            self.pass(Duration::from_millis(600));
+            let poll = self.request(poll);
+            self.advance(Duration::from_millis(600));
             held.extend(self.leases(poll).iter().map(|grant| grant.lease.task));
         }
         assert_eq!(held.len(), 4, "as many as it has slots, over both shards");
@@ -49,7 +48,7 @@ impl One {
         let Reply::Submitted(each) = self.reply(Request::Submit(batch)) else {
             panic!("a submission is answered with its tasks")
         };
-        each.into_iter().map(|one| one.expect("taken").id).collect()
+        each.into_iter().map(|result| result.expect("accepted").id).collect()
     }
 }
 
@@ -58,43 +57,43 @@ fn groups_of(tasks: &[TaskId]) -> BTreeSet<GroupId> {
 }
 
 #[test]
-fn shards_choose_by_one_pool_which_a_shard_that_is_led_no_more_leaves_clean() {
-    let mut one = One::sharded(&[("default", "echo")]);
-    let tasks = one.submit_keyed("echo", &["a", "b", "c", "d", "e", "f", "g", "h"]);
-    assert_eq!((groups_of(&tasks), one.work.len()), (BTreeSet::from([S1, S2]), 2));
-    assert_eq!(one.kernel.task_pools.len(), 1);
-    let in_flight = |one: &mut One| {
-        let pools = one.kernel.task_pools.each_mut();
+fn shards_share_one_pool_and_release_picks_on_step_down() {
+    let mut env = Harness::sharded(&[("default", "echo")]);
+    let tasks = env.submit_keyed("echo", &["a", "b", "c", "d", "e", "f", "g", "h"]);
+    assert_eq!((groups_of(&tasks), env.work.len()), (BTreeSet::from([S1, S2]), 2));
+    assert_eq!(env.kernel.subsystems.leader.pools().len(), 1);
+    let in_flight = |env: &mut Harness| {
+        let pools = env.kernel.subsystems.leader.pools().each_mut();
         pools.map(|(_wanted, _id, pool)| pool.in_flight(AgentId(1))).next()
     };
-    let held = one.work.len();
-    assert_eq!(in_flight(&mut one), i64::try_from(held).ok());
+    let held = env.work.len();
+    assert_eq!(in_flight(&mut env), i64::try_from(held).ok());
     for group in [S1, S2] {
-        one.give(Input::Leadership { group, leader: Some(PEER), term: Term(2) });
+        env.feed(Input::Leadership { group, leader: Some(PEER), term: Term(2) });
     }
-    assert_eq!(in_flight(&mut one), Some(0), "nobody here will see how they end");
-    one.give(Input::Leadership { group: GroupId::SYSTEM, leader: Some(PEER), term: Term(2) });
-    assert!(one.kernel.task_pools.is_empty());
+    assert_eq!(in_flight(&mut env), Some(0), "the picks were closed");
+    env.feed(Input::Leadership { group: GroupId::SYSTEM, leader: Some(PEER), term: Term(2) });
+    assert!(env.kernel.subsystems.leader.pools().is_empty());
 }
 
 #[test]
-fn a_batch_is_parted_by_key_and_answered_in_order() {
-    let mut one = One::sharded(&[("default", "echo")]);
+fn batch_is_split_by_shard_and_answered_in_order() {
+    let mut env = Harness::sharded(&[("default", "echo")]);
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    let tasks = one.submit_keyed("none", &keys);
+    let tasks = env.submit_keyed("none", &keys);
     assert_eq!(groups_of(&tasks), BTreeSet::from([S1, S2]));
-    let before = [S1, S2].map(|shard| one.index(shard));
-    assert_eq!(one.submit_keyed("none", &keys), tasks, "the same keys are the same tasks");
-    let after = [S1, S2].map(|shard| one.index(shard));
+    let before = [S1, S2].map(|shard| env.index(shard));
+    assert_eq!(env.submit_keyed("none", &keys), tasks, "the same keys are the same tasks");
+    let after = [S1, S2].map(|shard| env.index(shard));
     assert_eq!(after, before.map(|index| index + 1), "one entry a shard");
 
     let filter = TaskFilter { limit: 3, ..TaskFilter::default() };
     let (mut seen, mut cursor) = (Vec::new(), None);
     loop {
         let filter = TaskFilter { cursor, ..filter.clone() };
-        let Reply::Tasks(page) = one.reply(Request::Tasks(filter, Consistency::Linearizable))
+        let Reply::Tasks(page) = env.reply(Request::Tasks(filter, Consistency::Linearizable))
         else {
-            panic!("asked for tasks")
+            panic!("expected tasks")
         };
         assert_eq!(page.counts[&TaskState::Queued], 8, "counted over both shards");
         seen.extend(page.tasks.iter().map(|task| task.id));
@@ -109,164 +108,161 @@ fn a_batch_is_parted_by_key_and_answered_in_order() {
 }
 
 #[test]
-fn work_of_both_shards_shares_the_slots_of_an_agent() {
-    let mut one = One::sharded(&[("default", "echo")]);
+fn shards_share_agent_slots() {
+    let mut env = Harness::sharded(&[("default", "echo")]);
     let keys: Vec<String> = (0..12).map(|number| format!("key-{number}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-    let mut left: BTreeSet<TaskId> = one.submit_keyed("echo", &keys).into_iter().collect();
+    let mut left: BTreeSet<TaskId> = env.submit_keyed("echo", &keys).into_iter().collect();
     let mut order = Vec::new();
     while !left.is_empty() {
-        assert!(one.work.len() <= 2, "two slots, however many shards");
-        assert!(!one.work.is_empty(), "slots are free and {} tasks wait", left.len());
-        let (work, at) = one.work.remove(0);
+        assert!(env.work.len() <= 2, "two slots, however many shards");
+        assert!(!env.work.is_empty(), "slots are free and {} tasks wait", left.len());
+        let (work, at) = env.work.remove(0);
         let task = at.task.expect("a task");
         order.push(two().of_task(task).expect("of this cluster"));
         left.remove(&task);
-        one.give(Input::WorkEnded(work, Ok(Payload::default())));
+        env.feed(Input::WorkEnded(work, Ok(Payload::default())));
     }
     let first_half = &order[..6];
-    assert!(first_half.contains(&S1) && first_half.contains(&S2), "in turns: {order:?}");
+    assert!(first_half.contains(&S1) && first_half.contains(&S2), "shards alternate: {order:?}");
 }
 
 #[test]
-fn an_agent_that_ends_is_fenced_in_every_shard() {
-    let mut one = One::sharded(&[]);
-    let worker = one.register("echo");
+fn retired_agent_is_fenced_in_every_shard() {
+    let mut env = Harness::sharded(&[]);
+    let worker = env.register("echo");
     let (agent, incarnation) = worker;
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    let tasks = one.submit_keyed("echo", &keys);
-    let held = one.take_four((agent, incarnation));
+    let tasks = env.submit_keyed("echo", &keys);
+    let held = env.take_four((agent, incarnation));
     assert_eq!(groups_of(&held).len(), 2, "of both shards");
     let Reply::Agents(agents) =
-        one.reply(Request::Agents(AgentFilter::default(), Consistency::Linearizable))
+        env.reply(Request::Agents(AgentFilter::default(), Consistency::Linearizable))
     else {
-        panic!("asked for agents")
+        panic!("expected agents")
     };
     assert_eq!(agents[0].leases, 4, "as many as it has slots, over both shards");
 
-    assert_eq!(one.reply(Request::Deregister(agent, incarnation)), Reply::Done);
+    assert_eq!(env.reply(Request::Deregister(agent, incarnation)), Reply::Done);
     for task in tasks {
-        assert_eq!(one.state(task), TaskState::Queued, "{task}");
+        assert_eq!(env.state(task), TaskState::Queued, "{task}");
     }
 }
 
 #[test]
-fn a_sign_of_life_keeps_the_leases_of_every_shard() {
-    let mut one = One::sharded(&[]);
-    let (agent, incarnation) = one.register("echo");
-    let tasks = one.submit_keyed("echo", &["a", "b", "c", "d"]);
+fn heartbeat_renews_leases_in_every_shard() {
+    let mut env = Harness::sharded(&[]);
+    let (agent, incarnation) = env.register("echo");
+    let tasks = env.submit_keyed("echo", &["a", "b", "c", "d"]);
     assert_eq!(groups_of(&tasks).len(), 2);
-    one.take_four((agent, incarnation));
+    env.take_four((agent, incarnation));
     for _beat in 0..4 {
-        one.pass(TERM / 2);
-        assert_eq!(one.reply(Request::Beat(agent, incarnation, None)), Reply::Done);
+        env.advance(LEASE_TTL / 2);
+        assert_eq!(env.reply(Request::Beat(agent, incarnation, None)), Reply::Done);
     }
     for task in &tasks {
-        assert_eq!(one.state(*task), TaskState::Leased);
+        assert_eq!(env.state(*task), TaskState::Leased);
     }
-    one.pass(TERM + Duration::from_secs(1));
+    env.advance(LEASE_TTL + Duration::from_secs(1));
     for task in &tasks {
-        assert_eq!(one.state(*task), TaskState::Queued, "silence ends them");
+        assert_eq!(env.state(*task), TaskState::Queued, "silence ends them");
     }
 }
 
 #[test]
-fn a_read_at_a_follower_waits_until_it_has_applied_what_the_leaders_name() {
-    let mut one = One::laid_out(two(), &[], &[NODE, PEER]);
-    one.give(Input::Wire(WireEvent::PeerUp(PEER)));
+fn follower_read_waits_for_read_indexes() {
+    let mut env = Harness::with_layout(two(), &[], &[NODE, PEER]);
+    env.feed(Input::Wire(WireEvent::PeerUp(PEER)));
     for group in two().groups() {
-        one.give(Input::Leadership { group, leader: Some(PEER), term: Term(1) });
+        env.feed(Input::Leadership { group, leader: Some(PEER), term: Term(1) });
     }
-    one.sent.clear();
+    env.sent.clear();
     let filter = TaskFilter::default();
-    let ask = one.ask(Request::Tasks(filter.clone(), Consistency::Linearizable));
-    let later = one.ask(Request::Tasks(filter, Consistency::Linearizable));
-    let questions = one.questions();
-    assert_eq!(
-        questions.len(),
-        2,
-        "one to each shard's leader; the second read waits: {questions:?}"
-    );
-    for (id, group) in questions {
+    let first = env.request(Request::Tasks(filter.clone(), Consistency::Linearizable));
+    let later = env.request(Request::Tasks(filter, Consistency::Linearizable));
+    let barriers = env.barriers();
+    assert_eq!(barriers.len(), 2, "one per shard; the second read waits: {barriers:?}");
+    for (id, group) in barriers {
         let index = if group == S1 { Index(1) } else { Index(0) };
-        one.told_barrier(id, index);
+        env.send_read_index(id, index);
     }
-    assert_eq!(one.answer(ask), None, "the first entry of g1 is not applied here yet");
+    assert_eq!(env.response(first), None, "the first entry of g1 is not applied here yet");
     let sweep = quorate_ledger::ShardCommand::Sweep;
-    let entry = Command::from(sweep).encode(one.now);
-    let [applied, _proposed] = one.commit(Ticket(0), S1, &entry);
-    one.give(applied);
-    assert!(matches!(one.answer(ask), Some(Ok(Reply::Tasks(_)))));
+    let entry = Command::from(sweep).encode(env.now);
+    let [applied, _proposed] = env.commit(Ticket(0), S1, &entry);
+    env.feed(applied);
+    assert!(matches!(env.response(first), Some(Ok(Reply::Tasks(_)))));
 
-    assert_eq!(one.answer(later), None, "its question came after that one's answer");
-    for (id, group) in one.questions() {
-        one.told_barrier(id, Index(one.index(group)));
+    assert_eq!(env.response(later), None, "this read needs the next read index");
+    for (id, group) in env.barriers() {
+        env.send_read_index(id, Index(env.index(group)));
     }
-    assert!(matches!(one.answer(later), Some(Ok(Reply::Tasks(_)))));
+    assert!(matches!(env.response(later), Some(Ok(Reply::Tasks(_)))));
 }
 
 #[test]
-fn what_is_of_another_group_is_refused_before_it_is_logged() {
-    let mut one = One::sharded(&[]);
-    let before = [0, 1, 2].map(|group| one.index(GroupId(group)));
+fn misrouted_request_is_rejected_before_proposal() {
+    let mut env = Harness::sharded(&[]);
+    let before = [0, 1, 2].map(|group| env.index(GroupId(group)));
     let submission = Submission { spec: task("echo"), nonce: (1, 1, 1) };
     let of = two().of_submission(&submission);
     let submit = Request::Submit(vec![submission]);
-    let up = Errand::NodeUp { api: None, shards: 2, boot: 9 };
+    let up = Operation::NodeUp { api: None, shards: 2, boot: 9 };
     let wrong = [
-        (GroupId::SYSTEM, Errand::Door(Box::new(submit.clone()))),
-        (if of == S1 { S2 } else { S1 }, Errand::Door(Box::new(submit))),
-        (GroupId::SYSTEM, Errand::Door(Box::new(Request::Submit(Vec::new())))),
+        (GroupId::SYSTEM, Operation::Api(Box::new(submit.clone()))),
+        (if of == S1 { S2 } else { S1 }, Operation::Api(Box::new(submit))),
+        (GroupId::SYSTEM, Operation::Api(Box::new(Request::Submit(Vec::new())))),
         (S1, up),
-        (S1, Errand::Door(Box::new(Request::Deregister(AgentId(1), Incarnation(1))))),
+        (S1, Operation::Api(Box::new(Request::Deregister(AgentId(1), Incarnation(1))))),
     ];
-    for (group, errand) in wrong {
-        let ask = Control::Ask { id: 7, group: Some(group), errand, within_ms: 1_000 };
-        let frame = frame::encode(&ask);
-        one.give(Input::Wire(WireEvent::Frame { from: PEER, lane: Lane::Control, frame }));
-        let (_to, _lane, frame) = one.sent.pop().expect("an answer");
-        let answer = frame::decode(&frame).expect("a frame of our own");
-        let Control::Answer { result: Err(Setback::Refused(Refusal::Invalid(why))), .. } = answer
+    for (group, operation) in wrong {
+        let group = Some(group);
+        env.control(PEER, &ControlFrame::Request { id: 7, group, operation, timeout_ms: 1_000 });
+        let (_to, _lane, frame) = env.sent.pop().expect("an answer");
+        let answer = frame::decode(&frame).expect("a valid frame");
+        let ControlFrame::Response {
+            result: Err(OperationError::Refused(Refusal::Invalid(why))),
+            ..
+        } = answer
         else {
             panic!("{answer:?}")
         };
-        assert!(why.contains("does not do"), "{why}");
+        assert!(why.contains("does not belong"), "{why}");
     }
-    assert_eq!([0, 1, 2].map(|group| one.index(GroupId(group))), before, "nothing was logged");
-    assert_eq!(one.reply(Request::Submit(Vec::new())), Reply::Submitted(Vec::new()));
+    assert_eq!([0, 1, 2].map(|group| env.index(GroupId(group))), before, "nothing was logged");
+    assert_eq!(env.reply(Request::Submit(Vec::new())), Reply::Submitted(Vec::new()));
     let nothing = Request::KvRead(Vec::new(), Consistency::Linearizable);
-    assert_eq!(one.reply(nothing), Reply::KvFound(Vec::new(), false));
+    assert_eq!(env.reply(nothing), Reply::KvFound(Vec::new(), false));
 }
 
-impl One {
-    /// What the leaders were asked for reads.
-    fn questions(&mut self) -> Vec<(u64, GroupId)> {
+impl Harness {
+    /// Takes the read index requests that were sent to leaders.
+    fn barriers(&mut self) -> Vec<(u64, GroupId)> {
         let frames = std::mem::take(&mut self.sent).into_iter();
-        let asked = frames.filter_map(|(_to, _lane, frame)| match frame::decode(&frame) {
-            Ok(Control::Ask { id, group: Some(group), errand: Errand::Barrier, .. }) => {
-                Some((id, group))
+        let requested = frames.filter_map(|(_to, _lane, frame)| match frame::decode(&frame) {
+            Ok(ControlFrame::Request { id, group, operation: Operation::Barrier, .. }) => {
+                Some((id, group?))
             }
             Ok(_) | Err(_) => None,
         });
-        asked.collect()
+        requested.collect()
     }
 
-    fn told_barrier(&mut self, id: u64, index: Index) {
-        let frame = frame::encode(&Control::Answer { id, result: Ok(Done::Barrier(index)) });
-        self.give(Input::Wire(WireEvent::Frame { from: PEER, lane: Lane::Control, frame }));
+    fn send_read_index(&mut self, id: u64, index: Index) {
+        self.control(PEER, &ControlFrame::Response { id, result: Ok(Response::Barrier(index)) });
     }
 }
 
 #[test]
-fn nothing_is_handed_to_a_node_that_was_never_heard() {
-    let mut one = One::laid_out(two(), &[], &[NODE, PEER]);
-    one.give(Input::Wire(WireEvent::PeerUp(PEER)));
+fn leadership_is_not_transferred_to_silent_node() {
+    let mut env = Harness::with_layout(two(), &[], &[NODE, PEER]);
+    env.feed(Input::Wire(WireEvent::PeerUp(PEER)));
     for group in two().groups() {
         let voters = vec![NODE, PEER];
-        one.give(Input::GroupMembers { group, voters, learners: Vec::new() });
+        env.feed(Input::GroupMembers { group, voters, learners: Vec::new() });
     }
-    one.lead(true);
-    one.changes.clear();
-    one.pass(Duration::from_secs(60));
-    assert_eq!(one.changes, [], "it leads all three, and nobody is known to live");
+    env.lead(true);
+    env.changes.clear();
+    env.advance(Duration::from_secs(60));
+    assert_eq!(env.changes, [], "the other voter is not known to be alive");
 }

@@ -1,0 +1,91 @@
+//! This node's part in running the cluster: liveness, membership changes, the feature level, status
+//! queries and leader balancing.
+
+mod feature_level;
+mod leader_balance;
+mod liveness;
+mod membership;
+mod status;
+mod voter_reservation;
+
+use std::collections::BTreeMap;
+
+use quorate_membership::Membership;
+use quorate_types::member::NewVoters;
+use quorate_types::{GroupId, NodeId, Reply, Time};
+
+use self::feature_level::Bootstrap;
+use self::leader_balance::LeaderBalance;
+use self::membership::Members;
+use self::status::StatusQuery;
+use crate::context::Ctx;
+use crate::io::{ChangeResult, KernelConfig, Now, Ticket};
+use crate::message::{PendingId, ToCluster};
+use crate::request::Requests;
+
+pub(crate) struct Cluster {
+    gossip: Membership,
+    members: Members,
+    /// Voter changes in flight at this leader, by request.
+    voter_changes: BTreeMap<PendingId, NewVoters>,
+    bootstrap: Bootstrap,
+    balance: LeaderBalance,
+    status_queries: BTreeMap<PendingId, StatusQuery>,
+}
+
+impl Cluster {
+    pub(crate) fn new(config: &KernelConfig, now: Now, seed: u64) -> Self {
+        Self {
+            gossip: liveness::new_gossip(config, now, seed),
+            members: Members::default(),
+            voter_changes: BTreeMap::new(),
+            bootstrap: Bootstrap::default(),
+            balance: LeaderBalance::default(),
+            status_queries: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        let (gossip, members) = (self.gossip.poll_timeout(), self.members.poll_timeout());
+        [gossip, members, self.balance.poll_timeout()].into_iter().flatten().min()
+    }
+
+    pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, requests: &Requests, message: ToCluster) {
+        match message {
+            ToCluster::Change(id, group, request) => self.execute(cx, requests, id, group, request),
+            ToCluster::ListMembers(id) => cx.reply(id, Reply::Members(self.member_views(cx))),
+            ToCluster::ListAgents(id, filter) => {
+                let mut agents = cx.view.agent_views(&filter);
+                agents.iter_mut().for_each(|agent| agent.reading = self.load(agent.id));
+                cx.reply(id, Reply::Agents(agents));
+            }
+            ToCluster::PublishLoad(agent, load) => self.gossip.publish_reading(agent, load),
+            ToCluster::PublishWeight(agent, weight) => self.publish_weight(cx, agent, weight),
+            ToCluster::LeaveChecked(id, node, result) => {
+                membership::on_leave_checked(cx, id, node, result);
+            }
+            ToCluster::StatusReceived(id, result) => self.on_status(cx, requests, id, result),
+            ToCluster::VotersReserved(id, result) => self.on_reserved(cx, requests, id, result),
+            ToCluster::ReservationTrimmed(id, result) => self.on_trimmed(cx, id, result),
+            ToCluster::InitialLevelRaised(result) => self.bootstrap.on_raised(cx, result),
+        }
+    }
+
+    pub(crate) fn on_group_members(
+        &mut self,
+        now: Now,
+        group: GroupId,
+        voters: Vec<NodeId>,
+        learners: Vec<NodeId>,
+    ) {
+        self.balance.on_change(now.mono);
+        self.members.set_group(group, voters, learners);
+    }
+
+    /// Handles the result of a group change that this node started without a request.
+    pub(crate) fn on_own_change(&mut self, cx: &Ctx<'_>, ticket: Ticket, result: ChangeResult) {
+        if !self.balance.on_result(cx, ticket, &result) {
+            self.finish_step(cx, ticket, result.err().map(|error| format!("{error:?}")));
+        }
+    }
+}

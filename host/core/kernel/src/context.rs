@@ -1,0 +1,242 @@
+//! The context that every subsystem borrows: the time, read-only node state, and an outbox.
+//!
+//! The outbox preserves program order. A message is delivered after the method that posted it
+//! returns, and everything that the delivery causes comes before the sender's next message or
+//! effect. The sender's own state changes and tickets are not delayed, so a step that depends on
+//! the outcome of a message must be a separate call from the kernel.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use quorate_dispatch::PolicySource;
+use quorate_ledger::{Command, FEATURE_LEVEL_LIBRARY, Views};
+use quorate_types::plugin::Trust;
+use quorate_types::{
+    AgentId, GroupId, Incarnation, Index, Lane, NodeId, Refusal, Reply, Request, Term, Time,
+};
+
+use crate::frame::{self, CallFrame, ControlFrame, OpResult, Operation};
+use crate::io::{Effect, GroupChange, KernelConfig, Now, Ticket};
+use crate::message::{Message, PendingId, Purpose, Target, ToRequests};
+
+/// Timeout of the requests that a node sends to the log on its own behalf.
+pub(crate) const INTERNAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A group's leader and term, as last reported by Raft.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Leadership {
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) term: Term,
+}
+
+/// A leader's estimate of ledger time.
+///
+/// An earlier leader with a fast clock may have left ledger time in the future. Ledger time then
+/// advances with the monotonic clock for as long as the wall clock is behind it. Otherwise every
+/// delayed task would wait until the wall clock had caught up.
+#[derive(Debug, Default)]
+pub(crate) struct LedgerClock {
+    /// The last ledger time that was ahead of the estimate.
+    observed: Time,
+    /// The monotonic time of that observation.
+    observed_at: Time,
+}
+
+impl LedgerClock {
+    fn estimate(&self, now: Now) -> Time {
+        self.observed + now.mono.since(self.observed_at)
+    }
+
+    pub(crate) fn observe(&mut self, now: Now, ledger: Time) {
+        if ledger > self.estimate(now) {
+            (self.observed, self.observed_at) = (ledger, now.mono);
+        }
+    }
+}
+
+/// Facts that come from the kernel's inputs. The kernel writes them and subsystems only read them.
+pub(crate) struct NodeState {
+    pub(crate) config: KernelConfig,
+    pub(crate) source: Box<dyn PolicySource>,
+    pub(crate) view: Views,
+    pub(crate) applied: BTreeMap<GroupId, Index>,
+    pub(crate) leadership: BTreeMap<GroupId, Leadership>,
+    /// One clock for each group that this node leads.
+    pub(crate) ledger_clocks: BTreeMap<GroupId, LedgerClock>,
+    pub(crate) connected: BTreeSet<NodeId>,
+}
+
+impl NodeState {
+    pub(crate) fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.leadership.get(&group)?.leader
+    }
+
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.leader(group) == Some(self.config.node)
+    }
+
+    pub(crate) fn groups_led(&self) -> usize {
+        self.ledger_clocks.len()
+    }
+
+    /// Whether this node has applied its own removal from the cluster.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.view.roster().is_former(self.config.node)
+    }
+}
+
+/// Effects for the event loop, and messages between subsystems.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    effects: VecDeque<Effect>,
+    /// Messages of the method that is running, oldest first.
+    posted: Vec<Message>,
+    /// Messages of methods that have returned; the last is delivered next.
+    stack: Vec<Message>,
+    last_ticket: u64,
+}
+
+impl Outbox {
+    pub(crate) fn next_effect(&mut self) -> Option<Effect> {
+        self.effects.pop_front()
+    }
+
+    /// Returns the next message to deliver, in depth-first order.
+    pub(crate) fn next_message(&mut self) -> Option<Message> {
+        self.stack.extend(self.posted.drain(..).rev());
+        self.stack.pop()
+    }
+}
+
+/// The environment of one call into a subsystem.
+pub(crate) struct Ctx<'a> {
+    pub(crate) now: Now,
+    pub(crate) state: &'a NodeState,
+    pub(crate) config: &'a KernelConfig,
+    pub(crate) view: &'a Views,
+    outbox: &'a mut Outbox,
+}
+
+impl<'a> Ctx<'a> {
+    pub(crate) fn new(now: Now, state: &'a NodeState, outbox: &'a mut Outbox) -> Self {
+        Self { now, state, config: &state.config, view: &state.view, outbox }
+    }
+
+    /// Whether the cluster has reached a feature level.
+    pub(crate) fn supports(&self, level: u32) -> bool {
+        self.view.system().feature_level() >= level
+    }
+
+    /// The trusted publishers, from the feature level that introduces them.
+    pub(crate) fn trust(&self) -> Option<Trust> {
+        self.supports(FEATURE_LEVEL_LIBRARY).then(|| self.view.system().trust())
+    }
+
+    /// The time that a group's leader stamps on entries and compares ledger times with.
+    pub(crate) fn ledger_time(&self, group: GroupId) -> Time {
+        let clock = self.state.ledger_clocks.get(&group);
+        clock.map_or(self.now.wall, |clock| self.now.wall.max(clock.estimate(self.now)))
+    }
+
+    /// Queues an effect behind everything that the messages posted so far will cause.
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        if self.outbox.posted.is_empty() {
+            self.outbox.effects.push_back(effect);
+        } else {
+            self.post(Message::Effect(effect));
+        }
+    }
+
+    pub(crate) fn post(&mut self, message: impl Into<Message>) {
+        self.outbox.posted.push(message.into());
+    }
+
+    /// Emits an effect under a new ticket, which the input with its result will carry.
+    pub(crate) fn emit_ticketed(&mut self, effect: impl FnOnce(Ticket) -> Effect) -> Ticket {
+        self.outbox.last_ticket += 1;
+        let ticket = Ticket(self.outbox.last_ticket);
+        self.emit(effect(ticket));
+        ticket
+    }
+
+    pub(crate) fn propose(&mut self, group: GroupId, command: impl Into<Command>) -> Ticket {
+        let entry = command.into().encode(self.ledger_time(group));
+        self.emit_ticketed(|ticket| Effect::Propose(ticket, group, entry))
+    }
+
+    /// Proposes a command to the system group. Its outcome answers the request `id`.
+    pub(crate) fn propose_for(&mut self, id: PendingId, command: impl Into<Command>) {
+        let ticket = self.propose(GroupId::SYSTEM, command);
+        self.post(ToRequests::Bind(ticket, id));
+    }
+
+    pub(crate) fn change_group(&mut self, group: GroupId, change: GroupChange) -> Ticket {
+        self.emit_ticketed(|ticket| Effect::ChangeGroup(ticket, group, change))
+    }
+
+    /// Sends a control frame to any node, including this one.
+    pub(crate) fn send_control(&mut self, to: NodeId, frame: &ControlFrame) {
+        if to == self.config.node {
+            return self.post(Message::Control(frame.clone()));
+        }
+        self.emit(Effect::Send(to, Lane::Control, frame::encode(frame)));
+    }
+
+    /// Sends a call frame to any node, including this one.
+    pub(crate) fn send_call(&mut self, to: NodeId, frame: CallFrame) {
+        if to == self.config.node {
+            return self.post(Message::Call(frame));
+        }
+        self.emit(Effect::Send(to, Lane::Call, frame::encode(&frame)));
+    }
+
+    /// Starts an internal request. The result goes to the subsystem that `purpose` belongs to.
+    pub(crate) fn request(
+        &mut self,
+        purpose: Purpose,
+        target: Target,
+        operation: impl Into<Operation>,
+        timeout: Duration,
+    ) {
+        self.post(ToRequests::Start(purpose, target, operation.into(), timeout));
+    }
+
+    /// Sends a request to the system group, and retries until it is committed or rejected for good.
+    pub(crate) fn report(&mut self, operation: impl Into<Operation>) {
+        self.request(Purpose::Report, Target::SYSTEM, operation, INTERNAL_TIMEOUT);
+    }
+
+    /// Records in the audit log that this node refuses to run a component.
+    pub(crate) fn report_denial(&mut self, subject: &str, reason: String) {
+        let subject = format!("{subject} at node {}", self.config.node);
+        self.report(Request::NoteDenied { subject, why: reason });
+    }
+
+    pub(crate) fn finish(&mut self, id: PendingId, result: OpResult) {
+        self.post(ToRequests::Finish(id, result));
+    }
+
+    pub(crate) fn reply(&mut self, id: PendingId, reply: Reply) {
+        self.finish(id, frame::reply(reply));
+    }
+
+    pub(crate) fn reject(&mut self, id: PendingId, error: Refusal) {
+        self.finish(id, frame::reject(error));
+    }
+}
+
+/// The error for a feature that the cluster's feature level does not include.
+pub(crate) fn needs_upgrade(feature: &str) -> Refusal {
+    Refusal::Conflict(format!(
+        "{feature} requires a higher feature level; upgrade all nodes, then run: quorate cluster \
+         feature-level raise"
+    ))
+}
+
+/// The error for an external worker whose registration is no longer current.
+pub(crate) fn registration_ended(agent: AgentId, incarnation: Incarnation) -> Refusal {
+    Refusal::Conflict(format!(
+        "agent {agent} (incarnation {incarnation}) was retired or replaced by a newer registration \
+         of its name; register it again, and give each replica its own name"
+    ))
+}

@@ -1,0 +1,217 @@
+//! Messages between subsystems, grouped by recipient. They never leave the node.
+//!
+//! A message with a [`PendingId`] hands over a request, which the recipient must finish. A message
+//! with a [`OpResult`] returns the result of an internal request to its sender.
+
+use std::time::Duration;
+
+use quorate_types::door::{AgentFilter, Steer};
+use quorate_types::kv::LeaseId;
+use quorate_types::member::MemberRequest;
+use quorate_types::plugin::LibraryChange;
+use quorate_types::rollout::Plan;
+use quorate_types::{
+    AgentId, CapabilitySet, Digest, GroupId, Incarnation, LoadReading, NodeId, PolicyEpoch,
+    Refusal, TaskId, Token,
+};
+
+use crate::frame::{CallFrame, ControlFrame, OpResult, Operation};
+use crate::io::{Effect, Ticket, Unfit, WorkId};
+
+/// The key of a request in this node's table of pending requests.
+pub(crate) type PendingId = u64;
+
+/// The node that must execute a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    Leader(GroupId),
+    Node(NodeId),
+}
+
+impl Target {
+    pub(crate) const SYSTEM: Self = Self::Leader(GroupId::SYSTEM);
+
+    pub(crate) const fn group(self) -> Option<GroupId> {
+        if let Self::Leader(group) = self { Some(group) } else { None }
+    }
+}
+
+/// The reason for an internal request. A [`PendingId`] names the request that it is a step of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    RegisterNode,
+    RegisterAgent(usize),
+    /// Log an agent's retirement, its new capabilities, or a denial.
+    Report,
+    RecordResult(WorkId),
+    CheckLeave(PendingId, NodeId),
+    Status(PendingId),
+    ReserveVoters(PendingId),
+    TrimReservation(PendingId),
+    RaiseInitialLevel,
+    Prepare(PendingId, NodeId),
+    CanaryStats(NodeId),
+}
+
+impl Purpose {
+    /// Builds the message that returns `result` to the subsystem that started the request.
+    pub(crate) fn completed(self, operation: Operation, result: OpResult) -> Message {
+        match self {
+            Self::RegisterNode => ToAgents::NodeRegistered(result).into(),
+            Self::RegisterAgent(index) => ToAgents::Registered(index, operation, result).into(),
+            Self::Report => ToAgents::Reported(operation, result).into(),
+            Self::RecordResult(work) => ToAgents::ResultRecorded(work, result).into(),
+            Self::CheckLeave(id, node) => ToCluster::LeaveChecked(id, node, result).into(),
+            Self::Status(id) => ToCluster::StatusReceived(id, result).into(),
+            Self::ReserveVoters(id) => ToCluster::VotersReserved(id, result).into(),
+            Self::TrimReservation(id) => ToCluster::ReservationTrimmed(id, result).into(),
+            Self::RaiseInitialLevel => ToCluster::InitialLevelRaised(result).into(),
+            Self::Prepare(id, node) => ToPlugins::PeerPrepared(id, node, result).into(),
+            Self::CanaryStats(node) => ToPlugins::StatsReceived(node, result).into(),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum Message {
+    Requests(ToRequests),
+    Agents(ToAgents),
+    Leader(ToLeader),
+    Cluster(ToCluster),
+    Plugins(ToPlugins),
+    /// An effect that waits for the messages posted before it.
+    Effect(Effect),
+    /// A control frame from this node to itself.
+    Control(ControlFrame),
+    /// A call frame from this node to itself.
+    Call(CallFrame),
+    /// A request finished or was cancelled, so any state held for it can go.
+    RequestClosed(PendingId),
+    /// The set of nodes that can take work changed, or an agent's weight did.
+    ReachabilityChanged,
+    LoadChanged(AgentId),
+    /// The active or the candidate version of the balancer changed.
+    PolicyChanged,
+    /// The active balancer's component is now available, and replaces the native fallback.
+    PolicyLoaded,
+    NodeStatus(PendingId),
+    ClusterStatus(PendingId),
+    /// Reply with at most this many recent decisions of the balancer.
+    ListDecisions(PendingId, usize),
+}
+
+#[derive(Debug)]
+pub(crate) enum ToRequests {
+    Start(Purpose, Target, Operation, Duration),
+    Finish(PendingId, OpResult),
+    /// The result that carries this ticket belongs to this request.
+    Bind(Ticket, PendingId),
+    /// Retry the request at the next leader.
+    NotLeader(PendingId),
+    /// Retry the request if its deadline allows, and otherwise fail it with this error.
+    RetryOrReject(PendingId, Refusal),
+    /// Report this error instead of a timeout if the deadline passes.
+    RejectAtDeadline(PendingId, Refusal),
+    /// Report this error instead of success once the request's audit entry commits.
+    RejectOnCommit(PendingId, Refusal),
+}
+
+#[derive(Debug)]
+pub(crate) enum ToAgents {
+    Poll(Poll),
+    Progress(PendingId, TaskId),
+    /// A component was compiled for this slot and has these capabilities.
+    ComponentReady(String, Digest, CapabilitySet),
+    VersionPrepared(Digest, Result<(), Unfit>),
+    NodeRegistered(OpResult),
+    Registered(usize, Operation, OpResult),
+    Reported(Operation, OpResult),
+    ResultRecorded(WorkId, OpResult),
+}
+
+#[derive(Debug)]
+pub(crate) enum ToLeader {
+    RenewTask(PendingId, GroupId, TaskId, Token),
+    /// Renew a KV lease, and answer the request if one is given.
+    RenewKvLease(Option<PendingId>, LeaseId),
+}
+
+#[derive(Debug)]
+pub(crate) enum ToCluster {
+    Change(PendingId, GroupId, MemberRequest),
+    ListMembers(PendingId),
+    ListAgents(PendingId, AgentFilter),
+    PublishLoad(AgentId, LoadReading),
+    PublishWeight(AgentId, u32),
+    LeaveChecked(PendingId, NodeId, OpResult),
+    StatusReceived(PendingId, OpResult),
+    VotersReserved(PendingId, OpResult),
+    ReservationTrimmed(PendingId, OpResult),
+    InitialLevelRaised(OpResult),
+}
+
+#[derive(Debug)]
+pub(crate) enum ToPlugins {
+    Apply(PendingId, Box<ApplySpec>),
+    /// The log committed an `Apply`: as active under this epoch, or else as a canary.
+    Committed(PendingId, Option<PolicyEpoch>),
+    Prepare {
+        id: PendingId,
+        slot: String,
+        digest: Digest,
+        allow_slow: bool,
+        config: String,
+    },
+    /// Fetch the version that the log has in this agent slot.
+    FetchAgent(String, Digest),
+    Steer(PendingId, String, PolicyEpoch, Steer),
+    ChangeRegistry(PendingId, LibraryChange),
+    AuditDenial {
+        id: PendingId,
+        subject: String,
+        reason: String,
+    },
+    ListPolicies(PendingId),
+    LocalStats(PendingId),
+    ClusterStats(PendingId),
+    PeerPrepared(PendingId, NodeId, OpResult),
+    StatsReceived(NodeId, OpResult),
+}
+
+macro_rules! into_message {
+    ($($variant:ident($from:ty)),*) => {$(
+        impl From<$from> for Message {
+            fn from(message: $from) -> Self {
+                Self::$variant(message)
+            }
+        }
+    )*};
+}
+
+into_message!(Requests(ToRequests), Agents(ToAgents), Leader(ToLeader));
+into_message!(Cluster(ToCluster), Plugins(ToPlugins));
+
+/// An external worker's long poll for at most `max` leases.
+#[derive(Debug)]
+pub(crate) struct Poll {
+    pub(crate) id: PendingId,
+    pub(crate) agent: AgentId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) wait: Duration,
+    pub(crate) max: u32,
+    /// The leases that the worker knows it holds, if it lists them.
+    pub(crate) holding: Option<Vec<Token>>,
+}
+
+/// The arguments of a request to put a component into a slot.
+#[derive(Debug)]
+pub(crate) struct ApplySpec {
+    pub(crate) slot: String,
+    pub(crate) name: String,
+    pub(crate) digest: Digest,
+    /// Proceed even if a connected member is not ready.
+    pub(crate) force: bool,
+    pub(crate) allow_slow: bool,
+    pub(crate) plan: Plan,
+    pub(crate) config: String,
+}

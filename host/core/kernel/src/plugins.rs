@@ -1,0 +1,216 @@
+//! The components in slots: activating them, fetching them, and rolling them out in stages.
+//!
+//! This file has the subsystem's state and its one effect, `Prepare`, which fetches, checks and
+//! compiles a component.
+
+mod activation;
+mod canary_stats;
+mod fetch;
+mod rollout;
+mod trust;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_dispatch::{PolicyRef, Versions};
+use quorate_ledger::SLOT_BALANCER;
+use quorate_types::plugin::AGENT_SLOTS;
+use quorate_types::{Digest, PolicyEpoch, Refusal, Reply, Time};
+
+use self::activation::Activations;
+use self::fetch::Fetch;
+use self::rollout::Evaluation;
+use crate::agents::Agents;
+use crate::context::Ctx;
+use crate::io::{Effect, Fit, Preparation, Rehearsal, Ticket, Unfit};
+use crate::message::{PendingId, ToAgents, ToPlugins};
+use crate::routing::Routing;
+
+/// The native balancer that routes until a component is activated.
+const POLICY_DEFAULT: &str = "peak-ewma";
+/// The status of a slot whose component runs on this node.
+const READY: &str = "ready";
+/// The status of a slot whose component does not run here yet.
+const LOADING: &str = "its component is being fetched and compiled";
+
+/// The reason for a preparation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    /// An activation that this node leads.
+    Activation(PendingId),
+    /// A request from the leader of an activation.
+    Requested(PendingId),
+    /// The log has the component as the active balancer.
+    Active,
+    /// The log has the component as the balancer's candidate version.
+    Candidate,
+    /// The log has the component in a hosted agent's slot.
+    Agent,
+}
+
+#[derive(Debug)]
+pub(crate) struct Plugins {
+    /// The balancer versions that this node routes with.
+    versions: Versions,
+    /// Preparations in flight, with their slots.
+    preparing: BTreeMap<Ticket, (Cause, String)>,
+    activations: Activations,
+    fetch: Fetch,
+    evaluation: Evaluation,
+}
+
+impl Plugins {
+    pub(crate) fn new() -> Self {
+        let (name, digest) = (POLICY_DEFAULT.to_owned(), Digest::default());
+        Self {
+            versions: PolicyRef { name, digest, epoch: PolicyEpoch(0), config: Vec::new() }.into(),
+            preparing: BTreeMap::new(),
+            activations: Activations::default(),
+            fetch: Fetch::default(),
+            evaluation: Evaluation::default(),
+        }
+    }
+
+    pub(crate) fn versions(&self) -> &Versions {
+        &self.versions
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        self.fetch.poll_timeout().into_iter().chain(self.evaluation.poll_timeout()).min()
+    }
+
+    pub(crate) fn receive(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        agents: &Agents,
+        routing: &mut Routing,
+        message: ToPlugins,
+    ) {
+        match message {
+            ToPlugins::Apply(id, spec) => self.start_activation(cx, agents, routing, id, *spec),
+            ToPlugins::Committed(id, epoch) => self.activations.on_committed(cx, id, epoch),
+            ToPlugins::Prepare { id, slot, digest, allow_slow, config } => {
+                if slot != SLOT_BALANCER && !slot.starts_with(AGENT_SLOTS) {
+                    return cx.reject(id, Refusal::Invalid(format!("unknown slot `{slot}`")));
+                }
+                let test = (allow_slow, dry_run(routing, &slot, config));
+                self.prepare(cx, agents, Cause::Requested(id), (slot, digest), Some(test));
+            }
+            ToPlugins::FetchAgent(slot, digest) => {
+                self.prepare(cx, agents, Cause::Agent, (slot, digest), None);
+            }
+            ToPlugins::Steer(id, slot, epoch, how) => rollout::steer(cx, id, &slot, epoch, how),
+            ToPlugins::ChangeRegistry(id, change) => trust::change_registry(cx, id, change),
+            ToPlugins::AuditDenial { id, subject, reason } => {
+                trust::audit_denial(cx, id, subject, reason);
+            }
+            ToPlugins::ListPolicies(id) => {
+                cx.reply(id, Reply::Policies(self.activations.policy_views(cx)))
+            }
+            ToPlugins::LocalStats(id) => {
+                cx.reply(id, Reply::Arms(rollout::local_stats(cx, routing)))
+            }
+            ToPlugins::ClusterStats(id) => {
+                cx.reply(id, Reply::Arms(self.cluster_stats(cx, routing)))
+            }
+            ToPlugins::PeerPrepared(id, node, result) => {
+                self.on_peer_prepared(cx, agents, id, node, result);
+            }
+            ToPlugins::StatsReceived(node, result) => self.on_stats(cx, routing, node, result),
+        }
+    }
+
+    /// The status of each slot on this node: `ready`, or why the log's version does not run.
+    pub(crate) fn slot_status(&self, cx: &Ctx<'_>, agents: &Agents) -> BTreeMap<String, String> {
+        let is_loaded = is_loaded(cx, &self.versions.active.digest);
+        let balancer = if is_loaded { READY } else { self.fetch.last_error().unwrap_or(LOADING) };
+        let slots = agents.versions().slot_status(cx).into_iter();
+        let slots =
+            slots.map(|(slot, ready)| (slot, if ready { READY } else { LOADING }.to_owned()));
+        slots.chain([(SLOT_BALANCER.to_owned(), balancer.to_owned())]).collect()
+    }
+
+    /// Prepares a component. `test` has the speed allowance and the dry run for a new component. It
+    /// is `None` for one from the log, whose speed was accepted when it was activated.
+    fn prepare(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        agents: &Agents,
+        cause: Cause,
+        (slot, digest): (String, Digest),
+        test: Option<(bool, Rehearsal)>,
+    ) {
+        let preparation = Preparation {
+            slot: slot.clone(),
+            digest,
+            allow_slow: test.as_ref().is_none_or(|(allow_slow, _)| *allow_slow),
+            trust: cx.trust(),
+            rehearsal: test.map(|(_, dry_run)| dry_run),
+            in_use: self.in_use(cx, agents, &slot),
+        };
+        let ticket = cx.emit_ticketed(|ticket| Effect::Prepare(ticket, preparation));
+        self.preparing.insert(ticket, (cause, slot));
+    }
+
+    fn is_preparing(&self, cause: Cause) -> bool {
+        self.preparing.values().any(|(other, _slot)| *other == cause)
+    }
+
+    /// The components that a slot has or may roll back to, and those that this node still runs.
+    fn in_use(&self, cx: &Ctx<'_>, agents: &Agents, slot: &str) -> BTreeSet<Digest> {
+        let history = cx.view.system().course(slot);
+        let previous = history.and_then(|history| history.before.as_ref());
+        let rollout = history.and_then(|history| history.rollout.as_ref());
+        let logged = cx.view.policy(slot).into_iter().chain(previous);
+        let logged = logged.chain(rollout.map(|rollout| &rollout.policy));
+        let running = agents.versions().in_use(slot).chain([self.versions.active.digest]);
+        logged.map(|policy| policy.digest).chain(running).collect()
+    }
+
+    pub(crate) fn on_prepared(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        agents: &Agents,
+        ticket: Ticket,
+        digest: Digest,
+        result: Result<Fit, Unfit>,
+    ) {
+        let Some((cause, slot)) = self.preparing.remove(&ticket) else { return };
+        let (result, origin) = match result {
+            Ok(Fit { origin, capabilities }) => {
+                cx.post(ToAgents::ComponentReady(slot, digest, capabilities));
+                (Ok(()), origin)
+            }
+            Err(error) => (Err(error), None),
+        };
+        match cause {
+            Cause::Agent => cx.post(ToAgents::VersionPrepared(digest, result)),
+            Cause::Activation(id) => {
+                self.activations.set_origin(id, origin);
+                self.on_member_prepared(cx, agents, id, cx.config.node, result);
+            }
+            Cause::Requested(id) => match result {
+                Ok(()) => cx.reply(id, Reply::Done),
+                Err(Unfit::Denied(reason)) => cx.reject(id, Refusal::Denied(reason)),
+                Err(Unfit::Misconfigured(reason)) => cx.reject(id, Refusal::Conflict(reason)),
+                Err(Unfit::Absent(reason) | Unfit::NotReady(reason)) => {
+                    cx.reject(id, Refusal::Invalid(reason));
+                }
+            },
+            Cause::Active if digest == self.versions.active.digest => {
+                self.on_active_fetched(cx, result)
+            }
+            Cause::Active => {}
+            Cause::Candidate => self.on_candidate_fetched(cx, agents, result),
+        }
+    }
+}
+
+fn dry_run(routing: &mut Routing, slot: &str, config: String) -> Rehearsal {
+    let state = if slot == SLOT_BALANCER { routing.latest_policy_state() } else { None };
+    Rehearsal { config: config.into(), learnt: state }
+}
+
+/// Whether the component itself, rather than its native fallback, would run on this node.
+fn is_loaded(cx: &Ctx<'_>, digest: &Digest) -> bool {
+    *digest == Digest::default() || cx.state.source.ready(digest)
+}

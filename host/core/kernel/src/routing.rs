@@ -1,0 +1,145 @@
+//! Call routing: the calls made at this node, and the registry of agents that can serve them.
+//!
+//! The registry joins the ledger's agent records with reachability and load from gossip.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_dispatch::{CallEffect, Calls, Choice, Delivery, Entry, Recorder, Registry, Versions};
+use quorate_policy::Snapshot;
+use quorate_types::replay::Recorded;
+use quorate_types::view::CallSpec;
+use quorate_types::{AgentId, CallId, NodeId, Time};
+
+use crate::cluster::Cluster;
+use crate::context::Ctx;
+use crate::io::{Effect, KernelConfig};
+
+/// Equals gossip's flush interval, by which a load sample is already late.
+const LOAD_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A call and the number of one of its attempts.
+type Attempt = (CallId, u32);
+
+pub(crate) struct Routing {
+    calls: Calls,
+    registry: Registry,
+    stale: bool,
+    /// Agents with a load sample that the registry lacks; merged at `merge_load_at`.
+    load_changed: BTreeSet<AgentId>,
+    merge_load_at: Time,
+}
+
+impl Routing {
+    pub(crate) fn new(config: &KernelConfig, versions: &Versions, seed: u64, saved: &[u8]) -> Self {
+        let mut calls = Calls::new(versions.active.clone(), seed);
+        if !saved.is_empty()
+            && let Err(error) = calls.remember(saved)
+        {
+            tracing::warn!(%error, "cannot decode the saved policy state; starting without it");
+        }
+        if !config.records_decisions {
+            calls.recorder.switch_off();
+        }
+        let (registry, load_changed) = (Registry::default(), BTreeSet::new());
+        Self { calls, registry, stale: true, load_changed, merge_load_at: Time::ZERO }
+    }
+
+    pub(crate) fn calls(&self) -> &Calls {
+        &self.calls
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        self.calls.poll_timeout()
+    }
+
+    pub(crate) fn poll_effect(&mut self) -> Option<CallEffect> {
+        self.calls.poll_effect()
+    }
+
+    pub(crate) fn start(&mut self, cx: &Ctx<'_>, id: CallId, spec: CallSpec) {
+        self.calls.start(cx.now.mono, id, spec, &self.registry, &*cx.state.source);
+    }
+
+    pub(crate) fn cancel(&mut self, cx: &Ctx<'_>, id: CallId) {
+        self.calls.cancel(cx.now.mono, id);
+    }
+
+    pub(crate) fn deliver(&mut self, cx: &Ctx<'_>, from: NodeId, id: Attempt, item: Delivery) {
+        self.calls.deliver(cx.now.mono, from, id, item, &self.registry, &*cx.state.source);
+    }
+
+    pub(crate) fn on_peer_gone(&mut self, cx: &Ctx<'_>, peer: NodeId) {
+        self.calls.lost_node(cx.now.mono, peer, &self.registry, &*cx.state.source);
+    }
+
+    /// Runs due timers, and returns whether that opened a policy instance.
+    pub(crate) fn tick(&mut self, cx: &Ctx<'_>) -> bool {
+        self.calls.tick(cx.now.mono, &self.registry, &*cx.state.source)
+    }
+
+    pub(crate) fn set_versions(&mut self, cx: &Ctx<'_>, versions: &Versions) {
+        self.calls.follow(cx.now.mono, versions);
+    }
+
+    pub(crate) fn reopen_pools(&mut self) {
+        self.calls.reopen();
+    }
+
+    pub(crate) fn latest_policy_state(&mut self) -> Option<Snapshot> {
+        self.calls.learnt_last()
+    }
+
+    pub(crate) fn save_policy_state(&mut self, cx: &mut Ctx<'_>) {
+        if let Some(state) = self.calls.learnt(cx.now.mono) {
+            cx.emit(Effect::KeepLearnt(state.into()));
+        }
+    }
+
+    /// Adds a task's placement to the per-version statistics.
+    pub(crate) fn count_choice(&mut self, choice: &Choice) {
+        self.calls.arms.chose(choice);
+    }
+
+    /// Returns the last `limit` decisions for calls and `tasks` together, oldest first.
+    pub(crate) fn decisions(&self, cx: &Ctx<'_>, tasks: &Recorder, limit: usize) -> Vec<Recorded> {
+        let both = [&self.calls.recorder, tasks].into_iter();
+        let mut recent: Vec<_> = both.flat_map(|one| one.newest(cx.now.mono, limit)).collect();
+        recent.sort_by_key(|decision| Reverse(decision.ago_ms));
+        recent.drain(..recent.len().saturating_sub(limit));
+        recent
+    }
+
+    pub(crate) fn invalidate(&mut self) {
+        self.stale = true;
+    }
+
+    pub(crate) fn on_load_changed(&mut self, agent: AgentId) {
+        self.load_changed.insert(agent);
+    }
+
+    /// Rebuilds the registry if agents or nodes came or went, and otherwise merges load samples.
+    /// Merging is rate-limited because each change makes every pool rebuild its table.
+    pub(crate) fn refresh(&mut self, cx: &Ctx<'_>, cluster: &Cluster) {
+        if std::mem::take(&mut self.stale) {
+            self.load_changed.clear();
+            let agents = cx.view.agents();
+            let usable = agents
+                .filter(|agent| agent.spec.hosted && cluster.is_reachable(cx, agent.spec.node));
+            let entries = usable.map(|agent| {
+                let entry = Entry {
+                    namespace: agent.spec.namespace.clone(),
+                    capabilities: agent.spec.capabilities.clone(),
+                    candidate: cluster.candidate(agent),
+                };
+                (agent.id, entry)
+            });
+            self.registry.set(entries.collect());
+        } else if self.merge_load_at <= cx.now.mono && !self.load_changed.is_empty() {
+            self.merge_load_at = cx.now.mono + LOAD_INTERVAL;
+            let changed = std::mem::take(&mut self.load_changed).into_iter();
+            self.registry.set_readings(changed.map(|agent| (agent, cluster.load_or_idle(agent))));
+        }
+    }
+}
