@@ -1,15 +1,13 @@
-//! Who may be a voter, as the log has it.
+//! The nodes that may be voters, according to the replicated member list.
 //!
-//! openraft adopts a voter set when it is appended, so the state machine cannot
-//! refuse one. Instead nobody proposes a voter that the list of members does not
-//! name, and a replica takes no append with one that it never named. The list lies in the system
-//! group's ledger; whoever applies that hands it on, and every group of the node
-//! asks the same copy.
+//! openraft adopts a voter set as soon as it is appended, so the state machine cannot reject one.
+//! Instead, leaders propose only listed members, and replicas reject appends that name a node which
+//! was never listed. The list is stored in the system group's ledger and shared with all local
+//! groups.
 //!
-//! Whom a leader may propose and what a replica may take differ in those who were
-//! members once: a log tells of voters that have been removed since, each group's at its
-//! own pace, and a new leader sends again what a replica has already. So a replica takes
-//! whoever was ever admitted; it refuses who never was, as far as it knows.
+//! The two checks differ for former members: a log may name voters that were removed later, groups
+//! advance independently, and a new leader resends old entries. A replica therefore accepts any
+//! node that it knows was admitted at some time.
 
 use std::sync::Arc;
 
@@ -17,19 +15,19 @@ use arc_swap::ArcSwap;
 use quorate_ledger::Roster;
 use quorate_types::NodeId;
 
-/// The newest list of members that this node has applied. Clones are the same list.
+/// The latest member list applied on this node. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct AllowList(Arc<ArcSwap<Roster>>);
 
 impl AllowList {
-    /// Whether this node may be made a voter. Before there is a list, everybody may: the cluster file
-    /// has the say then, and whoever catches up has not read the list yet.
+    /// Whether `node` may become a voter. Until a list exists every node may: the cluster file
+    /// decides then, and a replica that is catching up has not applied the list yet.
     pub fn admits(&self, node: NodeId) -> bool {
         let roster = self.0.load();
         !roster.begun() || roster.get(node).is_some()
     }
 
-    /// Whether this node may be a voter in some entry of a log, of whatever time.
+    /// Whether `node` is or ever was a member, and so may appear as a voter in a log entry.
     pub(crate) fn has_admitted(&self, node: NodeId) -> bool {
         let roster = self.0.load();
         !roster.begun() || node < roster.next_id()

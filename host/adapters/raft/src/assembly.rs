@@ -1,13 +1,11 @@
-//! A snapshot put together from its pieces, one at a time.
+//! Reassembles an incoming snapshot from its chunks.
 //!
-//! A sending begins with the snapshot's name and no data, and is told where to go
-//! on. What has come is kept when the connection is lost, and whoever sends the same
-//! snapshot next, be it another leader, goes on there. A piece may come twice,
-//! because its sender asks again when an answer is lost; so may the last one, while
-//! the snapshot is being installed or after: then the newest asker is answered once
-//! it is. Every piece has its checksum and the whole has one in its name. Nothing is
-//! reserved ahead of what has come, and a snapshot that would be too large is refused
-//! by its head.
+//! A transfer starts with a header that carries the snapshot id and no data; the reply gives the
+//! offset to resume from. Received data survives a lost connection, so any leader that sends the
+//! same snapshot resumes there. Chunks may repeat after a lost reply. If the last chunk repeats
+//! during or after installation, the latest request gets the result. Each chunk has a checksum, and
+//! the id contains that of the whole body. Memory grows only as data arrives, and an oversized
+//! snapshot is rejected at its header.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
@@ -17,11 +15,11 @@ use crate::message::{Chunk, Received, SnapshotHead};
 use crate::network::wide;
 use crate::types::{LogId, Vote};
 
-/// A snapshot, bytes: more than a node can hold in memory. Whatever its leader holds a follower must
-/// take, or it never catches up again.
+/// Maximum snapshot size, deliberately more than a node can hold in memory: a follower that
+/// rejected its leader's snapshot could never catch up.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 36;
 
-/// The name of a snapshot: the checksum of its body, and one of its place and length.
+/// A snapshot's id: the body's CRC-32 in the high half, that of its position and length in the low.
 pub(crate) fn name_of(last: Option<&LogId>, body: &[u8]) -> u64 {
     let mut place = Vec::with_capacity(24);
     place.put_u64(last.map_or(0, |last| last.leader_id.term));
@@ -30,14 +28,13 @@ pub(crate) fn name_of(last: Option<&LogId>, body: &[u8]) -> u64 {
     u64::from(crc32fast::hash(body)) << 32 | u64::from(crc32fast::hash(&place))
 }
 
-/// What to do with a piece.
+/// The action to take after receiving a chunk.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Step {
-    /// Answer it.
     Answer(Received),
-    /// It was the last: install, then say so to `finished`.
+    /// The snapshot is complete: install it, then call `finished`.
     Install(Box<SnapshotHead>, Bytes),
-    /// Whoever asked is answered when the installation ends.
+    /// The reply is sent when the installation ends.
     Wait,
 }
 
@@ -47,7 +44,7 @@ enum Stage {
         body: BytesMut,
         sum: Hasher,
     },
-    /// The newest request that wants to know.
+    /// Holds the id of the latest request, which gets the result.
     Installing {
         asker: u64,
     },
@@ -61,21 +58,20 @@ struct Arriving {
     stage: Stage,
 }
 
-/// The snapshot on its way in. One at a time, since one leader sends at a time; another one takes
-/// its place.
+/// The one snapshot being received. Only one leader sends at a time, so a new transfer replaces it.
 #[derive(Default)]
 pub(crate) struct Assembly(Option<Arriving>);
 
 impl Assembly {
-    /// Takes a piece that came from `from` under the request `id`.
+    /// Handles a chunk that `from` sent as request `id`.
     pub(crate) fn take(&mut self, from: NodeId, id: u64, mut chunk: Chunk) -> Step {
         if crc32fast::hash(&chunk.data) != chunk.sum {
-            tracing::warn!(%from, offset = chunk.offset, "a snapshot's piece is damaged");
+            tracing::warn!(%from, offset = chunk.offset, "snapshot chunk has a bad checksum");
             return Step::Answer(Received::Refused);
         }
         if let Some(head) = chunk.head.take() {
             if !is_sound(&head, chunk.total) {
-                tracing::warn!(%from, bytes = chunk.total, "a snapshot that cannot be is refused");
+                tracing::warn!(%from, bytes = chunk.total, "rejected an invalid snapshot header");
                 return Step::Answer(Received::Refused);
             }
             self.begin(from, &chunk, head);
@@ -91,7 +87,7 @@ impl Assembly {
         step
     }
 
-    /// Goes on with a snapshot that has come in part, or begins anew.
+    /// Resumes a partly received snapshot, or starts a new one.
     fn begin(&mut self, from: NodeId, chunk: &Chunk, head: Box<SnapshotHead>) {
         let Chunk { transfer, total, .. } = *chunk;
         let known = self.0.as_mut().filter(|one| (one.transfer, one.total) == (transfer, total));
@@ -107,8 +103,8 @@ impl Assembly {
         }
     }
 
-    /// The installation ended, with openraft's vote where it went well. Tells whom to answer under
-    /// which request, and how.
+    /// Records the end of an installation; `vote` is openraft's vote on success. Returns the
+    /// recipient, request id and body of the reply.
     pub(crate) fn finished(
         &mut self,
         transfer: u64,
@@ -149,7 +145,7 @@ impl Arriving {
             return Step::Answer(Received::Upto(received));
         }
         if u64::from(sum.clone().finalize()) != self.transfer >> 32 {
-            tracing::warn!(from = %self.from, "a snapshot does not have the checksum that it states");
+            tracing::warn!(from = %self.from, "snapshot checksum mismatch");
             return Step::Answer(Received::Refused);
         }
         let (head, body) = (head.clone(), std::mem::take(body).freeze());
@@ -158,7 +154,7 @@ impl Arriving {
     }
 }
 
-/// What no peer that follows the protocol sends is refused here; openraft would panic.
+/// Rejects headers that no correct peer sends, on which openraft would panic.
 fn is_sound(head: &SnapshotHead, total: u64) -> bool {
     let term = head.last.as_ref().map_or(0, |last| last.leader_id.term);
     total <= SNAPSHOT_BYTES_MAX && term <= head.vote.leader_id.term
@@ -209,7 +205,7 @@ mod tests {
         let transfer = opening(WHOLE).transfer;
         assert_eq!(assembly.take(FROM, 1, opening(WHOLE)), upto(0));
         assert_eq!(assembly.take(FROM, 2, piece(0, 3)), upto(3));
-        assert_eq!(assembly.take(FROM, 3, piece(0, 3)), upto(3), "asked again");
+        assert_eq!(assembly.take(FROM, 3, piece(0, 3)), upto(3), "duplicate chunk");
         assert_eq!(assembly.take(FROM, 4, piece(3, 6)), upto(6));
         let install = Step::Install(head(2), Bytes::from_static(WHOLE));
         assert_eq!(assembly.take(FROM, 5, piece(6, 8)), install);
@@ -218,7 +214,7 @@ mod tests {
         let installed = Received::Installed(vote);
         assert_eq!(assembly.finished(transfer, Some(vote)), Some((FROM, 6, installed)));
         assert_eq!(assembly.take(FROM, 7, piece(6, 8)), Step::Answer(installed));
-        assert_eq!(assembly.take(FROM, 8, opening(WHOLE)), upto(0), "sent anew, it is taken anew");
+        assert_eq!(assembly.take(FROM, 8, opening(WHOLE)), upto(0), "a new header restarts");
     }
 
     #[test]
@@ -234,9 +230,9 @@ mod tests {
         assert_eq!(assembly.take(FROM, 1, opening(WHOLE)), upto(0));
         assert_eq!(assembly.take(FROM, 2, piece(0, 6)), upto(6));
         let next = NodeId(2);
-        assert_eq!(assembly.take(next, 3, piece(6, 8)), REFUSED, "it has not said what it sends");
+        assert_eq!(assembly.take(next, 3, piece(6, 8)), REFUSED, "no header from this sender");
         assert_eq!(assembly.take(next, 4, opening(WHOLE)), upto(6));
-        assert_eq!(assembly.take(FROM, 5, piece(6, 8)), REFUSED, "another sends now");
+        assert_eq!(assembly.take(FROM, 5, piece(6, 8)), REFUSED, "the sender changed");
         let install = Step::Install(head(2), Bytes::from_static(WHOLE));
         assert_eq!(assembly.take(next, 6, piece(6, 8)), install);
     }
@@ -262,8 +258,8 @@ mod tests {
         assert_eq!(assembly.take(FROM, 2, piece(0, 3)), upto(3));
         let flipped = Chunk { data: Bytes::from_static(b"xyz"), ..piece(3, 6) };
         assert_eq!(assembly.take(FROM, 3, flipped), REFUSED);
-        assert_eq!(assembly.take(FROM, 4, piece(3, 6)), upto(6), "what was sound is kept");
-        // Each piece is as its sender meant it, and the whole is not what it began to send.
+        assert_eq!(assembly.take(FROM, 4, piece(3, 6)), upto(6), "valid data is retained");
+        // Every chunk matches its own checksum, but the body does not match the snapshot id.
         let data = Bytes::from_static(b"xy");
         let other = Chunk { sum: crc32fast::hash(&data), data, ..piece(6, 8) };
         assert_eq!(assembly.take(FROM, 5, other), REFUSED);
@@ -278,7 +274,7 @@ mod tests {
         assert_eq!(assembly.take(FROM, 2, opening(WHOLE)), upto(0));
         let install = Step::Install(head(2), Bytes::from_static(WHOLE));
         assert_eq!(assembly.take(FROM, 3, piece(0, 8)), install);
-        assert_eq!(assembly.finished(older, None), None, "the older one has no say");
+        assert_eq!(assembly.finished(older, None), None, "the older one is ignored");
         let refused = Some((FROM, 3, Received::Refused));
         assert_eq!(assembly.finished(opening(WHOLE).transfer, None), refused);
         assert_eq!(assembly.take(FROM, 4, piece(6, 8)), REFUSED);

@@ -1,9 +1,9 @@
-//! A group's clock, which strikes only when something may be due.
+//! Pauses openraft's ticker while no timeout can be due.
 //!
-//! openraft looks five times in a heartbeat whether it is time to send one or to campaign, in every
-//! group of every node. Who leads is told here when to send one. Who has just heard its leader does
-//! not campaign before the shortest election timeout is over, so until then nobody looks. Whoever
-//! hears nothing and does not lead has openraft's own clock.
+//! openraft ticks five times per heartbeat interval in every group on every node. Here a leader
+//! sends heartbeats from its own timer instead. A follower that has just heard from its leader
+//! cannot campaign before the minimum election timeout, so its ticker pauses until then. Any other
+//! node uses openraft's ticker.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,13 +14,13 @@ use quorate_types::Disk;
 use crate::instance::{Instance, Slot, leads};
 use crate::types::locked;
 
-/// A follower's, on one node.
+/// Pauses a follower's ticker after each contact with the leader.
 pub(crate) struct Rest<RT: AsyncRuntime, D: Disk> {
-    /// The instance may be another when the rest is over.
+    /// The instance may be replaced during a pause.
     slot: Arc<Slot<RT, D>>,
-    /// After a leader's word nothing is due for so long.
+    /// Time after contact with the leader during which no timeout can be due.
     span: Duration,
-    /// When the leader spoke last; none where that is over.
+    /// Last contact with the leader; `None` while not paused.
     heard: Mutex<Option<RT::Instant>>,
 }
 
@@ -29,7 +29,7 @@ impl<RT: AsyncRuntime, D: Disk> Rest<RT, D> {
         Arc::new(Self { slot, span, heard: Mutex::new(None) })
     }
 
-    /// A leader's word was taken, which came at `at`: the clock rests until none has come for the span.
+    /// Records contact with the leader at `at`, and pauses the ticker for `duration` from then.
     pub(crate) fn begin(self: &Arc<Self>, at: RT::Instant) {
         let mut heard = locked(&self.heard);
         let rests = heard.is_some();
@@ -46,7 +46,7 @@ impl<RT: AsyncRuntime, D: Disk> Rest<RT, D> {
         }
     }
 
-    /// None where it is over: then the clock runs.
+    /// The end of the pause. Once that has passed, resumes the ticker and returns `None`.
     fn until(&self) -> Option<RT::Instant> {
         let mut heard = locked(&self.heard);
         let until = heard.map(|at| at + self.span);
@@ -58,7 +58,7 @@ impl<RT: AsyncRuntime, D: Disk> Rest<RT, D> {
         until
     }
 
-    /// One that has yet to begin does so with its clock running.
+    /// Without a running instance there is nothing to do: a new one starts with its ticker enabled.
     fn tick(&self, runs: bool) {
         if let Some(instance) = self.slot.current() {
             instance.runtime_config().tick(runs);
@@ -66,7 +66,7 @@ impl<RT: AsyncRuntime, D: Disk> Rest<RT, D> {
     }
 }
 
-/// A leader's: a heartbeat in every such span, for as long as it leads.
+/// Sends a heartbeat at each `interval` for as long as this node leads.
 pub(crate) async fn beat<RT: AsyncRuntime, D: Disk>(instance: Instance<RT, D>, every: Duration) {
     while leads(&instance) {
         instance.runtime_config().tick(false);

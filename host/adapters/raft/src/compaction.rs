@@ -1,14 +1,12 @@
-//! When the log is cut although openraft would not.
+//! Size-based log compaction, in addition to openraft's count-based policy.
 //!
-//! openraft counts entries; a thousand of the largest commands are two gigabytes.
-//! So whoever watches over the group also asks for a snapshot once the entries after
-//! the newest one have so many bytes, and has entries that a snapshot covers cut
-//! where more bytes of them are kept than a follower that was away for a moment is
-//! worth. openraft cuts nothing that a follower is still being sent; one that takes less
-//! than comes would make the log grow for ever, so what it is being sent is given up.
+//! A thousand maximum-size commands take two gigabytes. The supervisor therefore also triggers a
+//! snapshot when the entries after the latest one exceed a byte limit, and purges covered entries
+//! beyond a smaller limit. openraft never purges entries that it is still replicating, so a slow
+//! follower could make the log grow without bound; replication to such a follower is aborted.
 //!
-//! A snapshot that was put off, while another was on its way to a follower, openraft tries
-//! again only after as many entries more. It is asked for here as soon as it can be taken.
+//! openraft retries a deferred snapshot only after another full batch of entries. This module
+//! triggers it as soon as the transfer that deferred it ends.
 
 use openraft_rt::{AsyncRuntime, WatchReceiver};
 use quorate_types::{Disk, Index, NodeId};
@@ -17,43 +15,39 @@ use crate::instance::{Instance, Opener};
 use crate::settings::LogSize;
 use crate::types::index_or_none;
 
-/// How far the log is, as openraft tells it; 0 for nothing yet.
+/// Log positions from openraft's metrics; 0 means none.
 struct Marks {
-    /// What the newest snapshot has.
     snapshot: Index,
-    /// What was cut.
     purged: Index,
     applied: Index,
 }
 
 impl Marks {
-    /// Whether a follower that has the log up to `matching`, and `waits` bytes of it to take, holds
-    /// back more than it is worth. One that is behind what was cut is being sent a snapshot, and
-    /// holds nothing.
+    /// Whether a follower at `matching`, `lag_bytes` behind, retains too much of the log. A
+    /// follower behind the purge point is receiving a snapshot and retains nothing.
     fn are_held_by(&self, matching: Index, waits: u64, size: &LogSize) -> bool {
         matching >= self.purged && waits > size.bytes_held
     }
 
-    /// Whether `unsaved` bytes of entries after the newest snapshot call for another.
+    /// Whether `unsaved` bytes of entries after the latest snapshot require a new one.
     fn call_for_snapshot(&self, unsaved: u64, size: &LogSize) -> bool {
         self.applied > self.snapshot && unsaved > size.bytes_per_snapshot
     }
 
-    /// Whether so many entries are applied after the newest snapshot that another is due.
+    /// Whether enough entries were applied after the latest snapshot to require a new one.
     fn are_beyond(&self, entries_per_snapshot: u64) -> bool {
         self.applied.0 >= self.snapshot.0 + entries_per_snapshot
     }
 
-    /// Up to where the log is to be cut, as openraft counts, which begins at 0, where more than enough
-    /// is kept up to `beyond`.
+    /// The index to purge up to, in openraft's zero-based numbering. `beyond` is the last entry
+    /// outside the retention limit.
     fn cut(&self, beyond: Option<Index>) -> Option<u64> {
         let upto = beyond?.min(self.snapshot);
         if upto > self.purged { upto.0.checked_sub(1) } else { None }
     }
 }
 
-/// Looks at the log, and asks for what it calls for. Asked again while openraft is at it, it
-/// is not done twice.
+/// Triggers any snapshot or purge that is due. openraft ignores a trigger for work in progress.
 pub(crate) async fn see_to<RT: AsyncRuntime, D: Disk>(
     opener: &Opener<RT, D>,
     instance: &Instance<RT, D>,
@@ -74,7 +68,7 @@ pub(crate) async fn see_to<RT: AsyncRuntime, D: Disk>(
         let matching = index_or_none(matching.as_ref());
         let waits = log.bytes_after(matching);
         if marks.are_held_by(matching, waits, size) {
-            tracing::warn!(%group, follower, waits, "a follower takes less than comes: it gets a snapshot");
+            tracing::warn!(%group, follower, waits, "follower is too slow; switching to a snapshot");
             outbox.give_up(NodeId(follower));
         }
     }
@@ -86,13 +80,13 @@ pub(crate) async fn see_to<RT: AsyncRuntime, D: Disk>(
     if is_due && !shelf.sendings.hold_others_back() {
         tracing::debug!(%group, unsaved, "a snapshot is due");
         if let Err(error) = trigger.snapshot().await {
-            tracing::debug!(%group, %error, "no snapshot after the end");
+            tracing::debug!(%group, %error, "snapshot skipped: raft has stopped");
         }
     }
     if let Some(upto) = marks.cut(log.last_beyond(size.bytes_kept))
         && let Err(error) = trigger.purge_log(upto).await
     {
-        tracing::debug!(%group, %error, "nothing is cut after the end");
+        tracing::debug!(%group, %error, "purge skipped: raft has stopped");
     }
 }
 

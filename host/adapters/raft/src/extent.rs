@@ -1,5 +1,5 @@
-//! How large a group's live log is, and how long its oldest write has waited for
-//! the disk: what compaction by size and the watch over a stalled disk ask.
+//! Tracks the size of a group's log, for compaction, and the age of its oldest unsynced write, for
+//! detecting a stalled disk.
 
 use std::collections::VecDeque;
 
@@ -8,14 +8,14 @@ use quorate_types::Index;
 /// The sizes of the entries in the log, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Extent {
-    /// The index of the first; meaningless while there is none.
+    /// Index of the first entry; meaningless while the log is empty.
     first: u64,
     bytes_each: VecDeque<u32>,
     bytes: u64,
 }
 
 impl Extent {
-    /// An entry was appended; whatever stood at its index or after is gone.
+    /// Records an append, which replaces any entries at `index` or later.
     pub(crate) fn append(&mut self, index: Index, bytes: usize) {
         if self.bytes_each.is_empty() {
             self.first = index.0;
@@ -48,7 +48,8 @@ impl Extent {
         self.bytes_each.iter().skip(upto).map(|one| u64::from(*one)).sum()
     }
 
-    /// The last entry before those that have at most so many bytes together; none where all have.
+    /// The last entry before the longest suffix that fits `bytes_kept`; `None` if the whole log
+    /// fits.
     pub(crate) fn last_beyond(&self, bytes_kept: u64) -> Option<Index> {
         let mut beyond = self.bytes.checked_sub(bytes_kept).filter(|beyond| *beyond > 0)?;
         let mut last = self.first;
@@ -77,21 +78,21 @@ impl<T> Default for Unsynced<T> {
 }
 
 impl<T: Copy> Unsynced<T> {
-    /// A write is on its way since then; the number names it.
+    /// Records a write submitted at `since` and returns its sequence number.
     pub(crate) fn begin(&mut self, since: T) -> u64 {
         self.next += 1;
         self.waiting.push_back((self.next, since));
         self.next
     }
 
-    /// It ended, and with it all before: the log keeps their order.
+    /// Completes write `number` and all earlier ones, since the log syncs in order.
     pub(crate) fn end(&mut self, number: u64) {
         while self.waiting.front().is_some_and(|(first, _since)| *first <= number) {
             self.waiting.pop_front();
         }
     }
 
-    /// Since when the oldest waits.
+    /// Submission time of the oldest pending write.
     pub(crate) fn oldest(&self) -> Option<T> {
         self.waiting.front().map(|(_number, since)| *since)
     }

@@ -1,9 +1,7 @@
-//! Leadership that moves without waiting for a timer.
+//! Chooses the next leader without waiting for an election timeout.
 //!
-//! Planned: the leader asks a voter to campaign at once and waits until it leads.
-//! After a tie: of two candidates that keep each other from a quorum the one that
-//! would win campaigns again at once, and not after another election timeout.
-//! After a death: see [`crate::succession`].
+//! A planned transfer goes to the voter with the longest log. After a split vote, the candidate
+//! that would win campaigns again at once. For a dead leader, see [`crate::succession`].
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
@@ -17,10 +15,10 @@ use crate::message::Voted;
 use crate::outbox::Outbox;
 use crate::raft::Raft;
 
-/// Entries that a voter may lack and be taken for caught up: what is under way at a busy leader.
+/// Maximum lag of a caught-up voter, in entries: about the number in flight at a busy leader.
 const LAG_MAX: u64 = 1_024;
 
-/// Why leadership did not move.
+/// Why a leadership transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This node does not lead.
@@ -29,19 +27,19 @@ pub enum TransferError {
     /// Only a voter can lead.
     #[error("{0} is not a voter of the group")]
     NotVoter(NodeId),
-    /// It lacks more of the log than a moment's worth. Nothing was begun.
+    /// The target's log is too far behind. No transfer was started.
     #[error("{0} is not caught up")]
     Behind(NodeId),
-    /// It went away, and has not come back. Nothing was begun.
+    /// The target is disconnected. No transfer was started.
     #[error(
-        "{0} is not connected, and nobody else is asked in its place: name a voter that is up, or none, \
-         for the one that has most of the log"
+        "{0} is not connected; name a voter that is up, or omit the target to choose the voter \
+         with the longest log"
     )]
     Gone(NodeId),
-    /// It has not answered for longer than a follower that is well takes. Nothing was begun.
-    #[error("{0} does not answer at the moment")]
+    /// The target has not replied within an election timeout. No transfer was started.
+    #[error("{0} does not answer; retry, or name another voter")]
     Silent(NodeId),
-    /// It did not take over in time.
+    /// The target did not become leader in time.
     #[error("{0} did not take over in time")]
     Late(NodeId),
     /// The group has stopped on this node.
@@ -50,8 +48,9 @@ pub enum TransferError {
 }
 
 impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
-    /// Hands leadership to this voter, if it is ready, or to the one that has most of the log where
-    /// none is named. To hand it to itself is done already, and so it is where nobody else votes.
+    /// Transfers leadership to `to` if it is ready, or by default to the voter with the longest
+    /// log. Succeeds at once if `to` is this node, or if no target is named and no other voter is
+    /// connected.
     pub async fn hand_over(&self, to: Option<NodeId>) -> Result<(), TransferError> {
         if !self.status().leads {
             return Err(TransferError::NotLeader);
@@ -70,9 +69,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         }
     }
 
-    /// Hands leadership to this voter if it answers and is caught up; where it is not, nothing is
-    /// begun, and whoever leads goes on. A hand-over that is begun in vain stops all proposals
-    /// for two election timeouts.
+    /// Transfers leadership to `to` only if it is responsive and caught up. The check matters
+    /// because a failed transfer blocks all proposals for two election timeouts.
     pub async fn hand_over_if_ready(&self, to: NodeId) -> Result<(), TransferError> {
         let instance = self.inner.slot.current().ok_or(TransferError::Stopped)?;
         let is_ready = {
@@ -100,8 +98,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         if is_ready { self.transfer_to(to).await } else { Err(TransferError::Behind(to)) }
     }
 
-    /// Hands leadership to another voter and waits until it leads. Proposals meanwhile are refused
-    /// with its name.
+    /// Transfers leadership to `to` and waits until it leads. Meanwhile proposals are rejected with
+    /// `to` as the leader hint.
     pub async fn transfer_to(&self, to: NodeId) -> Result<(), TransferError> {
         let instance = self.inner.slot.current().ok_or(TransferError::Stopped)?;
         let mut server = instance.server_metrics();
@@ -116,14 +114,14 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         }
         instance.trigger().transfer_leader(to.0).await.map_err(|_ended| TransferError::Stopped)?;
         let moved = server.wait_until(|server| server.current_leader == Some(to.0));
-        // The voter has an election timeout to flush its log, and one to be elected.
+        // Allow one election timeout for the voter to flush its log, and one for the election.
         let patience = self.inner.profile.timing().election_max() * 2;
         match RT::timeout(patience, moved).await {
             Ok(Ok(_leads)) => Ok(()),
             Ok(Err(_ended)) => Err(TransferError::Stopped),
             Err(_late) => {
-                // openraft takes no proposal any more once it has begun to hand over, though
-                // nobody took it: only a new instance leads again.
+                // openraft rejects proposals once a transfer starts, even if the transfer fails.
+                // Only a new instance can lead again.
                 self.inner.flags.restart.store(true, Ordering::Release);
                 Err(TransferError::Late(to))
             }
@@ -131,7 +129,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     }
 }
 
-/// On a leader of several voters: of those that are there, the one that has most of its log.
+/// The connected voter with the longest log; `None` unless this node leads and has such a peer.
 pub(crate) fn best_successor<RT: AsyncRuntime, D: Disk>(
     instance: &Instance<RT, D>,
     own: NodeId,
@@ -149,7 +147,7 @@ pub(crate) fn best_successor<RT: AsyncRuntime, D: Disk>(
         .map(|(_matching, voter)| NodeId(voter))
 }
 
-/// Campaigns again where `rival`, which votes for itself, would have to vote for this node.
+/// Campaigns again if `rival`, a candidate in the same term, would have to vote for this node.
 pub(crate) fn after_tie<RT: AsyncRuntime, D: Disk>(
     instance: &Instance<RT, D>,
     rival: NodeId,
@@ -167,14 +165,14 @@ pub(crate) fn after_tie<RT: AsyncRuntime, D: Disk>(
     }
     let instance = instance.clone();
     drop(RT::spawn(async move {
-        // Others may have elected the rival: then they say so before this disturbs it.
+        // Use pre-vote, so that a rival that has been elected meanwhile is not disrupted.
         if let Err(error) = instance.trigger().elect(true).await {
-            tracing::debug!(%error, "a tie was broken after the end");
+            tracing::debug!(%error, "election skipped: raft has stopped");
         }
     }));
 }
 
-/// Whether both campaign in one term, and the first has more of the log, or as much and the lower id.
+/// Whether both nodes campaign in the same term and the first wins: by log, then by lower id.
 fn goes_first((one, own): (NodeId, &Voted), (other, rivals): (NodeId, &Voted)) -> bool {
     let campaigns = |id: NodeId, voted: &Voted| {
         let stands = voted.vote.leader_id.voted_for == id.0;
@@ -201,7 +199,7 @@ mod tests {
         assert!(!goes(3, stands(7, 3, last(6, 10))));
         assert!(goes(3, stands(7, 3, last(6, 11))), "more of the log");
         assert!(!goes(1, stands(7, 1, last(5, 11))), "but of an older term");
-        assert!(!goes(1, stands(8, 1, last(6, 10))), "it has gone on");
+        assert!(!goes(1, stands(8, 1, last(6, 10))), "different terms");
         assert!(!goes(1, stands(7, 3, last(6, 10))), "it votes for a third");
         assert!(!goes(1, Voted { vote: Vote::new_committed(7, 1), ..rival }), "it leads");
         let other =

@@ -1,10 +1,8 @@
-//! What other replicas send: requests go to this node's openraft, replies to
-//! whoever waits for them.
+//! Dispatches incoming frames: requests to the local openraft instance, replies to their waiters.
 //!
-//! Appends keep their order and are taken several at a time, so that the log
-//! writes them together; votes, hand-offs and heartbeats each go their own way,
-//! so that none waits for a disk that another keeps busy; snapshot pieces are
-//! put together ([`crate::assembly`]) and installed when they are whole.
+//! Appends stay in order and are submitted several at a time, so that the log batches their writes.
+//! Votes, transfers and heartbeats each run in their own task and never queue behind appends.
+//! Snapshot chunks are reassembled by [`crate::assembly`] and then installed.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -35,35 +33,33 @@ use crate::pipeline::appended;
 use crate::settings::Timing;
 use crate::types::{Entry, LogId, MpscRx, MpscTx, Snapshot, SnapshotMeta, Tc, locked};
 
-/// Appends that wait to be taken. A leader has at most a window of 32 under way and only one peer
-/// leads, so the queue fills only while leadership changes; a full one holds back the peer's lane.
+/// Maximum queued appends. The one leader has at most 32 in flight, so the queue fills only during
+/// a leader change. A full queue applies backpressure to the peer's lane.
 const APPENDS_QUEUED_MAX: usize = 64;
 
-/// Appends handed to openraft and not yet answered.
+/// Maximum appends submitted to openraft and not yet answered.
 const APPENDS_TAKEN_MAX: usize = 64;
 
-/// Votes, heartbeats and hand-offs being answered. Each peer has a handful under way at most; what
-/// is beyond is dropped like any lost frame.
+/// Maximum votes, heartbeats and transfers handled concurrently. Each peer has only a few in
+/// flight; any excess is dropped like a lost frame.
 const URGENT_MAX: usize = 256;
 
-/// What of an append is taken.
+/// The part of an append that was discarded.
 #[derive(Clone, Copy)]
 enum Cut {
-    /// All.
     Nothing,
-    /// The entries up to here.
+    /// The entries after this one.
     After(LogId),
-    /// No entry. What it says beside them counts, above all what is committed.
+    /// All entries. The rest of the request still counts, notably the commit index.
     All,
 }
 
-/// An append and whoever wants its answer.
+/// An append and the address for its reply.
 struct Queued<RT: AsyncRuntime> {
     from: NodeId,
     lane: Lane,
     id: u64,
     request: AppendEntriesRequest<Tc<RT>>,
-    /// Whether all of it is taken.
     cut: Cut,
 }
 
@@ -74,14 +70,14 @@ pub(crate) struct Inbound<RT: AsyncRuntime, D: Disk> {
     allow_list: AllowList,
     log: LogStore<RT, D>,
     appends: MpscTx<RT, Queued<RT>>,
-    /// Tasks that answer something urgent now.
+    /// Number of running tasks that handle votes, heartbeats and transfers.
     urgent: Arc<AtomicUsize>,
     arriving: Arc<Mutex<Assembly>>,
     rest: Arc<Rest<RT, D>>,
 }
 
 impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
-    /// Also begins the task that takes appends; it ends when this is dropped.
+    /// Also spawns the append task, which ends when this value is dropped.
     pub(crate) fn new(
         slot: Arc<Slot<RT, D>>,
         outbox: Arc<Outbox<RT>>,
@@ -97,7 +93,7 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         Self { slot, outbox, allow_list, log, appends, urgent, arriving, rest }
     }
 
-    /// Takes one frame. Waits only while appends are queued up.
+    /// Handles one frame. Waits only while the append queue is full.
     pub(crate) async fn deliver(
         &self,
         from: NodeId,
@@ -109,8 +105,8 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
             return Err(FrameError::Group { got: group, own: self.outbox.group() });
         }
         match message {
-            // Not taken, so never acknowledged: the leader sends it again. Taken, it would hold up
-            // openraft, and with it votes and heartbeats, until there is space.
+            // The leader resends an unacknowledged append. Accepting it would block openraft,
+            // including votes and heartbeats, until the disk has space.
             Message::Append(append) if lane == Lane::Append && self.log.is_full() => {
                 tracing::debug!(%from, entries = append.entries.len(), "the disk is full");
             }
@@ -118,7 +114,7 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
                 let cut = self.cut_unadmitted(from, &mut append);
                 let queued = Queued { from, lane, id, request: request(append), cut };
                 if self.appends.send(queued).await.is_err() {
-                    tracing::debug!(%from, "an append came after the end");
+                    tracing::debug!(%from, "append dropped: raft has stopped");
                 }
             }
             Message::Append(_) | Message::Vote(_) | Message::PreVote(_) | Message::Transfer(_) => {
@@ -138,13 +134,12 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         Ok(())
     }
 
-    /// Takes no voter that the list of members never named: entries from the first such on are
-    /// cut off, and the last before them is given. The list may merely be behind what another group
-    /// has been told meanwhile; so the sender comes again.
+    /// Truncates `append` at the first entry that names a voter which was never a member. The local
+    /// list may only lag behind another group, so the sender retries.
     ///
-    /// The group that has the list counts a member from its entry's append on, as it does a voter.
-    /// To wait until that is applied would wait for ever where a new leader needs this very replica
-    /// to commit anything of its term, and cannot say before that what is committed.
+    /// In the system group a member counts as soon as its entry is appended, as a voter does.
+    /// Waiting for the apply would deadlock when a new leader needs this replica to commit its
+    /// first entry, because until then the leader cannot advance the commit index.
     fn cut_unadmitted(&self, from: NodeId, append: &mut Append) -> Cut {
         let is_strange = |at: usize, voter: &NodeId| {
             let before = append.entries.get(..at).unwrap_or_default();
@@ -166,7 +161,7 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         let first = append.entries.iter().enumerate().find_map(names_unadmitted);
         let Some((at, voter)) = first else { return Cut::Nothing };
         let group = self.outbox.group();
-        tracing::warn!(%group, %from, %voter, "never a member of the cluster; its voters are not taken");
+        tracing::warn!(%group, %from, %voter, "rejected a voter set that names a non-member");
         append.entries.truncate(at);
         append.entries.last().map_or(Cut::All, |entry| Cut::After(entry.log_id))
     }
@@ -174,7 +169,7 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
     fn answer_urgent(&self, from: NodeId, lane: Lane, id: u64, message: Message) {
         let Some(raft) = self.slot.current() else { return };
         let Some(permit) = Permit::take(&self.urgent) else {
-            tracing::warn!(%from, "too many votes and heartbeats at once; one is dropped");
+            tracing::warn!(%from, "too many concurrent votes and heartbeats; dropping one");
             return;
         };
         let (outbox, rest) = (Arc::clone(&self.outbox), Arc::clone(&self.rest));
@@ -213,7 +208,7 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
     }
 }
 
-/// One place among the urgent, given back when dropped.
+/// One of the `URGENT_MAX` permits, released on drop.
 struct Permit(Arc<AtomicUsize>);
 
 impl Permit {
@@ -230,10 +225,10 @@ impl Drop for Permit {
     }
 }
 
-/// A reply and where it goes; none where openraft has stopped.
+/// A reply with its destination; `None` if there is nothing to send.
 type Answer = Option<(NodeId, Lane, u64, Message)>;
 
-/// Hands appends to openraft in the order they came and answers in that order.
+/// Submits appends to openraft and replies, both in arrival order.
 async fn take_appends<RT: AsyncRuntime, D: Disk>(
     slot: Arc<Slot<RT, D>>,
     outbox: Arc<Outbox<RT>>,
@@ -259,7 +254,7 @@ async fn take_appends<RT: AsyncRuntime, D: Disk>(
                         let answer = append(&raft, &rest, request).await?;
                         let appended = match (answer, cut) {
                             (Appended::Whole, Cut::After(last)) => Appended::Upto(Some(last)),
-                            // No answer is the answer that makes the sender wait.
+                            // Withholding the reply makes the sender back off.
                             (Appended::Whole, Cut::All) => return None,
                             (as_it_is, Cut::Nothing | Cut::After(_) | Cut::All) => as_it_is,
                         };
@@ -275,7 +270,7 @@ async fn take_appends<RT: AsyncRuntime, D: Disk>(
     }
 }
 
-/// openraft's answer to an append; none where it has stopped. The clock of who takes it may rest.
+/// Submits an append, and pauses the ticker if its sender leads. `None` if openraft has stopped.
 async fn append<RT: AsyncRuntime, D: Disk>(
     raft: &Instance<RT, D>,
     rest: &Arc<Rest<RT, D>>,
@@ -290,7 +285,7 @@ async fn append<RT: AsyncRuntime, D: Disk>(
     Some(appended)
 }
 
-/// openraft's answer; none where it has stopped, which the asker sees as a lost frame.
+/// openraft's reply; `None` if it has stopped, which looks like a lost frame to the requester.
 async fn answer<RT: AsyncRuntime, D: Disk>(
     raft: &Instance<RT, D>,
     rest: &Arc<Rest<RT, D>>,

@@ -1,7 +1,7 @@
-//! One life of openraft, and the place where the present one stands.
+//! Creates openraft instances, holds the current one and reads its state.
 //!
-//! The watchdog may end a life and begin another over the same log and the same
-//! machine; everything else asks the slot and takes what it finds.
+//! The watchdog may replace an instance with a new one over the same log and applied state, so
+//! other code fetches the current instance from the slot for each operation.
 
 use std::io;
 use std::sync::Arc;
@@ -22,20 +22,18 @@ use crate::types::Tc;
 
 pub(crate) type Instance<RT, D> = openraft::Raft<Tc<RT>, StateMachine<RT, D>>;
 
-/// Whether this node leads the group, as this instance said last.
+/// Whether this node leads the group, according to the instance's latest metrics.
 pub(crate) fn leads<RT: AsyncRuntime, D: Disk>(instance: &Instance<RT, D>) -> bool {
     instance.metrics().borrow_watched().state == ServerState::Leader
 }
 
-/// What stands in the slot.
 enum Life<RT: AsyncRuntime, D: Disk> {
     Running(Instance<RT, D>),
-    /// One has ended and the next has not begun.
     Between,
     Ended,
 }
 
-/// The place of the present instance.
+/// Holds the current openraft instance.
 pub(crate) struct Slot<RT: AsyncRuntime, D: Disk>(ArcSwap<Life<RT, D>>);
 
 impl<RT: AsyncRuntime, D: Disk> Slot<RT, D> {
@@ -43,7 +41,7 @@ impl<RT: AsyncRuntime, D: Disk> Slot<RT, D> {
         Self(ArcSwap::from_pointee(Life::Running(instance)))
     }
 
-    /// The instance that runs, if one does.
+    /// The running instance, if any.
     pub(crate) fn current(&self) -> Option<Instance<RT, D>> {
         match &**self.0.load() {
             Life::Running(instance) => Some(instance.clone()),
@@ -51,7 +49,7 @@ impl<RT: AsyncRuntime, D: Disk> Slot<RT, D> {
         }
     }
 
-    /// Whether none will run any more.
+    /// Whether the group has stopped permanently.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(**self.0.load(), Life::Ended)
     }
@@ -69,7 +67,7 @@ impl<RT: AsyncRuntime, D: Disk> Slot<RT, D> {
     }
 }
 
-/// Why a life did not begin.
+/// Why an openraft instance did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The log could not be made durable or read.
@@ -78,12 +76,12 @@ pub enum OpenError {
     /// The newest snapshot on disk cannot be read.
     #[error("the newest snapshot cannot be used: {0}")]
     Snapshot(io::Error),
-    /// The log and the snapshot do not fit together, or an entry cannot be applied.
+    /// The log and the snapshot are inconsistent, or an entry cannot be applied.
     #[error("raft did not start: {0}")]
     Raft(String),
 }
 
-/// What every life of a group on a node begins with.
+/// The parts shared by every openraft instance of one group on this node.
 pub(crate) struct Opener<RT: AsyncRuntime, D: Disk> {
     pub(crate) node: NodeId,
     pub(crate) config: Arc<Config>,
@@ -98,15 +96,15 @@ pub(crate) struct Opener<RT: AsyncRuntime, D: Disk> {
 }
 
 impl<RT: AsyncRuntime, D: Disk> Opener<RT, D> {
-    /// The first life: state from the newest snapshot, then the log after it.
+    /// Starts the first instance: restores the latest snapshot, then replays the log.
     pub(crate) async fn open(&self) -> Result<Instance<RT, D>, OpenError> {
         let state_machine = self.state_machine();
         state_machine.restore().await.map_err(OpenError::Snapshot)?;
         self.begin(state_machine).await
     }
 
-    /// A later life: the machine keeps its state, and all that was submitted to the log becomes
-    /// durable first. The former life must have ended.
+    /// Starts a later instance over the applied state, after flushing the log. The previous
+    /// instance must have stopped.
     pub(crate) async fn reopen(&self) -> Result<Instance<RT, D>, OpenError> {
         let state_machine = self.state_machine();
         self.log.clone().settle().await.map_err(OpenError::Log)?;

@@ -1,19 +1,16 @@
-//! Replicated groups: the only room that names openraft.
+//! Raft groups. This is the only crate that uses openraft, and it exposes none of its types.
 //!
-//! It carries opaque commands through a Raft log on every voter's disk (Ongaro
-//! and Ousterhout, 2014; openraft has the rules), applies them to the ledger in
-//! log order, publishes an immutable view and tells an observer. An outcome is
-//! given only when its command is fsynced on a quorum and applied here.
+//! A group replicates opaque commands (Ongaro and Ousterhout, 2014), applies them to the ledger in
+//! log order, publishes an immutable view and notifies an observer. A proposal returns only after
+//! its command is fsynced on a quorum and applied locally.
 //!
-//! Ours are the network (`network`, `pipeline`, `outbox`, `inbound`,
-//! `assembly`), the log
-//! and the snapshots beneath openraft (`log`, `state_machine`), the state
-//! machine (`machine`), the settings that safety hangs on (`settings`), the
-//! watchdog (`supervisor`), the hand-off (`hand_off`, `succession`) and the `clock`.
-//! No openraft type leaves. Leases are never trusted, guest code never runs here, an
-//! entry that is not known stops the group and is never skipped.
+//! `raft` is the public handle and `inbound` dispatches frames. `leadership` and `compaction` drive
+//! the current `instance`, which is built from `log`, `rpc`, `snapshot`, `state_machine` and
+//! `apply`, with the safety-critical configuration in `settings`.
 //!
-//! Generic over the runtime: the same code runs on tokio and under a seed.
+//! Reads never rely on leader leases, and plugins never run here. An unknown entry stops the group
+//! and is never skipped. The code is generic over the runtime, so it runs on tokio and in the
+//! simulator.
 
 #![forbid(unsafe_code)]
 

@@ -1,9 +1,8 @@
-//! openraft's log store over the node's write-ahead log.
+//! openraft's log store, on top of the node's write-ahead log.
 //!
-//! What is submitted can be read at once and is *acknowledged* only when it is
-//! durable: appends through openraft's callback, votes before the call returns.
-//! The committed position is saved without waiting; after a crash it may be old,
-//! never wrong.
+//! A write is readable at once but acknowledged only when durable: appends through openraft's
+//! callback, votes before the call returns. The commit index is saved asynchronously, so after a
+//! crash it may be stale but never wrong.
 
 use std::fmt::Debug;
 use std::io;
@@ -22,12 +21,11 @@ use crate::extent::{Extent, Unsynced};
 use crate::record;
 use crate::types::{Entry, LogId, Tc, Vote, index_of, index_or_none, locked, log_id, term_of};
 
-/// Commands in one append, bytes: what is read for a follower at once. A single larger command
-/// goes alone.
+/// Maximum bytes of commands in one append to a follower. A larger command is sent alone.
 const APPEND_BYTES_MAX: usize = 1 << 20;
 
 const _: () = assert!(APPEND_BYTES_MAX <= COMMAND_BYTES_MAX);
-// The rest of an append's frame: 24 bytes an entry, and the head.
+// A frame also needs 24 bytes per entry and its header.
 const _: () = assert!(COMMAND_BYTES_MAX + (64 << 10) < FRAME_BYTES_MAX);
 
 /// One group's part of the log.
@@ -36,7 +34,7 @@ pub(crate) struct LogStore<RT: AsyncRuntime, D: Disk> {
     group: GroupId,
     extent: Arc<Mutex<Extent>>,
     unsynced: Arc<Mutex<Unsynced<RT::Instant>>>,
-    /// A planted fault: all that is here is taken for committed.
+    /// Injected bug: treats every stored entry as committed.
     all_committed: bool,
 }
 
@@ -62,7 +60,7 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
         Self { log, group, extent, unsynced, all_committed: false }
     }
 
-    /// With the faults that are planted here.
+    /// Enables the injected bugs that affect the log.
     pub(crate) fn planted(self, faults: &Faults) -> Self {
         Self { all_committed: faults.committed_unasked, ..self }
     }
@@ -72,7 +70,7 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
         locked(&self.extent).bytes_after(index)
     }
 
-    /// The last entry before those that have at most so many bytes together.
+    /// The last entry before the longest suffix that fits `bytes_kept`.
     pub(crate) fn last_beyond(&self, bytes_kept: u64) -> Option<Index> {
         locked(&self.extent).last_beyond(bytes_kept)
     }
@@ -83,8 +81,8 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
         Some(RT::Instant::now().saturating_duration_since(oldest))
     }
 
-    /// Waits until everything submitted so far is durable. A new openraft instance takes all that
-    /// it can read for durable, so none may begin before.
+    /// Waits until all submitted writes are durable. Call this before starting an openraft
+    /// instance, which assumes that everything readable is durable.
     pub(crate) async fn settle(&mut self) -> io::Result<()> {
         match self.read_vote().await? {
             Some(vote) => self.save_vote(&vote).await,
@@ -92,12 +90,12 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
         }
     }
 
-    /// Whether the disk is full: then entries of others are not taken either.
+    /// Whether the disk is full, in which case replicated entries are rejected too.
     pub(crate) fn is_full(&self) -> bool {
         self.log.is_full()
     }
 
-    /// Whether an entry here, applied or not, makes this node a member.
+    /// Whether any stored entry, applied or not, admits `node` as a member.
     pub(crate) fn admits(&self, node: NodeId) -> bool {
         let from = self.log.purged(self.group).map_or(Index(1), |(index, _)| Index(index.0 + 1));
         let mut records = self.log.read(self.group, from..self.end()).into_iter();
@@ -126,12 +124,12 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
     }
 }
 
-/// Makes the log of a group that does not run fit for another member's snapshot, durably: entries
-/// that contradict the snapshot were never committed and go (Raft paper, figure 13), and `node` is
-/// in its term at least.
+/// Durably prepares a stopped group's log for another member's snapshot. Truncates entries that
+/// conflict with the snapshot, which were never committed (Raft paper, figure 13), and raises
+/// `node`'s term to at least the snapshot's.
 ///
 /// # Errors
-/// The log has stopped, or its vote cannot be read.
+/// Fails if the log has stopped or its vote cannot be read.
 pub async fn make_way_for_snapshot<RT: AsyncRuntime, D: Disk>(
     log: &Log<RT, D>,
     (node, group): (NodeId, GroupId),
@@ -161,7 +159,7 @@ async fn durable<RT: AsyncRuntime>(
 ) -> io::Result<()> {
     let (done, finished) = RT::Oneshot::channel();
     submit(Box::new(move |result| {
-        // Whoever waited may have gone; then nobody needs to know.
+        // The caller may have stopped waiting.
         drop(done.send(result));
     }))
     .map_err(io::Error::other)?;
@@ -240,7 +238,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
         }
         let Some(bytes) = self.log.committed(self.group) else { return Ok(None) };
         let committed = record::decode_committed(&bytes).map_err(io::Error::other)?;
-        // Saved beside the entries, not with them: never believe in more than is there.
+        // The commit index is saved separately from the entries, so clamp it to the log.
         Ok(Some(committed).min(self.last()))
     }
 
@@ -269,7 +267,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
                 }
             });
             match submitted {
-                // Another group took the room.
+                // Another group used the capacity first.
                 Err(SubmitError::Busy { .. } | SubmitError::Full { .. }) => {}
                 Ok(()) => {
                     let mut extent = locked(&self.extent);
@@ -288,7 +286,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        // Nothing waits for it: what comes back after a crash is purged again.
+        // No need to wait: entries that reappear after a crash are purged again.
         let (index, term) = (index_of(upto.index), term_of(&upto));
         locked(&self.extent).purge_upto(index);
         self.log.purge_upto(self.group, index, term, |_later| {}).map_err(io::Error::other)

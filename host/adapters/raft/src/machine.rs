@@ -1,12 +1,10 @@
-//! Committed entries become state: applied in log order, published as a view.
+//! Applies committed entries to the ledger in log order, and publishes the result as a view.
 //!
-//! The ledger lives here, in one place for the life of the node, though
-//! openraft's instance above it may be restarted by the watchdog. Every instance
-//! has a generation, and only the newest may apply: an old one that is still
-//! winding down is refused.
+//! The ledger outlives openraft instances, which the watchdog may restart. Each instance has a
+//! generation and only the latest may apply, which fences an old one that is still shutting down.
 //!
-//! An entry that the ledger does not know stops the group for good. It is never
-//! skipped, since a replica that skips has diverged.
+//! An entry that the ledger does not recognize stops the group permanently, because skipping it
+//! would make the replica diverge.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,43 +24,43 @@ struct State {
     ledger: Ledger,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// Which instance may apply.
+    /// The generation of the instance that may apply.
     generation: u64,
-    /// Why nothing is applied any more.
+    /// The error that stopped the group.
     failure: Option<String>,
-    /// A planted fault: the next command is applied twice.
+    /// Injected bug: applies the next command twice.
     twice: bool,
 }
 
-/// What came of a batch: the outcomes of the entries that were applied, and why it ended early.
+/// The outcomes of the applied entries of a batch, and the error that ended it early, if any.
 pub(crate) struct Batch {
     pub(crate) outcomes: Vec<Option<Outcome>>,
     pub(crate) failure: Option<io::Error>,
 }
 
-/// A state to take a snapshot of; a few reference counts.
+/// A copy of the state to snapshot. Copying only increments a few reference counts.
 pub(crate) struct Frozen {
     pub(crate) ledger: Ledger,
     pub(crate) meta: SnapshotMeta,
 }
 
-/// The group's ledger and how far it is.
+/// Owns the group's ledger and its applied index.
 pub(crate) struct Machine {
     group: GroupId,
     faults: Faults,
-    /// The state before the first entry, which a snapshot fills.
+    /// The initial state, into which snapshots are restored.
     empty: Ledger,
     observer: Arc<dyn Observer>,
-    /// What the system group's ledger says of members, for every group of the node.
+    /// Updated from the system group's ledger and shared by all local groups.
     allow_list: AllowList,
     view: ArcSwap<Ledger>,
-    /// Apart from the state, so that nobody waits for a batch to know it.
+    /// Outside the lock, so that readers do not wait for a batch.
     applied: AtomicU64,
     state: Mutex<State>,
 }
 
 impl Machine {
-    /// Begins with the state before the first entry.
+    /// Starts from the initial state `empty`.
     pub(crate) fn new(
         empty: Ledger,
         faults: Faults,
@@ -88,7 +86,7 @@ impl Machine {
         self.view.load_full()
     }
 
-    /// A generation for a new instance; every older one is fenced from here on.
+    /// Returns the generation for a new instance and fences all older ones.
     pub(crate) fn next_generation(&self) -> u64 {
         let mut state = locked(&self.state);
         state.generation += 1;
@@ -100,18 +98,17 @@ impl Machine {
         (state.applied, state.membership.clone())
     }
 
-    /// How far the state is.
     pub(crate) fn applied_index(&self) -> Index {
         Index(self.applied.load(Ordering::Acquire))
     }
 
-    /// Why nothing is applied any more.
+    /// The error that stopped the group, if any.
     pub(crate) fn failure(&self) -> Option<String> {
         locked(&self.state).failure.clone()
     }
 
-    /// Applies entries in order, publishes the state after them and tells the observer. All under
-    /// one lock, so that observers hear everything in log order whoever calls.
+    /// Applies entries in order, publishes the new state and notifies the observer. One lock covers
+    /// all three steps, so that notifications are in log order for any caller.
     pub(crate) fn apply(&self, generation: u64, entries: &[Entry]) -> Batch {
         let mut state = locked(&self.state);
         if let Err(error) = state.admit(generation) {
@@ -153,7 +150,6 @@ impl Machine {
         }
     }
 
-    /// Publishes the state.
     fn show(&self, state: &State) -> (Arc<Ledger>, Index) {
         let view = Arc::new(state.ledger.clone());
         let last = index_or_none(state.applied.as_ref());
@@ -165,7 +161,7 @@ impl Machine {
         (view, last)
     }
 
-    /// The state as it is now.
+    /// Copies the current state.
     pub(crate) fn freeze(&self) -> Frozen {
         let state = locked(&self.state);
         let mut last_membership = state.membership.clone();
@@ -176,17 +172,17 @@ impl Machine {
         Frozen { ledger: state.ledger.clone(), meta }
     }
 
-    /// A planted fault: whether whoever applies stamps commands by its own clock.
+    /// Injected bug: whether each replica restamps commands with its own clock.
     pub(crate) fn stamps_anew(&self) -> bool {
         self.faults.clock_in_apply
     }
 
-    /// The ledger in a snapshot, checked against the digest that it states.
+    /// Decodes a snapshot's ledger and verifies its digest.
     pub(crate) fn read_snapshot(&self, body: &Bytes) -> Result<Ledger, RestoreError> {
         Ledger::restore(self.empty.clone(), body)
     }
 
-    /// Puts a snapshot's state in place of what there is.
+    /// Replaces the state with a snapshot's.
     pub(crate) fn install(
         &self,
         generation: u64,
@@ -204,7 +200,7 @@ impl Machine {
     }
 }
 
-/// A planted fault: the last two commands in each other's place.
+/// Injected bug: swaps the last two commands.
 fn swapped(entries: &[Entry]) -> Option<Vec<Entry>> {
     let mut entries = entries.to_vec();
     let [.., first, second] = entries.as_mut_slice() else { return None };
@@ -277,7 +273,7 @@ mod tests {
         let new = machine.next_generation();
         let fenced = machine.apply(old, &[entry(1, &sweep)]);
         assert!(fenced.failure.is_some() && fenced.outcomes.is_empty());
-        assert_eq!(machine.applied_index(), Index(1), "what the old one had applied stays");
+        assert_eq!(machine.applied_index(), Index(1), "earlier entries stay applied");
         assert!(machine.apply(new, &[entry(1, &sweep)]).failure.is_none());
         assert_eq!(machine.applied_index(), Index(2));
     }

@@ -1,13 +1,11 @@
-//! Who belongs to a group: learners come and go one at a time, voters change in one
-//! joint step (Ongaro's thesis, 4.3; openraft has the rules).
+//! Membership changes: learners change one at a time, voters by joint consensus (Ongaro's thesis,
+//! 4.3).
 //!
-//! What a change needs is checked before it is proposed, so that a refusal leaves
-//! everything as it was: the set is odd, its nodes are admitted, learners of the
-//! group already, they answer, and they are not so far behind that the new quorum
-//! would wait for them; and a quorum of the new set answers, or nothing would ever be
-//! committed again, nor taken back. A leader that is not in the new set hands over
-//! first, for it would otherwise end by leaving the group without a leader. A joint step
-//! that its leader did not live to finish is finished by the next one (`supervisor`).
+//! Preconditions are checked before proposing, so a rejected change has no effect. The voter count
+//! must be odd. New voters must be admitted, be learners already, respond and be nearly caught up.
+//! A quorum of the new set must respond, or nothing could commit again, not even a rollback. A
+//! leader outside the new set transfers leadership first, to avoid leaving the group leaderless. If
+//! a leader dies during joint consensus, the next leader's supervisor completes the change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,62 +23,59 @@ use crate::instance::Instance;
 use crate::raft::Raft;
 use crate::types::Tc;
 
-/// A learner this close to the leader's log becomes a voter: at 50,000 entries a second it is 20 ms
-/// behind.
+/// Maximum lag of a learner that becomes a voter: 20 ms at 50,000 entries per second.
 const LAG_ENTRIES_MAX: u64 = 1_024;
 
-/// How long a change waits for new voters to come that close.
+/// Timeout for new voters to catch up.
 const CATCH_UP: Duration = Duration::from_secs(10);
 
-/// How long a change waits for a quorum.
+/// Timeout for a change to commit.
 const COMMIT: Duration = Duration::from_secs(10);
 
-/// Why a group's members did not change.
+/// Why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembersError {
-    /// Another node leads, or none that is known.
+    /// This node is not the leader.
     #[error("this node does not lead the group")]
     NotLeader {
-        /// Who does.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// No group may have so many voters.
+    /// The number of voters is not allowed.
     #[error(transparent)]
     Size(#[from] VotersError),
-    /// The list of members does not name it.
+    /// The node is not on the member list.
     #[error("{0} is not a member of the cluster; add it first")]
     Unadmitted(NodeId),
-    /// It is not a learner of this group (yet).
-    #[error("{0} does not follow the group yet; it is added when it can be reached")]
+    /// The node is not a learner of this group yet.
+    #[error("{0} is not a learner of the group yet; retry once it is reachable")]
     Unknown(NodeId),
-    /// A quorum that counts on it might never come together, nor take that back.
-    #[error(
-        "{0} does not answer, and would hold up every write; start it, then set the voters again"
-    )]
+    /// The node does not respond. A quorum that needs it might never form, even to roll back.
+    #[error("{0} does not answer and would block every write; start it, then set the voters again")]
     Silent(NodeId),
-    /// It would hold up every commit until it has caught up.
+    /// The node would delay every commit until it has caught up.
     #[error("{node} is {entries} entries behind; try again when it has caught up")]
     Behind {
-        /// Which.
+        /// The lagging node.
         node: NodeId,
-        /// How far.
+        /// Its lag in entries.
         entries: u64,
     },
-    /// A voter leaves by a new set of voters first.
+    /// The node must be removed from the voters first.
     #[error("{0} is a voter of the group; set the voters without it first")]
     Voter(NodeId),
-    /// One change at a time.
-    #[error("another change of the group's members is under way; wait for its end")]
+    /// Another membership change is in progress.
+    #[error("another membership change is in progress; retry when it completes")]
     UnderWay,
-    /// It may be committed yet, or be lost.
-    #[error("no quorum has confirmed the change; look at the voters before trying again")]
+    /// The outcome is unknown: the change may still commit.
+    #[error("no quorum has confirmed the change; check the voters before retrying")]
     NoQuorum,
     /// The group has stopped on this node.
     #[error("the group has stopped on this node")]
     Stopped,
 }
 
-/// That something is under way on this node, once at most; given back when dropped.
+/// Exclusive claim on a busy flag, released on drop.
 pub(crate) struct Turn(Arc<AtomicBool>);
 
 impl Turn {
@@ -96,10 +91,10 @@ impl Drop for Turn {
     }
 }
 
-/// A group's members as the last membership entry in this node's log has them.
+/// A group's voters and learners, from the last membership entry in the local log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Standing {
-    /// One set; two while they change.
+    /// One voter set, or two during joint consensus.
     pub(crate) sets: Vec<BTreeSet<NodeId>>,
     pub(crate) learners: BTreeSet<NodeId>,
 }
@@ -126,8 +121,7 @@ impl Standing {
 }
 
 impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
-    /// Lets a node follow the group without a vote. Returns when that is committed; the node need
-    /// not have answered yet.
+    /// Adds a learner. Returns once the change is committed, even if the node has not responded.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), MembersError> {
         let (instance, _turn) = self.members_turn()?;
         if !self.inner.allow_list.admits(node) {
@@ -141,7 +135,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         self.change(&instance, ChangeMembers::AddNodes(nodes)).await
     }
 
-    /// Ends a learner's part in the group.
+    /// Removes a learner from the group.
     pub async fn remove_learner(&self, node: NodeId) -> Result<(), MembersError> {
         let (instance, _turn) = self.members_turn()?;
         let standing = Standing::of(&instance);
@@ -154,10 +148,11 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         self.change(&instance, ChangeMembers::RemoveNodes([node.0].into())).await
     }
 
-    /// Makes exactly these nodes the voters, in one joint step; who leaves stays as a learner.
-    /// Returns when the new set alone decides.
+    /// Replaces the voters by joint consensus; removed voters stay as learners. Returns once the
+    /// new configuration is committed.
     ///
-    /// A leader that is to leave hands over and answers `NotLeader` with its successor: ask there.
+    /// A leader outside `voters` transfers leadership and returns `NotLeader`. Retry on its
+    /// successor.
     pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembersError> {
         check_voters(voters.len())?;
         let (instance, _turn) = self.members_turn()?;
@@ -227,8 +222,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         }
     }
 
-    /// Waits until each of the fresh ones answers and has most of the leader's log, and a quorum of all
-    /// is there.
+    /// Waits until every added voter responds and is caught up, and a quorum of `voters` responds.
     async fn await_ready(
         &self,
         instance: &Instance<RT, D>,
@@ -254,8 +248,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         }
     }
 
-    /// Why these cannot be the voters yet: a fresh one does not answer, or too many of all, or a fresh
-    /// one is furthest behind; or this node does not lead any more, and cannot tell.
+    /// The reason why `voters` cannot take effect yet: lost leadership, an unresponsive added voter
+    /// or quorum, or the added voter that lags most.
     fn unready(
         &self,
         instance: &Instance<RT, D>,
@@ -264,7 +258,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     ) -> Option<MembersError> {
         let metrics = instance.metrics();
         let metrics = metrics.borrow_watched();
-        // An instance that has ended keeps all that it last published but its state.
+        // A stopped instance retains its last metrics, except for `state`.
         let (ServerState::Leader, Some(replication)) = (metrics.state, &metrics.replication) else {
             let other = metrics.current_leader.filter(|leader| *leader != metrics.id);
             return Some(MembersError::NotLeader { leader: other.map(NodeId) });
@@ -284,7 +278,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         furthest.map(|(node, entries)| MembersError::Behind { node, entries })
     }
 
-    /// Of these, the one that has most of the leader's log; one that is there before one that is not.
+    /// The node with the longest log among `nodes`, preferring connected ones.
     fn best_of<'n>(
         &self,
         instance: &Instance<RT, D>,
@@ -302,7 +296,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     }
 }
 
-/// Entries of a log up to `last` that whoever has it up to `matching` lacks.
+/// The number of entries that a replica at `matching` lacks of a log that ends at `last`.
 fn lag(last: Option<u64>, matching: Option<u64>) -> u64 {
     let count = |last: Option<u64>| last.map_or(0, |last| last + 1);
     count(last).saturating_sub(count(matching))
@@ -319,12 +313,12 @@ fn refused<RT: AsyncRuntime>(error: ClientWriteError<Tc<RT>>) -> MembersError {
             ChangeMembershipError::LearnerNotFound(missing) => {
                 MembersError::Unknown(NodeId(missing.node_id))
             }
-            // A leader that has committed nothing of its own term yet: it soon will have.
+            // A leader that has not committed an entry in its term yet soon will.
             ChangeMembershipError::UncommittedLeaderLog(_)
             | ChangeMembershipError::NodeMetadataChanged(_)
             | ChangeMembershipError::UnsupportedMembershipTransition(_) => MembersError::UnderWay,
         },
-        // Between the two steps the leader changed: the next one finishes the joint step.
+        // The leader changed between the two steps; the next leader completes the change.
         ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::PreconditionFailed(_) => {
             MembersError::NoQuorum
         }

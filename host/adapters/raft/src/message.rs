@@ -1,9 +1,8 @@
-//! What one replica says to another, in bytes.
+//! The messages between replicas and their frame format.
 //!
-//! A frame is a CBOR map with integer keys: kind, version, group, request id,
-//! body. The head stands first and in this order, so that a driver can find the
-//! group without reading further. Commands inside a frame are not copied when
-//! it is read.
+//! A frame is a CBOR map with the integer keys 0 to 4: kind, version, group, request id and body.
+//! The header fields come first and in this order, so that a driver can route a frame without
+//! decoding the body. Decoding does not copy commands.
 
 mod body;
 
@@ -24,14 +23,14 @@ use crate::types::{Entry, LogId, StoredMembership, Vote};
 /// The version of the frames that replicas exchange.
 pub const FRAME_VERSION: u16 = 1;
 const HEAD_KEYS: u64 = 5;
-/// What a frame has beside entries or a piece of a snapshot, about.
+/// Approximate size of a frame without its entries or snapshot data.
 const HEAD_BYTES: usize = 128;
-/// What an entry has beside its command, in a frame.
+/// Per-entry overhead in a frame.
 const ENTRY_HEAD_BYTES: usize = 24;
 
 type Written = Result<(), minicbor::encode::Error<Infallible>>;
 
-/// Kinds of frames. A number is never given again.
+/// Frame kinds. Never reuse a number.
 mod kind {
     pub(super) const APPEND: u16 = 1;
     pub(super) const APPENDED: u16 = 2;
@@ -47,27 +46,17 @@ mod kind {
 /// Why a frame cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// Not a frame of this room.
-    #[error("not a frame: {0}")]
+    /// Not a Raft frame.
+    #[error("malformed frame: {0}")]
     Malformed(#[from] minicbor::decode::Error),
-    /// From a newer program, or of no kind at all.
-    #[error("frame kind {kind} version {version} is not known here")]
-    Unknown {
-        /// The kind.
-        kind: u16,
-        /// Its version.
-        version: u16,
-    },
-    /// Of another group.
-    #[error("a frame of group {got} came to group {own}")]
-    Group {
-        /// Its group.
-        got: GroupId,
-        /// The group that it came to.
-        own: GroupId,
-    },
-    /// It carries a record that cannot be read.
-    #[error("in a frame: {0}")]
+    /// An unknown kind, or a version from a newer binary.
+    #[error("unknown frame kind {kind} version {version}")]
+    Unknown { kind: u16, version: u16 },
+    /// Addressed to another group.
+    #[error("frame for group {got} was delivered to group {own}")]
+    Group { got: GroupId, own: GroupId },
+    /// Contains a record that cannot be decoded.
+    #[error("invalid record in frame: {0}")]
     Record(#[from] RecordError),
 }
 
@@ -102,7 +91,7 @@ pub(crate) struct Append {
 }
 
 impl Append {
-    /// Its entries in a frame, about, bytes; a membership is no larger than its head.
+    /// Approximate encoded size of the entries. A membership entry counts only as overhead.
     pub(crate) fn bytes(&self) -> usize {
         let bytes = self.entries.iter().map(|entry| match &entry.payload {
             EntryPayload::Normal(framed) => framed.0.len() + ENTRY_HEAD_BYTES,
@@ -114,11 +103,11 @@ impl Append {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Appended {
-    /// All of them are durable.
+    /// All entries are durable.
     Whole,
-    /// Those up to here are durable.
+    /// The entries up to this one are durable.
     Upto(Option<LogId>),
-    /// What precedes them is not what the follower has.
+    /// The follower's log does not match `prev`.
     Conflict,
     /// The follower knows a higher vote.
     Higher(Vote),
@@ -128,7 +117,7 @@ pub(crate) enum Appended {
 pub(crate) struct Ballot {
     pub(crate) vote: Vote,
     pub(crate) last: Option<LogId>,
-    /// The election was asked for by the leader itself, or by its death.
+    /// The election follows a leadership transfer or the leader's death.
     pub(crate) transfer: bool,
 }
 
@@ -153,11 +142,11 @@ pub(crate) enum Transferred {
     NotFlushed { expected: Option<LogId>, actual: Option<LogId> },
 }
 
-/// A piece of a snapshot. A sending begins with the head and no data; the receiver says where to
-/// go on, which after a lost connection is where it had come to.
+/// A snapshot chunk. A transfer starts with a header and no data, and the receiver replies with the
+/// offset to resume from.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Chunk {
-    /// Names the snapshot by its content and place, so that whoever sends it is understood.
+    /// Identifies the snapshot by content and position, so that any sender can resume it.
     pub(crate) transfer: u64,
     pub(crate) offset: u64,
     pub(crate) total: u64,
@@ -176,32 +165,31 @@ pub(crate) struct SnapshotHead {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Received {
-    /// All before this offset is here; go on from it.
+    /// The receiver has all bytes before this offset.
     Upto(u64),
-    /// Installed, or refused by a higher vote.
+    /// Installed, or rejected because of a higher vote.
     Installed(Vote),
-    /// Begin again.
+    /// The sender must restart the transfer.
     Refused,
 }
 
-/// The group that a frame of this room belongs to, for a driver that has several.
+/// The group of a Raft frame, for drivers that run several groups.
 pub fn group_of(frame: &[u8]) -> Option<GroupId> {
     read_head(&mut Decoder::new(frame)).ok().map(|(_kind, group, _id)| group)
 }
 
-/// The version of a frame of this room, which may be one that is not known here.
+/// The version of a Raft frame, which this binary may not support.
 pub fn version_of(frame: &[u8]) -> Option<u16> {
     read_head(&mut Decoder::new(frame)).ok().map(|((_kind, version), ..)| version)
 }
 
 impl Frame {
-    /// The frame in bytes.
     #[cfg(test)]
     pub(crate) fn encode(&self) -> Bytes {
         encode(self.group, self.id, &self.message)
     }
 
-    /// The frame in these bytes. Commands share the bytes.
+    /// Decodes a frame. Commands share the buffer `bytes`.
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, FrameError> {
         let mut decoder = Decoder::new(bytes);
         let ((kind, version), group, id) = read_head(&mut decoder)?;
@@ -226,7 +214,7 @@ impl Frame {
     }
 }
 
-/// A frame in bytes.
+/// Encodes a frame.
 pub(crate) fn encode(group: GroupId, id: u64, message: &Message) -> Bytes {
     let body = if let Message::Append(append) = message {
         append.bytes()
@@ -238,7 +226,7 @@ pub(crate) fn encode(group: GroupId, id: u64, message: &Message) -> Bytes {
     let mut bytes = Vec::with_capacity(HEAD_BYTES + body);
     match message.write(group, id, &mut bytes) {
         Ok(()) => Bytes::from(bytes),
-        Err(error) => unreachable!("a vector takes every byte: {error}"),
+        Err(error) => unreachable!("writing to a Vec cannot fail: {error}"),
     }
 }
 
@@ -283,7 +271,7 @@ type Head = ((u16, u16), GroupId, u64);
 fn read_head(decoder: &mut Decoder<'_>) -> Result<Head, minicbor::decode::Error> {
     let wrong = |what| Err(minicbor::decode::Error::message(what));
     if decoder.map()? != Some(HEAD_KEYS) || decoder.u8()? != 0 {
-        return wrong("no head of five keys");
+        return wrong("expected a map of five keys");
     }
     let kind = decoder.u16()?;
     if decoder.u8()? != 1 {

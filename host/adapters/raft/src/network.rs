@@ -1,7 +1,7 @@
-//! openraft's network over our frames: one client a peer and purpose.
+//! openraft's network client, with one instance per peer and purpose.
 //!
-//! Replication goes over the append lane, heartbeats with votes and hand-offs
-//! over the vote lane, so that bulk never delays what keeps a leader alive.
+//! Replication uses the append lane. Heartbeats, votes and leadership transfers use the vote lane,
+//! so that bulk traffic never delays them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +28,10 @@ use crate::pipeline::Pipeline;
 use crate::settings::{BACKOFF, PIECE_RETRY, Timing};
 use crate::types::{Snapshot, Tc, Vote};
 
-/// One piece of a snapshot. A piece waits for the answer to the one before it, so that a snapshot takes
-/// one frame of its lane and this much of the peer's memory at a time.
+/// Size of a snapshot chunk. Each chunk waits for the previous reply, so a transfer occupies one
+/// frame of its lane and this much buffer space on the peer.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
-/// Makes clients.
 pub(crate) struct Factory<RT: AsyncRuntime> {
     pub(crate) outbox: Arc<Outbox<RT>>,
     pub(crate) timing: Timing,
@@ -89,7 +88,7 @@ impl<RT: AsyncRuntime> Client<RT> {
         Ok(VoteResponse::new(vote, last, granted))
     }
 
-    /// Sends a piece until it is answered; the peer minds none that comes twice.
+    /// Resends a chunk until it is answered or `timeout` passes. The peer tolerates duplicates.
     async fn send_piece(&self, piece: Chunk, timeout: Duration) -> Result<Message, Lost> {
         let deadline = RT::Instant::now() + timeout;
         let message = Message::Chunk(piece);
@@ -101,7 +100,7 @@ impl<RT: AsyncRuntime> Client<RT> {
             };
             match lost {
                 Lost::Late => {}
-                // Other groups send theirs over the same lane.
+                // Other groups send snapshots on the same lane.
                 Lost::Unsent(SendError::Full) => {
                     RT::sleep(pace(CHUNK_BYTES, self.snapshot_bytes_per_s)).await;
                 }
@@ -110,8 +109,8 @@ impl<RT: AsyncRuntime> Client<RT> {
         }
     }
 
-    /// Returns once the peer can be sent a snapshot that begins like this one. openraft reads it from
-    /// the disk for each try, and applies nothing meanwhile: whoever is not there is waited for here.
+    /// Resends `header` until the peer is reachable. Waiting here avoids openraft's retries, each
+    /// of which reads the snapshot from disk and blocks applies meanwhile.
     async fn until_reached(&self, opening: Chunk) {
         let message = Message::Chunk(opening);
         loop {
@@ -123,8 +122,7 @@ impl<RT: AsyncRuntime> Client<RT> {
         }
     }
 
-    /// Sends what the peer does not have yet, no faster than the pace allows; the last piece is
-    /// answered when the snapshot is installed.
+    /// Sends the part that the peer lacks, rate-limited. The last reply comes after installation.
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -159,9 +157,9 @@ impl<RT: AsyncRuntime> Client<RT> {
                 Received::Upto(_) | Received::Refused => break,
             };
             if is_head && offset > 0 {
-                tracing::info!(peer = %self.peer, offset, total, "goes on with a snapshot");
+                tracing::info!(peer = %self.peer, offset, total, "resuming snapshot transfer");
             } else if !is_head && offset < sent {
-                // What was sent did not arrive as it was; the next sending goes on from here.
+                // The chunk did not arrive intact. The next attempt resumes from this offset.
                 break;
             }
             let (data, sum) = piece_at(&body, offset);
@@ -173,7 +171,7 @@ impl<RT: AsyncRuntime> Client<RT> {
     }
 }
 
-/// The piece of a body that begins here, and its checksum.
+/// The chunk of `body` at `offset`, and its checksum.
 fn piece_at(body: &Bytes, offset: u64) -> (Bytes, u32) {
     let from = usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
     let data = body.slice(from..body.len().min(from + CHUNK_BYTES));
@@ -181,12 +179,12 @@ fn piece_at(body: &Bytes, offset: u64) -> (Bytes, u32) {
     (data, sum)
 }
 
-/// How long so many bytes take at this pace.
+/// The time that `bytes` take at the given rate.
 fn pace(bytes: usize, bytes_per_s: u64) -> Duration {
     Duration::from_micros(wide(bytes).saturating_mul(1_000_000) / bytes_per_s)
 }
 
-/// A length as it is sent.
+/// Widens a length for the wire.
 pub(crate) fn wide(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
 }
@@ -198,7 +196,7 @@ fn unreachable<RT: AsyncRuntime>(lost: Lost) -> RPCError<Tc<RT>> {
 impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
     type SnapshotData = Bytes;
 
-    /// Never used by openraft where `stream_append` is our own.
+    /// Unused: openraft calls `stream_append` instead.
     async fn append_entries(
         &mut self,
         _request: AppendEntriesRequest<Tc<RT>>,

@@ -1,10 +1,8 @@
-//! Requests on their way: each has an id, and its reply, its loss or its end is
-//! brought to whoever waits for it.
+//! Tracks outgoing requests by id and matches replies to them.
 //!
-//! A frame may be lost without a word, so every wait has a deadline, which is
-//! the waiter's. A peer that is gone fails its requests at once. Ids begin at a
-//! random number in every life of a node, so that an answer to an earlier life
-//! finds nobody.
+//! Frames can be lost silently, so each caller sets a deadline. Requests to a disconnected peer
+//! fail at once. Ids start at a random number on each boot, so that a reply to an earlier
+//! incarnation matches no request.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -20,49 +18,44 @@ use quorate_types::{Gone, GroupId, Lane, NodeId, SendError, Wire};
 use crate::message::{Message, encode};
 use crate::types::{OneshotRx, OneshotTx, locked};
 
-/// The wire, without its type: nothing in this room but `start` needs to know it.
+/// The type-erased network, so that only `Raft::start` is generic over it.
 type SendFrame = Box<dyn Fn(NodeId, Lane, Bytes) -> Result<(), SendError> + Send + Sync>;
 
-/// The id of a request that wants no reply. Older programs give one, which finds nobody.
+/// The id of a request that needs no reply. Older binaries reply anyway, which is ignored.
 const UNASKED: u64 = 0;
 
-/// Why no reply came.
+/// Why a request got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Lost {
-    /// The frame was not taken.
     #[error("not sent: {0}")]
     Unsent(#[from] SendError),
-    /// The peer went away before it answered.
-    #[error("the peer went away")]
+    #[error("peer disconnected")]
     Gone,
-    /// Nothing came in time.
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Late,
-    /// An answer came that is none.
-    #[error("the answer is of another kind")]
+    #[error("unexpected reply")]
     Nonsense,
 }
 
 impl Lost {
-    /// Whether the peer is not there.
+    /// Whether the peer is disconnected.
     pub(crate) const fn is_absence(self) -> bool {
         matches!(self, Self::Unsent(SendError::Unconnected) | Self::Gone)
     }
 }
 
-/// What waits for a peer, and what is known of whether it is there.
+/// A peer's pending requests and connection state.
 ///
-/// One lock has both: a reply that crosses the peer's end either is taken before it, or finds
-/// nobody waiting, and so never counts as a sign of life after it.
+/// One lock covers both, so a reply that races with a disconnect either completes first or finds no
+/// request. Such a reply never marks the peer as alive after the disconnect.
 struct Peer<RT: AsyncRuntime> {
-    /// By their ids. Bounded by the clients: two replication streams of a window each, a snapshot
-    /// and a vote.
+    /// By request id. Bounded by the clients: two replication windows, a snapshot and a vote.
     waiting: BTreeMap<u64, OneshotTx<RT, Message>>,
-    /// What the wire last said of its connection: that it is there, or how it went.
+    /// The last connection event from the network.
     connection: Option<Result<(), Gone>>,
-    /// It went away and has answered nothing since, though it may be connected again.
+    /// The peer disconnected and has not replied since, although it may have reconnected.
     gone: bool,
-    /// When it last answered anything, in time or not.
+    /// Time of the last reply, including late ones.
     heard: Option<RT::Instant>,
 }
 
@@ -78,12 +71,12 @@ pub(crate) struct Outbox<RT: AsyncRuntime> {
     send: SendFrame,
     next_id: AtomicU64,
     peers: Mutex<BTreeMap<NodeId, Peer<RT>>>,
-    /// Whether a read waits for replies, to know that this node still leads.
+    /// Whether a read is waiting for replies to confirm leadership.
     confirms: AtomicBool,
 }
 
 impl<RT: AsyncRuntime> Outbox<RT> {
-    /// `first_id` is drawn by the caller, in a task.
+    /// The caller picks a random `first_id`, which requires a runtime task.
     pub(crate) fn new<W: Wire>(group: GroupId, wire: W, first_id: u64) -> Arc<Self> {
         let send = Box::new(move |to, lane, frame| wire.send(to, lane, frame));
         let next_id = AtomicU64::new(first_id);
@@ -91,17 +84,16 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         Arc::new(Self { group, send, next_id, peers, confirms })
     }
 
-    /// Which group.
     pub(crate) const fn group(&self) -> GroupId {
         self.group
     }
 
-    /// A number that this node gives once in its life.
+    /// An id that is unique within this incarnation of the node.
     pub(crate) fn fresh_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Sends a request. Dropping what comes back forgets it.
+    /// Sends a request. Dropping the returned future cancels the wait.
     pub(crate) fn ask(
         self: &Arc<Self>,
         peer: NodeId,
@@ -133,19 +125,18 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         self.send_once(peer, lane, UNASKED, message);
     }
 
-    /// Sends a reply where one is wanted, once; whoever asked has a deadline.
+    /// Sends a reply if one is wanted. There is no retry, because the requester has a deadline.
     pub(crate) fn answer(&self, peer: NodeId, lane: Lane, id: u64, message: &Message) {
         if id != UNASKED {
             self.send_once(peer, lane, id, message);
         }
     }
 
-    /// From now on a read waits for replies, or none does; one does at a time.
+    /// Records whether a read is waiting for replies. Only one confirmation runs at a time.
     pub(crate) fn set_confirms(&self, confirms: bool) {
         self.confirms.store(confirms, Ordering::SeqCst);
     }
 
-    /// Whether a read waits for replies.
     pub(crate) fn confirms(&self) -> bool {
         self.confirms.load(Ordering::SeqCst)
     }
@@ -160,7 +151,7 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         (self.send)(peer, lane, encode(self.group, id, message))
     }
 
-    /// Brings a reply to whoever waits for it, if it is from the peer that was asked.
+    /// Completes the pending request `id`, if it was sent to `from`.
     pub(crate) fn complete(&self, from: NodeId, id: u64, message: Message) {
         let reply = self.with(from, |peer| {
             let reply = peer.waiting.remove(&id);
@@ -173,7 +164,7 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         }
     }
 
-    /// This peer is connected.
+    /// Marks the peer as connected.
     pub(crate) fn peer_up(&self, peer: NodeId) {
         self.with(peer, |peer| peer.connection = Some(Ok(())));
     }
@@ -186,17 +177,17 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         });
     }
 
-    /// Fails every request to a peer that is there: whoever sent them begins anew with it.
+    /// Fails all pending requests to a connected peer, so that their senders start over.
     pub(crate) fn give_up(&self, peer: NodeId) {
         self.with(peer, |peer| peer.waiting.clear());
     }
 
-    /// Whether this peer is there, and has answered something within this span.
+    /// Whether the peer is connected and has replied within `max_age`.
     pub(crate) fn answers(&self, peer: NodeId, within: Duration) -> bool {
         self.with(peer, |peer| !peer.gone && peer.heard.is_some_and(|at| at.elapsed() <= within))
     }
 
-    /// Whether this peer went away and has answered nothing since.
+    /// Whether the peer disconnected and has not replied since.
     pub(crate) fn is_gone(&self, peer: NodeId) -> bool {
         self.with(peer, |peer| peer.gone)
     }
@@ -216,7 +207,7 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     }
 }
 
-/// A request under way.
+/// A request in flight, which resolves to its reply.
 pub(crate) struct Asked<RT: AsyncRuntime> {
     peer: NodeId,
     id: u64,

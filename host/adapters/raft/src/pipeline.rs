@@ -1,19 +1,17 @@
-//! Log replication to one follower, with several appends under way at once.
+//! Pipelined log replication to one follower.
 //!
-//! The stream owns its input: when openraft drops the one, the other goes too
-//! (the input holds a lock while it waits for entries, so a task of its own
-//! would block the next stream). It ends with the first error, and openraft
-//! begins another.
+//! The stream owns its input, so openraft drops both together. A separate task would block the next
+//! stream, because the input holds a lock while it waits for entries. The stream ends at the first
+//! error and openraft starts another.
 //!
-//! Lanes keep their order and a follower answers in order, so an answer to the
-//! second append tells that the first is lost, long before its deadline.
+//! Lanes and replies are ordered, so a reply to the second append reveals that the first was lost,
+//! long before its deadline.
 //!
-//! An append without entries behind others is a *notice*: it only says what is
-//! committed, as the next append or heartbeat will again. openraft takes an answer
-//! for one to every request that ends at the same entry, so a notice needs none. For
-//! the same reason an answer that was given before a read began would confirm that
-//! read, by a notice that left after it and perhaps never arrived. So while a read
-//! waits, the notice is answered in the place of the append before it.
+//! An empty append after others is a *commit notice*. A notice needs no reply: the next append or
+//! heartbeat repeats the commit index, and openraft counts one reply for all requests that end at
+//! the same entry. That rule would also let a reply from before a read confirm the read, through a
+//! later notice that may never arrive. So while a read is pending, the pipeline waits for the
+//! notice's own reply instead of the preceding append's.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -34,17 +32,16 @@ use crate::message::{Append, Appended, Message};
 use crate::outbox::{Asked, Lost, Outbox};
 use crate::types::{LogId, Tc};
 
-/// Appends under way to one follower, and their entries in bytes. Small ones are bounded by their
-/// number; of large ones a lane's queue must have room for all, since a frame that it refuses is
-/// lost: one more than this is sent, and together they stay below what a lane takes. 4 MiB fill a
-/// path of 20 ms at 200 MB/s.
+/// Limits on the appends in flight to one follower, by count and by bytes. The byte limit can be
+/// exceeded by one append, and the total must fit the lane's queue, which drops any excess. 4 MiB
+/// fill a 20 ms path at 200 MB/s.
 const WINDOW: usize = 32;
 const WINDOW_BYTES: usize = FRAME_BYTES_MAX;
 
 const _: () = assert!(WINDOW_BYTES + COMMAND_BYTES_MAX + (1 << 20) < LANE_BYTES_MAX);
 
-/// Another group of this node may have filled the lane: an append that found it full is sent after
-/// this span. The lane moves at hundreds of megabytes a second.
+/// Retry delay when the lane is full, possibly because of another group. A lane drains at hundreds
+/// of megabytes per second.
 const FULL_RETRY: Duration = Duration::from_millis(2);
 
 type Timer<RT> = Pin<Box<<RT as AsyncRuntime>::Sleep>>;
@@ -58,24 +55,24 @@ struct Sent<RT: AsyncRuntime> {
     bytes: usize,
 }
 
-/// Requests in, answers out, in order.
+/// Turns a stream of append requests into an ordered stream of replies.
 pub(crate) struct Pipeline<RT: AsyncRuntime, S> {
     outbox: Arc<Outbox<RT>>,
     peer: NodeId,
     lane: Lane,
     timeout: Duration,
-    /// None once it has ended.
+    /// `None` once the input has ended.
     input: Option<S>,
     sent: VecDeque<Sent<RT>>,
     sent_bytes: usize,
-    /// One that found the lane full, its bytes, and when it tries again.
+    /// An append that found the lane full, with its size and retry timer.
     held: Option<(Message, usize, Timer<RT>)>,
-    /// Set when a request could not be sent; it fails after the answers before it.
+    /// A send error, reported after the replies to earlier requests.
     unsent: Option<Lost>,
-    /// Set when a follower took only the first part of a request. What was sent behind it is void,
-    /// and openraft would take the rest for sent: it has to begin anew from there.
+    /// Set when the follower accepted only a prefix of a request. Later requests are then invalid,
+    /// and openraft considers the rest sent, so the stream must restart.
     cut: bool,
-    /// One timer for the oldest request, made only when it must be waited for.
+    /// The oldest request's deadline timer, created lazily.
     timer: Option<Timer<RT>>,
     /// Whether a request was taken from the input.
     begun: bool,
@@ -111,7 +108,7 @@ where
         }
     }
 
-    /// Sends what there is to send, as far as the window goes.
+    /// Sends requests until the input is empty or the window is full.
     fn fill(&mut self, context: &mut Context<'_>) {
         if let Some((.., again)) = &mut self.held {
             if again.as_mut().poll(context).is_pending() {
@@ -157,7 +154,7 @@ where
         free && self.sent.len() < WINDOW && self.sent_bytes < WINDOW_BYTES
     }
 
-    /// Its answer frees `bytes` of the window.
+    /// Sends `message`, which occupies `bytes` of the window until it is answered.
     fn send(&mut self, message: Message, bytes: usize, context: &mut Context<'_>) {
         let Message::Append(append) = &message else { return };
         let prev = append.prev;
@@ -170,7 +167,7 @@ where
             }
             Err(SendError::Full) => {
                 let mut again = Box::pin(RT::sleep(FULL_RETRY));
-                // A timer that nobody has polled wakes nobody.
+                // Poll the timer once to register the waker.
                 if again.as_mut().poll(context).is_ready() {
                     context.waker().wake_by_ref();
                 }
@@ -182,7 +179,7 @@ where
         }
     }
 
-    /// The oldest request's answer, or what became of it.
+    /// Polls the oldest request for a reply, a loss or a timeout.
     fn poll_oldest(&mut self, context: &mut Context<'_>) -> Poll<Answer<RT>> {
         let Some(oldest) = self.sent.front_mut() else { return Poll::Pending };
         if let Poll::Ready(reply) = Pin::new(&mut oldest.asked).poll(context) {
@@ -195,8 +192,8 @@ where
         if let Some(second) = self.sent.get_mut(1)
             && let Poll::Ready(reply) = Pin::new(&mut second.asked).poll(context)
         {
-            // The follower is there, so this is no reason to back off.
-            let overtaken = NetworkError::from_string("an append was lost on its way");
+            // The follower is reachable, so return an error that causes no backoff.
+            let overtaken = NetworkError::from_string("an append was lost");
             return Poll::Ready(
                 reply.map_or_else(unreachable, |_later| Err(RPCError::Network(overtaken))),
             );
@@ -204,7 +201,7 @@ where
         loop {
             let timer = self.timer.get_or_insert_with(|| Box::pin(RT::sleep_until(deadline)));
             ready!(timer.as_mut().poll(context));
-            // Armed for an older request: arm it for this one, unless that has come too.
+            // The timer may belong to an older request. Rearm it unless this deadline has passed.
             self.timer = None;
             if RT::Instant::now() >= deadline {
                 return Poll::Ready(unreachable(Lost::Late));
@@ -227,7 +224,7 @@ where
         }
         this.fill(context);
         let answer = if this.cut {
-            Err(RPCError::Network(NetworkError::from_string("an append was taken in part")))
+            Err(RPCError::Network(NetworkError::from_string("an append was partly accepted")))
         } else if let Some(oldest) = this.sent.front() {
             let last = oldest.last;
             let answer = ready!(this.poll_oldest(context));
@@ -253,8 +250,8 @@ where
 
 impl<RT: AsyncRuntime, S> Unpin for Pipeline<RT, S> {}
 
-/// A lost request is *unreachable*, never a mere network error: openraft then backs off, and a
-/// leader that hears nobody falls silent long enough for the others to elect.
+/// Reports a lost request as *unreachable* so that openraft backs off. A leader that receives no
+/// replies then stays silent long enough for the others to hold an election.
 fn unreachable<RT: AsyncRuntime>(lost: Lost) -> Answer<RT> {
     Err(RPCError::Unreachable(Unreachable::from_string(lost)))
 }
@@ -275,7 +272,7 @@ fn accept<RT: AsyncRuntime>(
     })
 }
 
-/// What the follower's openraft says, for the wire.
+/// Converts openraft's response to its wire form.
 pub(crate) fn appended<RT: AsyncRuntime>(response: AppendEntriesResponse<Tc<RT>>) -> Appended {
     match response {
         AppendEntriesResponse::Success => Appended::Whole,
@@ -299,7 +296,7 @@ mod tests {
     use crate::message::Frame;
     use crate::types::{CommittedLeaderId, Entry, Vote};
 
-    /// Takes every frame.
+    /// Records every frame.
     #[derive(Clone)]
     struct Sink(Arc<Mutex<Vec<Bytes>>>);
 
@@ -355,7 +352,7 @@ mod tests {
         let outbox = Outbox::<TokioRuntime>::new(GroupId(0), Sink(Arc::clone(&frames)), 1);
         let requests =
             [request(None, vec![entry(0), entry(1)]), request(Some(id(1)), vec![entry(2)])];
-        // Nothing new comes, as in a group at rest.
+        // No further requests arrive, as in an idle group.
         let input = futures::stream::iter(requests).chain(futures::stream::pending());
         let within = Duration::from_secs(60);
         let (peer, lane) = (NodeId(2), Lane::Append);

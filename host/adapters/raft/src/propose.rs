@@ -15,58 +15,58 @@ use crate::instance::Instance;
 use crate::raft::Raft;
 use crate::types::{Framed, LogId, Tc, index_of};
 
-/// Proposals and reads that may wait for an answer at once. At 20,000 commits a second and 1 s of a
-/// stalled quorum this is a fifth of what would come: the rest is told to come again.
+/// Maximum pending proposals and reads. At 20,000 commits per second this is a fifth of the
+/// arrivals during a 1 s quorum stall; the rest are rejected as busy.
 pub(crate) const WAITING_MAX: usize = 4_096;
 
-/// What a write comes to: where it stands in the log, and its outcome.
+/// The result of a proposal: its log index and outcome.
 pub type Proposed = Result<(Index, Outcome), ProposeError>;
 
 /// Why a proposal has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Not taken: another node leads, or none that is known.
+    /// Rejected: this node is not the leader.
     #[error("this node does not lead the group")]
     NotLeader {
-        /// Who does.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// Not taken: too many wait already.
-    #[error("{0} proposals and reads wait already")]
+    /// Rejected: too many proposals and reads are pending.
+    #[error("{0} proposals and reads are already pending; retry later")]
     Busy(usize),
-    /// Not taken: the disk is full. It works again when there is space.
+    /// Rejected until the disk has free space again.
     #[error("the disk is full")]
     DiskFull,
-    /// Not taken: larger than a command may be.
+    /// Rejected: the command exceeds the size limit.
     #[error("a command of {got} bytes; the limit is {limit}")]
     TooLarge {
-        /// Its size, bytes.
+        /// The command's size in bytes.
         got: usize,
-        /// The limit, bytes.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// Not taken: the group has stopped on this node.
+    /// Rejected: the group has stopped on this node.
     #[error("the group has stopped on this node")]
     Stopped,
-    /// Taken, and then this node ceased to lead: it may yet be committed, or be lost.
-    #[error("this node ceased to lead; the proposal may or may not be committed")]
+    /// Accepted, but leadership was lost: the command may or may not commit.
+    #[error("leadership lost; the proposal may or may not be committed")]
     Unknown,
 }
 
-/// Why a read may not go on.
+/// Why a read barrier failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Another node leads, or none that is known.
+    /// This node is not the leader.
     #[error("this node does not lead the group")]
     NotLeader {
-        /// Who does.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// This node led, and no quorum confirmed in time that it still does.
+    /// No quorum confirmed this node's leadership in time.
     #[error("no quorum confirms that this node leads")]
     NoQuorum,
-    /// Too many wait already.
-    #[error("{0} proposals and reads wait already")]
+    /// Too many proposals and reads are pending.
+    #[error("{0} proposals and reads are already pending; retry later")]
     Busy(usize),
     /// The group has stopped on this node.
     #[error("the group has stopped on this node")]
@@ -102,15 +102,15 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
                 });
             }
         }
-        // What the instance did not answer before it ended may have been taken.
+        // Commands without a reply from the stopped instance may have been accepted.
         answers.resize(commands.len(), Err(ProposeError::Unknown));
         Ok(answers)
     }
 
-    /// On the leader: waits until a quorum has confirmed that this node still leads, and until all
-    /// that was committed before the call is applied here (`ReadIndex`, Raft thesis 6.4). Leases
-    /// are never trusted: a hand-off voids them. A read of `view` after it is linearizable. Reads
-    /// that wait together share one confirmation.
+    /// Makes a following read of `view` linearizable. Waits until a quorum confirms this node's
+    /// leadership and all entries committed before the call are applied (`ReadIndex`, Raft thesis
+    /// 6.4). Leases are not used, because a leadership transfer voids them. Concurrent reads share
+    /// one confirmation.
     pub async fn read_barrier(&self) -> Result<Index, ReadError> {
         let _places = Places::take(&self.inner.waiting, 1).map_err(ReadError::Busy)?;
         self.inner.reads.confirm().await
@@ -124,7 +124,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
                 ProposeError::NotLeader { leader: None }
             }
         })?;
-        // What room there is serves elections and what was taken before.
+        // The remaining space is reserved for elections and for entries already accepted.
         if self.inner.log.is_full() && self.status().leads {
             return Err(ProposeError::DiskFull);
         }
@@ -158,7 +158,7 @@ fn leader<RT: AsyncRuntime>(to: &ForwardToLeader<Tc<RT>>) -> Option<NodeId> {
     to.leader_id.map(NodeId)
 }
 
-/// Places among those that wait, given back when dropped.
+/// Permits for pending proposals and reads, released on drop.
 struct Places {
     taken: Arc<AtomicUsize>,
     count: usize,

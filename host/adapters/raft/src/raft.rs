@@ -1,4 +1,4 @@
-//! A group on this node, as the crank holds it.
+//! The public handle to one Raft group on this node: startup, status and shutdown.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
@@ -32,37 +32,37 @@ use crate::types::{OneshotTx, index_of, index_or_none, locked, term_of};
 
 const _: () = assert!(CHUNK_BYTES < FRAME_BYTES_MAX);
 
-/// How a group runs on this node.
+/// Configuration of a group on this node.
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
     /// This node.
     pub node: NodeId,
     /// The group.
     pub group: GroupId,
-    /// How the cluster's groups share its work.
+    /// The cluster's sharding layout.
     pub layout: Layout,
-    /// The voters of a new cluster, the same on every one of them. A group that has begun takes
-    /// its voters from its log.
+    /// The initial voters, identical on all of them. An initialized group uses the voters in its
+    /// log.
     pub voters: BTreeSet<NodeId>,
-    /// How fast it notices that its leader is gone.
+    /// Heartbeat and election timing.
     pub profile: Profile,
-    /// When its log is cut.
+    /// Count-based log compaction.
     pub compaction: Compaction,
-    /// When it is cut by its size.
+    /// Size-based log compaction.
     pub log_size: LogSize,
-    /// Snapshots are sent at this pace, bytes a second; at least 1.
+    /// Rate limit for sending snapshots, in bytes per second; at least 1.
     pub snapshot_bytes_per_s: u64,
-    /// Who may be a voter; one list for all groups of the node. The system group fills it.
+    /// The permitted voters, shared by all local groups and updated by the system group.
     pub allow_list: AllowList,
-    /// Changes of keys that are kept for who watches, where not the usual number; the same on every
-    /// node, as it is part of the state.
+    /// Overrides the number of key changes retained for watchers. The value affects the replicated
+    /// state, so it must be the same on every node.
     pub changes_kept: Option<usize>,
-    /// Planted faults.
+    /// Injected bugs.
     pub faults: Faults,
 }
 
 impl RaftOptions {
-    /// The only group of its cluster, the default profile, nothing planted.
+    /// Default options for a cluster with a single group.
     pub fn new(node: NodeId, group: GroupId, voters: BTreeSet<NodeId>) -> Self {
         Self {
             node,
@@ -83,35 +83,35 @@ impl RaftOptions {
 /// Why a group did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The profile or the compaction contradicts itself.
-    #[error("the group's settings are refused: {0}")]
+    /// The timing or compaction settings are inconsistent.
+    #[error("invalid raft settings: {0}")]
     Settings(String),
-    /// Its log, its snapshot or its state.
+    /// The log, snapshot or state could not be opened.
     #[error("group {group} cannot be opened: {source}")]
     Open {
         /// The group.
         group: GroupId,
-        /// Why.
+        /// The cause.
         source: OpenError,
     },
-    /// The first voter set could not be written.
-    #[error("group {group} cannot begin: {reason}")]
+    /// The initial voter set could not be written.
+    #[error("cannot initialize group {group}: {reason}")]
     Begin {
         /// The group.
         group: GroupId,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
 
-/// How a group stands on this node.
+/// The status of a group on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
     /// The group.
     pub group: GroupId,
-    /// Who leads, as this node knows.
+    /// The leader known to this node.
     pub leader: Option<NodeId>,
-    /// Whether this node does.
+    /// Whether this node is the leader.
     pub leads: bool,
     /// The term.
     pub term: Term,
@@ -123,21 +123,21 @@ pub struct GroupStatus {
     pub applied: Index,
     /// The last entry in the newest snapshot.
     pub snapshot: Index,
-    /// The last entry cut off the log.
+    /// The last entry purged from the log.
     pub purged: Index,
-    /// The voters; of both sets while they change.
+    /// The voters, including both sets during joint consensus.
     pub voters: Vec<NodeId>,
-    /// Those that follow without a vote.
+    /// The non-voting replicas.
     pub learners: Vec<NodeId>,
-    /// Whether the voters change just now.
+    /// Whether the group is in joint consensus.
     pub joint: bool,
     /// On a leader, how long ago a quorum last answered.
     pub quorum_ack_age: Option<Duration>,
 }
 
-/// A group on this node. Clones are the same group; when the last is dropped, it ends.
+/// A handle to a group on this node. The group stops when the last clone is dropped.
 ///
-/// Everything here is called inside a task of the runtime.
+/// Call all methods from a task of the runtime `RT`.
 pub struct Raft<RT: AsyncRuntime, D: Disk> {
     pub(crate) inner: Arc<Inner<RT, D>>,
 }
@@ -151,7 +151,7 @@ pub(crate) struct Inner<RT: AsyncRuntime, D: Disk> {
     pub(crate) outbox: Arc<Outbox<RT>>,
     inbound: Inbound<RT, D>,
     pub(crate) log: LogStore<RT, D>,
-    /// Proposals and reads that wait for an answer.
+    /// Number of pending proposals and reads.
     pub(crate) waiting: Arc<AtomicUsize>,
     pub(crate) reads: Reads<RT>,
     pub(crate) allow_list: AllowList,
@@ -168,8 +168,7 @@ impl<RT: AsyncRuntime, D: Disk> Clone for Raft<RT, D> {
 }
 
 impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
-    /// Opens the group: restores its state, applies again what it knows to be committed (telling
-    /// the observer), and takes part in elections from then on.
+    /// Restores the group's state, replays committed entries to the observer and joins elections.
     pub async fn start<W: Wire>(
         options: RaftOptions,
         log: Log<RT, D>,
@@ -247,53 +246,53 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         self.inner.machine.view()
     }
 
-    /// The applied state, and its place in the log: that of its last entry, of whatever kind.
+    /// The applied state, with the index and term of the last applied entry of any kind.
     pub fn image(&self) -> (Index, Term, Ledger) {
         let frozen = self.inner.machine.freeze();
         let last = frozen.meta.last_log_id;
         (index_or_none(last.as_ref()), last.as_ref().map_or(Term(0), term_of), frozen.ledger)
     }
 
-    /// Begins a snapshot, where the newest does not reach `index` and so much is applied.
+    /// Triggers a snapshot if `index` is applied but not covered by the latest snapshot.
     pub fn snapshot_upto(&self, index: Index) {
         let GroupStatus { group, snapshot, applied, .. } = self.status();
         let is_due = snapshot < index && index <= applied;
         if let Some(instance) = self.inner.slot.current().filter(|_| is_due) {
             drop(RT::spawn(async move {
                 if let Err(error) = instance.trigger().snapshot().await {
-                    tracing::debug!(%group, %error, "no snapshot after the end");
+                    tracing::debug!(%group, %error, "snapshot skipped: raft has stopped");
                 }
             }));
         }
     }
 
-    /// Takes a frame of the lanes append, vote or snapshot. Waits only while this node cannot take
-    /// more appends, which holds back that peer's lane.
+    /// Handles a frame from the append, vote or snapshot lane. Waits only while the append queue is
+    /// full, which applies backpressure to that peer's lane.
     pub async fn deliver(&self, from: NodeId, lane: Lane, frame: Bytes) {
         if let Err(error) = self.inner.inbound.deliver(from, lane, &frame).await {
-            tracing::warn!(group = %self.inner.group, %from, ?lane, %error, "a frame is dropped");
+            tracing::warn!(group = %self.inner.group, %from, ?lane, %error, "dropped an invalid frame");
         }
     }
 
-    /// A peer can be reached (again): what waits for it is sent at once.
+    /// Marks a peer as reachable and resumes replication to it at once.
     pub fn peer_up(&self, peer: NodeId) {
         self.inner.outbox.peer_up(peer);
         let Some(instance) = self.inner.slot.current() else { return };
         drop(RT::spawn(async move {
             if let Err(error) = instance.trigger().reset_backoff([peer.0]).await {
-                tracing::debug!(%peer, %error, "a peer came after the end");
+                tracing::debug!(%peer, %error, "peer connected after raft stopped");
             }
         }));
     }
 
-    /// A peer went away: its requests fail at once. When it led and is known to be dead (its port
-    /// refuses connections), another voter campaigns without waiting for a timer.
+    /// Marks a peer as disconnected and fails its pending requests. If the peer was the leader and
+    /// its port refuses connections, another voter campaigns without waiting for a timeout.
     pub fn peer_gone(&self, peer: NodeId, gone: Gone) {
         self.inner.outbox.peer_gone(peer, gone);
         succession::after_death(self);
     }
 
-    /// How the group stands on this node.
+    /// The group's current status on this node.
     pub fn status(&self) -> GroupStatus {
         let mut status = GroupStatus {
             group: self.inner.group,
@@ -330,8 +329,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         status
     }
 
-    /// Ends in order: a leader first hands over to the voter that has most of its log, if one
-    /// takes it in time. Waits until nothing of the group touches the log any more.
+    /// Shuts down gracefully. A leader first tries to transfer leadership to the voter with the
+    /// longest log. Returns once the group no longer accesses the log.
     pub async fn shutdown(&self) {
         let next = self.inner.slot.current();
         let (own, outbox) = (self.inner.node, &self.inner.outbox);
@@ -339,21 +338,21 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         if let Some(next) = next
             && let Err(error) = self.transfer_to(next).await
         {
-            tracing::info!(group = %self.inner.group, %next, %error, "ends without hand-over");
+            tracing::info!(group = %self.inner.group, %next, %error, "stopping without a leadership transfer");
         }
         let stop = locked(&self.inner.stop).take();
         if stop.is_some_and(|stop| stop.send(()).is_err()) {
-            tracing::debug!(group = %self.inner.group, "the group had ended by itself");
+            tracing::debug!(group = %self.inner.group, "the group had already stopped");
         }
         let mut ended = self.inner.ended.clone();
         if ended.wait_until(|ended| *ended).await.is_err() {
-            tracing::debug!(group = %self.inner.group, "the supervisor went without a word");
+            tracing::debug!(group = %self.inner.group, "the supervisor exited unexpectedly");
         }
     }
 }
 
-/// Writes the first voter set where the log is empty. Every voter does, each the same; a node that
-/// has a log or has voted never does again.
+/// Writes the initial voter set, which every initial voter does identically. Does nothing on a node
+/// that has a log or has voted.
 async fn begin<RT: AsyncRuntime, D: Disk>(
     instance: &Instance<RT, D>,
     node: NodeId,

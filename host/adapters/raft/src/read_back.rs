@@ -1,6 +1,5 @@
-//! What this room has put into the log, for whoever looks at a directory that no
-//! node has open, and what it would put there, for whoever makes one: records become
-//! words without openraft's types.
+//! Decodes and builds log records without exposing openraft's types, for offline tools that inspect
+//! or create a data directory.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +15,13 @@ use crate::types::{Membership, StoredMembership, Vote, index_of, log_id};
 pub enum LogEntry {
     /// A command, as the ledger encoded it.
     Command(Bytes),
-    /// What a new leader begins its term with.
+    /// The no-op entry that starts a leader's term.
     Blank,
-    /// A voter set; two while it changes.
+    /// One voter set, or two during joint consensus.
     Voters(Vec<Vec<NodeId>>),
 }
 
-/// A record's payload.
+/// Decodes an entry's payload.
 pub fn log_entry(payload: Bytes) -> Result<LogEntry, String> {
     let payload = record::decode_payload(payload).map_err(|error| error.to_string())?;
     Ok(match payload {
@@ -37,37 +36,37 @@ pub fn log_entry(payload: Bytes) -> Result<LogEntry, String> {
     })
 }
 
-/// A group's vote: the term, for whom, and whether that one is known to lead.
+/// Decodes a vote: the term, the candidate, and whether the candidate is known to have won.
 pub fn log_vote(record: &[u8]) -> Result<(Term, NodeId, bool), String> {
     let vote = record::decode_vote(record).map_err(|error| error.to_string())?;
     Ok((Term(vote.leader_id.term), NodeId(vote.leader_id.voted_for), vote.committed))
 }
 
-/// A group's committed mark: the last entry known to be committed.
+/// Decodes a commit record into the last index known to be committed.
 pub fn log_committed(record: &[u8]) -> Result<Index, String> {
     let committed = record::decode_committed(record).map_err(|error| error.to_string())?;
     Ok(index_of(committed.index))
 }
 
-/// The voters in the membership that goes with a snapshot; of both sets while they change.
+/// Decodes a snapshot's voters, including both sets during joint consensus.
 pub fn snapshot_voters(membership: &[u8]) -> Result<Vec<NodeId>, String> {
     let stored = record::decode_membership(membership).map_err(|error| error.to_string())?;
     Ok(stored.membership().voter_ids().map(NodeId).collect())
 }
 
-/// The membership of a snapshot at this place from which a group of these voters begins.
+/// Encodes the membership of a snapshot that bootstraps a group of `voters` at this position.
 pub fn founding_membership(voters: &BTreeSet<NodeId>, index: Index, term: Term) -> Bytes {
     let voters: BTreeSet<u64> = voters.iter().map(|voter| voter.0).collect();
     let membership = Membership::new_with_defaults(vec![voters], []);
     record::encode_membership(&StoredMembership::new(log_id(index, term), membership))
 }
 
-/// A committed mark at this place; none before the first entry.
+/// Encodes a commit record for this position; `None` for index 0.
 pub fn committed_mark(index: Index, term: Term) -> Option<Bytes> {
     log_id(index, term).map(|id| record::encode_committed(&id))
 }
 
-/// A vote of this node for itself that has won nothing: it grants none in this term any more.
+/// Encodes an uncommitted vote of `node` for itself, so that it grants no other vote in `term`.
 pub fn vote_for_itself(term: Term, node: NodeId) -> Bytes {
     record::encode_vote(&Vote::new(term.0, node.0))
 }

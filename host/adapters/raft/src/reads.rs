@@ -1,9 +1,8 @@
-//! Linearizable reads, many by one confirmation.
+//! Batches the leadership confirmations of linearizable reads.
 //!
-//! A read must know that this node led after the read began (`ReadIndex`, Raft
-//! thesis 6.4), which costs a round of heartbeats. Reads that arrive while a round is
-//! under way share the next one: it begins after all of them, so that it speaks for
-//! each, and a thousand readers cost as many rounds as one.
+//! A read must confirm that this node led after the read started (`ReadIndex`, Raft thesis 6.4),
+//! which costs a round of heartbeats. Reads that arrive during a round share the next one, which
+//! starts after all of them.
 
 use std::sync::Arc;
 
@@ -21,17 +20,17 @@ use crate::types::{MpscRx, MpscTx, OneshotTx, index_of};
 
 type Answer = Result<Index, ReadError>;
 
-/// The readers' end. When the last is dropped, so is the task that asks.
+/// The readers' handle. Dropping it ends the confirmation task.
 pub(crate) struct Reads<RT: AsyncRuntime>(MpscTx<RT, OneshotTx<RT, Answer>>);
 
 impl<RT: AsyncRuntime> Reads<RT> {
-    /// Planted to be `unconfirmed`, reads ask nobody.
+    /// Spawns the confirmation task. The injected bug `unconfirmed` skips the quorum check.
     pub(crate) fn begin<D: Disk>(
         slot: Arc<Slot<RT, D>>,
         outbox: Arc<Outbox<RT>>,
         unconfirmed: bool,
     ) -> Self {
-        // Readers have a place each before they come here, so that none finds it full.
+        // Each reader already holds a permit, so this queue never fills.
         let (readers, queue) = RT::Mpsc::channel(WAITING_MAX);
         drop(RT::spawn(serve(slot, outbox, queue, unconfirmed)));
         Self(readers)
@@ -61,13 +60,13 @@ async fn serve<RT: AsyncRuntime, D: Disk>(
         let answer = if unconfirmed { believe(&slot) } else { confirm(&slot).await };
         outbox.set_confirms(false);
         for reader in readers.drain(..) {
-            // A reader may have gone meanwhile.
+            // The reader may have stopped waiting.
             drop(reader.send(answer.clone()));
         }
     }
 }
 
-/// A planted fault: who once led believes that it still does.
+/// Injected bug: a node that once led assumes that it still does.
 fn believe<RT: AsyncRuntime, D: Disk>(slot: &Slot<RT, D>) -> Answer {
     let instance = slot.current().ok_or(ReadError::Stopped)?;
     let metrics = instance.metrics();

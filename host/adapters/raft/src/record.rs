@@ -1,8 +1,7 @@
-//! What this room keeps in the log and beside snapshots, in bytes.
+//! The format of log records and snapshot metadata.
 //!
-//! Every record begins with its kind and its version, one byte each. A command
-//! is kept as it came, so its body is the ledger's own format; the rest is CBOR
-//! with integer keys.
+//! Every record starts with one byte for its kind and one for its version. A command's body is in
+//! the ledger's own format; all other bodies are CBOR with integer keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +20,7 @@ pub(crate) const HEAD_BYTES: usize = 2;
 
 const VERSION: u8 = 1;
 
-/// Kinds of records. A number is never given again.
+/// Record kinds. Never reuse a number.
 mod kind {
     pub(super) const COMMAND: u8 = 1;
     pub(super) const BLANK: u8 = 2;
@@ -34,25 +33,14 @@ mod kind {
 /// Why a record cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecordError {
-    /// Too short for a head.
-    #[error("a record of {0} bytes has no head")]
+    #[error("a record of {0} bytes is too short for its header")]
     Short(usize),
-    /// Another kind, or a version of a newer program.
-    #[error("record kind {kind} version {version} is not known here")]
-    Unknown {
-        /// The kind.
-        kind: u8,
-        /// Its version.
-        version: u8,
-    },
-    /// A known kind with another body.
-    #[error("the body of record kind {kind} is damaged: {reason}")]
-    Body {
-        /// The kind.
-        kind: u8,
-        /// What the decoder said.
-        reason: String,
-    },
+    /// An unexpected kind, or a version from a newer binary.
+    #[error("unknown record kind {kind} version {version}")]
+    Unknown { kind: u8, version: u8 },
+    /// A known kind with an invalid body.
+    #[error("the body of record kind {kind} is corrupt: {reason}")]
+    Body { kind: u8, reason: String },
 }
 
 /// A vote in CBOR, in the log and on the wire.
@@ -106,7 +94,7 @@ impl From<LogIdBody> for LogId {
     }
 }
 
-/// A voter set in CBOR: two sets while it changes, one otherwise.
+/// A membership in CBOR: one voter set, or two during joint consensus.
 #[derive(Clone, Debug, Encode, Decode)]
 #[cbor(map)]
 struct MembershipBody {
@@ -160,7 +148,7 @@ impl Framed {
     }
 }
 
-/// An entry's payload as it lies in the log. A command is not copied.
+/// Encodes an entry's payload, without copying a command.
 pub(crate) fn encode_payload(payload: &Payload) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[kind::BLANK, VERSION]),
@@ -171,7 +159,7 @@ pub(crate) fn encode_payload(payload: &Payload) -> Bytes {
     }
 }
 
-/// The payload in a record. A command is not copied.
+/// Decodes an entry's payload, without copying a command.
 pub(crate) fn decode_payload(record: Bytes) -> Result<Payload, RecordError> {
     let (kind, body) = head(&record)?;
     match kind {
@@ -187,32 +175,29 @@ pub(crate) fn decode_payload(record: Bytes) -> Result<Payload, RecordError> {
     }
 }
 
-/// Whether a record is a command that makes this node a member.
+/// Whether `record` is a command that admits `node` as a member.
 pub(crate) fn admits(record: &[u8], node: NodeId) -> bool {
     matches!(head(record), Ok((kind::COMMAND, entry)) if Command::admits(entry, node))
 }
 
-/// A vote as the log keeps it.
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     write(kind::VOTE, &VoteBody::from(vote))
 }
 
-/// The vote in a record.
 pub(crate) fn decode_vote(record: &[u8]) -> Result<Vote, RecordError> {
     read_as::<VoteBody>(kind::VOTE, record).map(Vote::from)
 }
 
-/// The last committed entry, as the log keeps it.
+/// Encodes the id of the last committed entry.
 pub(crate) fn encode_committed(committed: &LogId) -> Bytes {
     write(kind::COMMITTED, &LogIdBody::from(committed))
 }
 
-/// The last committed entry in a record.
 pub(crate) fn decode_committed(record: &[u8]) -> Result<LogId, RecordError> {
     read_as::<LogIdBody>(kind::COMMITTED, record).map(LogId::from)
 }
 
-/// The voter set that goes with a snapshot.
+/// Encodes a snapshot's membership.
 pub(crate) fn encode_membership(membership: &StoredMembership) -> Bytes {
     let body = AppliedMembershipBody {
         at: membership.log_id().as_ref().map(LogIdBody::from),
@@ -221,7 +206,6 @@ pub(crate) fn encode_membership(membership: &StoredMembership) -> Bytes {
     write(kind::APPLIED_MEMBERSHIP, &body)
 }
 
-/// The voter set that came with a snapshot.
 pub(crate) fn decode_membership(record: &[u8]) -> Result<StoredMembership, RecordError> {
     let kind = kind::APPLIED_MEMBERSHIP;
     let body = read_as::<AppliedMembershipBody>(kind, record)?;
@@ -234,7 +218,7 @@ fn write<T: Encode<()>>(kind: u8, body: &T) -> Bytes {
     let mut bytes = vec![kind, VERSION];
     match minicbor::encode(body, &mut bytes) {
         Ok(()) => Bytes::from(bytes),
-        Err(error) => unreachable!("a vector takes every byte: {error}"),
+        Err(error) => unreachable!("writing to a Vec cannot fail: {error}"),
     }
 }
 
@@ -260,7 +244,7 @@ fn read<T: for<'b> Decode<'b, ()>>(kind: u8, body: &[u8]) -> Result<T, RecordErr
     let mut decoder = minicbor::Decoder::new(body);
     let value = decoder.decode().map_err(|error| damaged(error.to_string()))?;
     let rest = body.len() - decoder.position();
-    if rest == 0 { Ok(value) } else { Err(damaged(format!("{rest} bytes follow it"))) }
+    if rest == 0 { Ok(value) } else { Err(damaged(format!("{rest} trailing bytes"))) }
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! Snapshots on their way to followers. openraft cuts the log behind each newer
-//! snapshot, whoever is being sent an older one: that follower would find no entry
-//! behind what it has just installed, and need the newer one, for as long as there is
-//! load. So while one is on its way, from when it is read, no other is begun, and one that
-//! was begun before is not reported, unless the log grows too large.
+//! Defers new snapshots while one is being sent to a follower.
+//!
+//! openraft purges the log after each new snapshot. A follower that was receiving an older one
+//! would then find no entries after it and need another snapshot, indefinitely under load. So from
+//! the time a snapshot is read for sending, no new one is started and none already started is
+//! reported to openraft, unless the log grows too large.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,23 +12,22 @@ use bytes::Bytes;
 
 use crate::types::locked;
 
-/// Of one group. Each word stands by itself, so relaxed does.
+/// One group's snapshot transfers. The atomics are independent, so relaxed ordering suffices.
 #[derive(Debug, Default)]
 pub(crate) struct Sendings {
     under_way: AtomicUsize,
     too_dear: AtomicBool,
-    /// Held by all that have begun since the last snapshot was written.
+    /// Shared by all transfers that started since the last snapshot was written.
     newest: Mutex<Arc<()>>,
 }
 
-/// A snapshot is on its way for as long as this lives.
+/// Counts as one transfer in flight until dropped.
 #[derive(Debug)]
 pub(crate) struct Sending {
     all: Arc<Sendings>,
     _snapshot: Arc<()>,
 }
 
-/// A snapshot's body, on its way.
 struct Held {
     body: Bytes,
     _sending: Sending,
@@ -40,27 +40,27 @@ impl AsRef<[u8]> for Held {
 }
 
 impl Sending {
-    /// The same body: as long as anybody holds it, or a part of it, it is on its way.
+    /// Wraps `body` so that the transfer stays in flight while any slice of it is alive.
     pub(crate) fn hold(self, body: Bytes) -> Bytes {
         Bytes::from_owner(Held { body, _sending: self })
     }
 }
 
 impl Sendings {
-    /// One is about to be read.
+    /// Registers a transfer before its snapshot is read.
     pub(crate) fn begin(self: &Arc<Self>) -> Sending {
         self.under_way.fetch_add(1, Ordering::Relaxed);
         Sending { all: Arc::clone(self), _snapshot: Arc::clone(&locked(&self.newest)) }
     }
 
-    /// A newer snapshot is on the disk, for all that begin from now on. Gives the question whether
-    /// it must still wait for one that began before.
+    /// Records that a newer snapshot is on disk. The returned predicate is true while that snapshot
+    /// must wait for an older transfer.
     pub(crate) fn supersede(&self) -> impl Fn() -> bool {
         let older = std::mem::take(&mut *locked(&self.newest));
         move || Arc::strong_count(&older) > 1 && self.hold_others_back()
     }
 
-    /// Whether the log has grown so much that nobody is waited for.
+    /// Sets whether the log is too large to wait for transfers.
     pub(crate) fn set_too_dear(&self, too_dear: bool) {
         self.too_dear.store(too_dear, Ordering::Relaxed);
     }

@@ -1,8 +1,7 @@
-//! The settings that safety and liveness hang on.
+//! Timing, compaction and the openraft settings that safety and liveness depend on.
 //!
-//! openraft's defaults are not safe for us (an unset `enable_leader_restore`
-//! means *on*, which was seen to break log matching), so every one that matters
-//! is set here, its relations to the others are asserted, and a test holds it.
+//! Some openraft defaults are unsafe here: an unset `enable_leader_restore` means *on*, which can
+//! break log matching. Every relevant setting is therefore explicit, asserted and tested.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +9,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 use quorate_types::Faults;
 
-/// How fast a group notices that its leader is gone, against how much jitter it
-/// forgives.
+/// Trades failure detection speed against tolerance of network jitter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
     /// Heartbeat 50 ms, election 150–300 ms.
@@ -19,8 +17,8 @@ pub enum Profile {
     Default,
     /// One rack: heartbeat 20 ms, election 60–120 ms. A quorum answers within 36 ms.
     Lan,
-    /// Several sites: heartbeat 300 ms, election 1–2 s. A quorum must be less than 300 ms away, there
-    /// and back.
+    /// Several sites: heartbeat 300 ms, election 1–2 s. The round trip to a quorum must be under
+    /// 300 ms.
     Wan,
 }
 
@@ -28,8 +26,8 @@ pub enum Profile {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     heartbeat_ms: u64,
-    /// An answer to a heartbeat that comes later does not count. openraft calls this its heartbeat
-    /// interval; when one is sent is up to [`crate::clock`].
+    /// Later heartbeat replies are ignored. openraft calls this its heartbeat interval, but
+    /// [`crate::clock`] decides when heartbeats are sent.
     answer_ms: u64,
     election_min_ms: u64,
     election_max_ms: u64,
@@ -43,31 +41,31 @@ impl Timing {
         Self { heartbeat_ms, answer_ms: heartbeat_ms, election_min_ms, election_max_ms }
     }
 
-    /// A leader without a quorum for so long restarts its own instance: it may be one that speaks
-    /// but hears nobody, and would keep the others from electing for ever.
+    /// A leader without a quorum for this long restarts its instance. If it can send but not
+    /// receive, it would otherwise prevent elections indefinitely.
     pub(crate) const fn watchdog(self) -> Duration {
         let longest_twice = 2 * self.election_max_ms;
         Duration::from_millis(if longest_twice > 1_000 { longest_twice } else { 1_000 })
     }
 
-    /// An append without an answer for so long is lost. openraft's own figure is three quarters of
-    /// its interval, less than a busy disk takes; a peer that is gone fails its requests at once.
+    /// Timeout for an append. openraft's default, three quarters of its interval, is too short for
+    /// a busy disk. Requests to a disconnected peer fail at once regardless.
     pub(crate) const fn append_timeout(self) -> Duration {
         Duration::from_millis(self.election_min_ms)
     }
 
-    /// A leader whose oldest write has waited for its disk for so long hands over.
+    /// A leader whose oldest write has been unsynced for this long transfers leadership.
     pub(crate) const fn stall(self) -> Duration {
         Duration::from_millis(2 * self.election_max_ms)
     }
 
-    /// Between two heartbeats.
+    /// The interval between heartbeats.
     pub(crate) const fn heartbeat(self) -> Duration {
         Duration::from_millis(self.heartbeat_ms)
     }
 
-    /// After a leader's word a follower need not look at its clock for so long: openraft's next look
-    /// comes up to a fifth of its interval later, and should not come after the shortest timeout.
+    /// How long a follower's ticker pauses after contact with the leader. The next tick comes up to
+    /// a fifth of openraft's interval later, and must not be after the minimum election timeout.
     pub(crate) const fn rest(self) -> Duration {
         Duration::from_millis(self.election_min_ms - self.answer_ms / 4)
     }
@@ -81,7 +79,7 @@ impl Timing {
 impl Profile {
     pub(crate) const fn timing(self) -> Timing {
         const DEFAULT: Timing = Timing::new(50, 150, 300);
-        // A busy machine is late by a heartbeat and more. 36 ms are about all that openraft allows.
+        // A busy machine can be late by more than a heartbeat. openraft allows about 36 ms at most.
         const LAN: Timing = Timing { answer_ms: 36, ..Timing::new(20, 60, 120) };
         const WAN: Timing = Timing::new(300, 1_000, 2_000);
         match self {
@@ -92,58 +90,59 @@ impl Profile {
     }
 }
 
-/// When the log is cut.
+/// Count-based log compaction limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// A snapshot is taken after so many entries.
+    /// Entries between snapshots.
     pub entries_per_snapshot: u64,
-    /// So many entries that are in a snapshot stay in the log, so that a follower that was away
-    /// for a moment catches up from it.
+    /// Entries retained after a snapshot covers them, so that a briefly disconnected follower can
+    /// catch up from the log.
     pub entries_kept: u64,
 }
 
 impl Default for Compaction {
-    /// A snapshot is the whole state, its last changes among it: at 40,000 entries a second one after
-    /// each 50,000 took a tenth of a busy node. So many are applied in two seconds when it starts.
+    /// A snapshot holds the whole state, including recent changes. At 40,000 entries per second,
+    /// one per 50,000 entries costs a tenth of a busy node. Replaying 200,000 at startup takes two
+    /// seconds.
     fn default() -> Self {
         Self { entries_per_snapshot: 200_000, entries_kept: 4_096 }
     }
 }
 
-/// When the log is cut although it has few entries, because they are large.
+/// Size-based log compaction limits, for logs with few but large entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSize {
-    /// A snapshot is taken after so many bytes of entries.
+    /// Bytes of entries between snapshots.
     pub bytes_per_snapshot: u64,
-    /// Of the entries that are in a snapshot, no more than so many bytes stay.
+    /// Maximum bytes of entries retained after a snapshot covers them.
     pub bytes_kept: u64,
-    /// For a follower that takes a snapshot, or entries more slowly than they come, the log may grow to
-    /// so many bytes; then it is cut, and that follower begins again from the next snapshot.
+    /// Maximum bytes retained for a follower that is slow or receiving a snapshot. Beyond this the
+    /// log is purged and the follower restarts from the next snapshot.
     pub bytes_held: u64,
 }
 
 impl Default for LogSize {
-    /// 200,000 entries of the usual 256 B come to as much: these bounds are for larger ones.
+    /// Comparable to 200,000 typical entries of 256 B, so these limits affect only larger entries.
     fn default() -> Self {
         Self { bytes_per_snapshot: 64 << 20, bytes_kept: 16 << 20, bytes_held: 512 << 20 }
     }
 }
 
-/// Entries in one append, at most; a follower's write is as large.
+/// Maximum entries in one append, and therefore in one write on a follower.
 const APPEND_ENTRIES_MAX: u64 = 1_024;
 
-/// After a request was lost. Long enough that a leader which hears nobody falls silent between
-/// attempts and lets the others elect; the watchdog covers the rest.
+/// Delay after a lost request. Long enough that a leader which receives nothing goes silent between
+/// attempts and lets the others elect; the watchdog covers the remaining cases.
 pub(crate) const BACKOFF: Duration = Duration::from_millis(200);
 
-/// One snapshot piece, or the installation at the end, takes at most so long.
+/// Timeout for one snapshot chunk, or for the final installation.
 const SNAPSHOT_TIMEOUT_MS: u64 = 10_000;
 
-/// A snapshot is sent at this pace, bytes a second: a fifth of what one connection carries, so that
-/// the appends which share it go on.
+/// Default snapshot rate limit in bytes per second: a fifth of one connection's throughput, which
+/// leaves capacity for appends.
 pub const SNAPSHOT_BYTES_PER_S: u64 = 64 << 20;
 
-/// A snapshot piece without an answer is sent again after so long, until its time is over.
+/// Interval at which an unanswered snapshot chunk is resent until its timeout.
 pub(crate) const PIECE_RETRY: Duration = Duration::from_millis(1_000);
 
 /// openraft's configuration.
@@ -157,12 +156,12 @@ pub(crate) fn openraft_config(
     let config = Config {
         cluster_name: name,
         heartbeat_interval: timing.answer_ms,
-        // An append that was answered says all that a heartbeat would.
+        // An acknowledged append also serves as a heartbeat.
         heartbeat_min_interval: Some(timing.heartbeat_ms * 3 / 4),
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
-        // Off in everything that ships: a leader that crashed with an unflushed entry would come
-        // back as leader of the same term and write another entry at the same (term, index).
+        // Always off in production: a leader that crashed with an unflushed entry would resume the
+        // same term and write a different entry at the same (term, index).
         enable_leader_restore: Some(faults.leader_restore),
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: Some(2 * timing.election_max_ms),
@@ -170,9 +169,9 @@ pub(crate) fn openraft_config(
         max_payload_entries: APPEND_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(compaction.entries_per_snapshot),
         max_in_snapshot_log_to_keep: compaction.entries_kept,
-        // Who is added as a learner and waited for is up to date when it is no further behind than this.
+        // openraft treats a new learner within this lag as caught up.
         replication_lag_threshold: 2 * compaction.entries_per_snapshot,
-        // Few entries a time cost a record each; many make a small log keep what it should not.
+        // Each purge costs a record, but large batches make a small log retain too much.
         purge_batch_size: compaction.entries_kept.clamp(1, 256),
         install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         ..Config::default()
@@ -197,7 +196,7 @@ mod tests {
             assert_eq!(config.allow_log_reversion, Some(false));
             let spared = config.heartbeat_min_interval.unwrap();
             let beat = profile.timing().heartbeat_ms;
-            assert!((beat / 2..beat).contains(&spared), "no heartbeat stands for the next");
+            assert!((beat / 2..beat).contains(&spared), "no heartbeat suppresses the next");
             let probe = config.quorum_loss_probe_interval.unwrap();
             assert!(probe >= 2 * config.election_timeout_max, "{profile:?}");
             assert!(profile.timing().watchdog() >= 2 * profile.timing().election_max());

@@ -1,9 +1,7 @@
-//! openraft's state machine over the machine and the snapshot store.
+//! openraft's state machine, built on the applier and the snapshot store.
 //!
-//! A snapshot is taken of a frozen copy (a few reference counts), written and
-//! made durable off the path that applies, and read back when a follower needs
-//! it. The newest one on disk always wins: one that was frozen earlier and is
-//! written later is not written at all.
+//! A snapshot is taken from a cheap frozen copy, written and synced off the apply path, and read
+//! back when a follower needs it. An older snapshot never overwrites a newer one on disk.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -26,14 +24,14 @@ use crate::types::{
     term_of,
 };
 
-/// Entries applied under one lock and published as one view. openraft hands over what is committed
-/// at once, which after a restart may be a whole log.
+/// Maximum entries applied under one lock and published as one view. openraft passes all committed
+/// entries at once, which after a restart may be the whole log.
 const BATCH_MAX: usize = 1_024;
 
-/// How often a snapshot that found the disk full is tried again.
+/// Retry interval for a snapshot write on a full disk.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// How often a snapshot that is written looks whether an older one is still on its way.
+/// Interval at which a new snapshot checks whether an older one is still being sent.
 const LOOK_AFTER: Duration = Duration::from_millis(50);
 
 /// The group's snapshots, one writer at a time.
@@ -41,7 +39,6 @@ pub(crate) struct Shelf<RT: AsyncRuntime, D: Disk> {
     group: GroupId,
     snapshots: Snapshots<D>,
     newest: RT::Mutex<Index>,
-    /// Those on their way to others.
     pub(crate) sendings: Arc<Sendings>,
 }
 
@@ -60,8 +57,8 @@ impl<RT: AsyncRuntime, D: Disk> Shelf<RT, D> {
         Ok(Some(Snapshot { meta, snapshot: body }))
     }
 
-    /// Makes it the newest on disk. Waits for space while it is `wanted`: a snapshot frees the log
-    /// that it holds, and a failure would end the group.
+    /// Stores the snapshot as the latest. On a full disk, retries while it is `wanted`, because a
+    /// snapshot frees log space and a failure would stop the group.
     async fn write(
         &self,
         meta: &SnapshotMeta,
@@ -83,7 +80,7 @@ impl<RT: AsyncRuntime, D: Disk> Shelf<RT, D> {
             if !error.is_full() || !wanted() {
                 return Err(io::Error::other(error));
             }
-            tracing::warn!(group = %self.group, %error, "the disk is full; it is tried again");
+            tracing::warn!(group = %self.group, %error, "the disk is full; retrying the snapshot");
             RT::sleep(RETRY_AFTER).await;
         }
         *newest = index;
@@ -91,8 +88,8 @@ impl<RT: AsyncRuntime, D: Disk> Shelf<RT, D> {
     }
 }
 
-/// Work on a whole state, off the thread of its caller: a large one takes seconds, and heartbeats
-/// must not wait for it. A seeded runtime has no threads, and does it in place.
+/// Runs `work` on a blocking thread, since processing a large state takes seconds and must not
+/// delay heartbeats. The simulated runtime has no threads and runs it inline.
 async fn aside<RT: AsyncRuntime, T: Send + 'static>(
     work: impl Fn() -> T + Clone + Send + 'static,
 ) -> io::Result<T> {
@@ -102,7 +99,7 @@ async fn aside<RT: AsyncRuntime, T: Send + 'static>(
     }
 }
 
-/// A planted fault: ledger time as this node has it, in place of the leader's stamp.
+/// Injected bug: shifts the leader's timestamps by this node's own clock.
 fn stamp_anew(entries: &mut [Entry], since: Duration) {
     for entry in entries {
         if let EntryPayload::Normal(command) = &entry.payload
@@ -122,21 +119,21 @@ pub(crate) struct StateMachine<RT: AsyncRuntime, D: Disk> {
     machine: Arc<Machine>,
     shelf: Arc<Shelf<RT, D>>,
     generation: u64,
-    /// Gone with this instance, and then nobody wants its snapshots.
+    /// Dropped with this instance, which cancels its pending snapshots.
     alive: Arc<()>,
-    /// When it began, for who stamps anew.
+    /// Start time, used by `restamp`.
     origin: RT::Instant,
 }
 
 impl<RT: AsyncRuntime, D: Disk> StateMachine<RT, D> {
-    /// Fences every earlier instance's.
+    /// Fences the state machines of all earlier instances.
     pub(crate) fn new(machine: Arc<Machine>, shelf: Arc<Shelf<RT, D>>) -> Self {
         let generation = machine.next_generation();
         let origin = <RT::Instant as Instant>::now();
         Self { machine, shelf, generation, alive: Arc::default(), origin }
     }
 
-    /// Puts the newest snapshot on disk in place, when a node starts.
+    /// Restores the latest snapshot on disk at startup.
     pub(crate) async fn restore(&self) -> io::Result<()> {
         let Some(snapshot) = self.shelf.latest().await? else { return Ok(()) };
         let index = index_or_none(snapshot.meta.last_log_id.as_ref());
@@ -145,7 +142,7 @@ impl<RT: AsyncRuntime, D: Disk> StateMachine<RT, D> {
         self.machine.install(self.generation, &snapshot.meta, ledger)
     }
 
-    /// The state in a snapshot, read aside as it is written.
+    /// Decodes a snapshot on a blocking thread.
     async fn read(&self, body: Bytes) -> io::Result<Ledger> {
         let machine = Arc::clone(&self.machine);
         aside::<RT, _>(move || machine.read_snapshot(&body)).await?.map_err(io::Error::other)
@@ -172,7 +169,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
                 stamp_anew(&mut entries, <RT::Instant as Instant>::now() - self.origin);
             }
             let batch = self.machine.apply(self.generation, &entries);
-            // The view is out, so whoever gets an answer can read what it speaks of.
+            // The view is already published, so a proposer can read its own write.
             for (responder, outcome) in responders.into_iter().zip(batch.outcomes) {
                 if let Some(responder) = responder {
                     responder.send(outcome);
@@ -200,22 +197,22 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
         meta: &SnapshotMeta,
         snapshot: Bytes,
     ) -> Result<(), io::Error> {
-        // Read it first: what cannot be read must not become the newest on disk.
+        // Decode first, so that an unreadable snapshot never becomes the latest on disk.
         let ledger = self.read(snapshot.clone()).await?;
         self.shelf.write(meta, snapshot, || true).await?;
         self.machine.install(self.generation, meta, ledger)
     }
 
-    /// For a follower: it is on its way from here on, until nobody holds its body any more. One that
-    /// cannot be read is replaced: the state that it had is here, and more.
+    /// Reads the snapshot for a follower; the transfer counts as in flight until the body is
+    /// dropped. An unreadable snapshot is rebuilt from the current state.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         let sending = self.shelf.sendings.begin();
         let latest = match self.shelf.latest().await {
             Ok(latest) => latest,
             Err(error) => {
-                tracing::error!(group = %self.shelf.group, %error, "a snapshot is lost; another is taken");
-                // Nothing is applied meanwhile, so it waits for nothing: not for this very sending,
-                // and where there is no space, this node had better end.
+                tracing::error!(group = %self.shelf.group, %error, "snapshot is unreadable; rebuilding it");
+                // Applies are blocked meanwhile, so the build must wait neither for this transfer
+                // nor for disk space. On a full disk the node stops instead.
                 let mut builder = self.get_snapshot_builder().await;
                 builder.wanted = Weak::new();
                 Some(builder.build_snapshot().await?)
@@ -242,7 +239,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftSnapshotBuilder<Tc<RT>> for Builder<RT, D> {
         let meta = self.frozen.meta.clone();
         let is_wanted = || self.wanted.strong_count() > 0;
         self.shelf.write(&meta, body.clone(), is_wanted).await?;
-        // The log is cut as soon as openraft hears of this one; an older may have set out meanwhile.
+        // openraft purges the log when this returns, so wait for transfers of older snapshots.
         let must_wait = self.shelf.sendings.supersede();
         while must_wait() && is_wanted() {
             RT::sleep(LOOK_AFTER).await;

@@ -1,14 +1,14 @@
-//! Who follows a leader that is known to be dead, without waiting for a timer.
+//! Fast failover: replaces a leader that is known to be dead without an election timeout.
 //!
-//! Every survivor tells its own openraft that the leadership was handed to the next voter
-//! that is connected. That one may lack the leader's last entries, and would be refused; so it
-//! first asks the others where their logs end. Of the first quorum that has answered, whoever
-//! has most campaigns, and is voted for although the dead leader's lease still runs.
+//! Every survivor tells its own openraft that leadership was transferred to the next connected
+//! voter. That voter may lack the last entries and lose, so it first polls the others for their
+//! last log ids. The node with the longest log in the first responding quorum campaigns, and
+//! receives votes although the dead leader's lease has not expired.
 //!
-//! Terms, votes and the log check are untouched, so a wrong guess costs an election and never
-//! safety, and one of a node that reaches no quorum costs nothing. It does void leases, which is
-//! why reads here never rely on them. Timers decide where all this comes to nothing, as it may
-//! among survivors that do not all reach each other.
+//! Terms, votes and the log check are unchanged, so a wrong guess costs an election but never
+//! safety, and a guess without a quorum costs nothing. Leases are voided, which is why reads never
+//! rely on them. Election timeouts remain the fallback, for example when survivors are only partly
+//! connected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,8 +28,8 @@ use crate::outbox::Outbox;
 use crate::raft::{Inner, Raft};
 use crate::types::{LogId, Vote, leader_of};
 
-/// Hands over where the leader that this node follows is dead. It is for whenever a peer goes: the
-/// next voter may have died with the leader.
+/// Starts failover if the current leader is dead. Call this whenever any peer disconnects, because
+/// the next voter may have died with the leader.
 pub(crate) fn after_death<RT: AsyncRuntime, D: Disk>(raft: &Raft<RT, D>) {
     let Inner { node, group, slot, outbox, profile, .. } = &*raft.inner;
     let Some(instance) = slot.current() else { return };
@@ -48,21 +48,21 @@ pub(crate) fn after_death<RT: AsyncRuntime, D: Disk>(raft: &Raft<RT, D>) {
                 let transfer = Transfer { from: vote, to: best.0, last: None };
                 outbox.tell(best, Lane::Vote, &Message::Transfer(transfer));
             }
-            // Handed to the dead, nobody campaigns, and its lease ends all the same.
+            // A transfer to the dead leader starts no campaign but still ends its lease.
             to = best.unwrap_or(dead);
         }
-        tracing::info!(%group, %dead, %to, "the leader is dead; hands over");
-        // Nothing comes of it where openraft has another vote by now.
+        tracing::info!(%group, %dead, %to, "the leader is dead; starting fast failover");
+        // openraft ignores the transfer if its vote has changed meanwhile.
         match instance.handle_transfer_leader(TransferLeaderRequest::new(vote, to.0, None)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::info!(%group, %error, "hand-over not taken"),
-            Err(error) => tracing::info!(%group, %error, "hand-over after the end"),
+            Ok(Err(error)) => tracing::info!(%group, %error, "leadership transfer rejected"),
+            Err(error) => tracing::info!(%group, %error, "failover skipped: raft has stopped"),
         }
     }));
 }
 
-/// Asks the voters that are there where their logs end, by a pre-vote, which changes nothing with
-/// them: who would be elected, if anybody.
+/// Polls the connected voters for their last log ids with a pre-vote, which has no side effects.
+/// Returns the node that would win an election, if any.
 async fn canvass<RT: AsyncRuntime, D: Disk>(
     instance: &Instance<RT, D>,
     outbox: &Arc<Outbox<RT>>,
@@ -84,7 +84,7 @@ async fn canvass<RT: AsyncRuntime, D: Disk>(
         if let Ok(Message::Voted(voted)) = answer {
             ends.insert(peer, voted.last);
         }
-        // Appends of the dead leader may have been taken meanwhile.
+        // This node may have accepted more appends from the dead leader meanwhile.
         ends.insert(own, last());
         if let Some(best) = best_of_a_quorum(own, &ends, &sets) {
             return Some(best);
@@ -93,18 +93,18 @@ async fn canvass<RT: AsyncRuntime, D: Disk>(
     None
 }
 
-/// Where the log of each voter ends that has said so.
+/// The last log id of each voter that has replied.
 type Ends = BTreeMap<NodeId, Option<LogId>>;
 
-/// Whoever has most of the log, and among equals `own`; none before a majority of each set of voters
-/// has said how much it has.
+/// The voter with the longest log, preferring `own` on a tie; `None` until a majority of each voter
+/// set has replied.
 fn best_of_a_quorum(own: NodeId, ends: &Ends, sets: &[BTreeSet<NodeId>]) -> Option<NodeId> {
     let known = |set: &BTreeSet<NodeId>| ends.keys().filter(|voter| set.contains(voter)).count();
     let (best, _end) = ends.iter().max_by_key(|(voter, end)| (**end, **voter == own))?;
     sets.iter().all(|set| known(set) >= majority(set.len())).then_some(*best)
 }
 
-/// Of these the one after `dead` in the ring of ids: the same wherever the same are there.
+/// The successor of `dead` in the ring of ids. Nodes with the same connected set agree on it.
 fn next_after(dead: NodeId, there: &BTreeSet<NodeId>) -> Option<NodeId> {
     there.range(dead..).chain(there).next().copied()
 }

@@ -1,10 +1,9 @@
-//! Watches over a group's openraft: tells who leads, restarts an instance that
-//! leads without being heard, and says when the group has failed.
+//! Supervises a group's openraft instance: reports leadership and failure, and restarts a leader
+//! that has lost its quorum.
 //!
-//! A leader that speaks but hears nobody keeps its followers from electing (its
-//! heartbeats renew their leases) while nothing commits; seen to last for ever.
-//! So a leader whose last quorum is too long ago ends its own instance and
-//! begins another over the same log, as a follower.
+//! A leader that can send but not receive renews its followers' leases with heartbeats, so they
+//! never elect while nothing commits. A leader whose last quorum acknowledgement is too old
+//! therefore stops its instance and starts a new one, as a follower, over the same log.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,48 +20,48 @@ use crate::observer::Observer;
 use crate::types::{OneshotRx, leader_of};
 use crate::{clock, compaction};
 
-/// The watchdog looks this many times within its limit.
+/// Number of watchdog checks within its timeout.
 const LOOKS: u32 = 4;
 
 type WatchTx<RT, T> = <<RT as AsyncRuntime>::Watch as openraft_rt::Watch>::Sender<T>;
 
-/// What the group's handle and its supervisor tell each other.
+/// Flags shared by the group's handle and its supervisor.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Flags {
-    /// A change of the group's members is under way on this node.
+    /// A membership change is in progress on this node.
     pub(crate) changing: Arc<AtomicBool>,
-    /// The present instance leads and is of no use; begin another.
+    /// The current instance leads but rejects proposals, and must be restarted.
     pub(crate) restart: Arc<AtomicBool>,
 }
 
-/// Why a watch over one instance ended.
+/// Why supervision of one instance ended.
 enum End {
-    /// Asked to, or nobody holds the group any more.
+    /// Shutdown was requested, or the last handle was dropped.
     Stopped,
     /// openraft stopped by itself.
     Failed(String),
-    /// It leads, and no quorum has answered for too long.
+    /// This node leads, but no quorum has replied for this long.
     Unheard(Duration),
-    /// It has begun to hand over and nobody took it.
+    /// A leadership transfer started and did not complete.
     Stuck,
 }
 
-/// The task that watches.
+/// The state of the supervisor task.
 pub(crate) struct Supervisor<RT: AsyncRuntime, D: Disk> {
     group: GroupId,
     opener: Opener<RT, D>,
     slot: Arc<Slot<RT, D>>,
     observer: Arc<dyn Observer>,
-    /// Last told: who leads, in which term.
+    /// The leader and term last reported to the observer.
     told: (Option<NodeId>, Term),
     told_members: Standing,
     flags: Flags,
-    /// When leadership was last given away because of the disk.
+    /// Time of the last leadership transfer caused by a stalled disk.
     gave_way: Option<RT::Instant>,
-    /// The term that this node leads, and since when: before its first quorum a leader is given
-    /// as long as after any other.
+    /// The term that this node leads, and its start. The watchdog counts from here until the first
+    /// quorum acknowledgement.
     leads_since: Option<(u64, RT::Instant)>,
-    /// Heartbeats are being sent.
+    /// Whether the heartbeat task is running.
     beats: Arc<AtomicBool>,
 }
 
@@ -90,7 +89,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         }
     }
 
-    /// Until the group is stopped or fails; `ended` tells when all of it is over.
+    /// Runs until the group stops or fails, then signals `ended`.
     pub(crate) async fn run(mut self, mut stop: OneshotRx<RT, ()>, ended: WatchTx<RT, bool>) {
         while let Some(instance) = self.slot.current() {
             match self.watch(&instance, &mut stop).await {
@@ -104,17 +103,17 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
                     self.fail(reason);
                 }
                 End::Unheard(age) => {
-                    tracing::warn!(group = %self.group, ?age, "leads unheard; restarts");
+                    tracing::warn!(group = %self.group, ?age, "leader lost its quorum; restarting raft");
                     self.restart(&instance).await;
                 }
                 End::Stuck => {
-                    tracing::warn!(group = %self.group, "nobody took over; restarts");
+                    tracing::warn!(group = %self.group, "leadership transfer failed; restarting raft");
                     self.restart(&instance).await;
                 }
             }
         }
         if ended.send(true).is_err() {
-            tracing::trace!(group = %self.group, "nobody waited for the end");
+            tracing::trace!(group = %self.group, "no receiver for the stop signal");
         }
     }
 
@@ -157,7 +156,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         }
     }
 
-    /// Begins to send heartbeats where this node leads and does not send them yet.
+    /// Starts the heartbeat task if this node leads and the task is not running.
     fn keep_time(&self, instance: &Instance<RT, D>) {
         let Some(turn) = Turn::take(&self.beats).filter(|_turn| leads(instance)) else { return };
         let beating = clock::beat(instance.clone(), self.opener.timing.heartbeat());
@@ -171,8 +170,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         End::Failed(self.opener.machine.failure().unwrap_or(otherwise))
     }
 
-    /// How long this node has led without a quorum's answer; none while it does not lead or is a
-    /// quorum by itself.
+    /// Time since the last quorum acknowledgement; `None` unless this node leads several voters.
     fn unheard_for(&mut self, instance: &Instance<RT, D>) -> Option<Duration> {
         let metrics = instance.metrics();
         let metrics = metrics.borrow_watched();
@@ -189,9 +187,9 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         Some(now.saturating_duration_since(acked.max(since)))
     }
 
-    /// Hands over when the disk has stood still for too long while the others answer: what this
-    /// node proposes is committed by the others, but it could not lead through the next fault, and
-    /// with five voters a second such node would stop the group.
+    /// Transfers leadership if the disk has stalled for too long. The followers can still commit
+    /// this node's proposals, but it could not lead through the next fault, and with five voters a
+    /// second stalled node would stop the group.
     async fn give_way(&mut self, instance: &Instance<RT, D>) {
         let limit = self.opener.timing.stall();
         let now = RT::Instant::now();
@@ -202,9 +200,9 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
             return;
         };
         self.gave_way = Some(now);
-        tracing::warn!(group = %self.group, ?age, %next, "the disk stands still; hands over");
+        tracing::warn!(group = %self.group, ?age, %next, "disk stalled; transferring leadership");
         if let Err(error) = instance.trigger().transfer_leader(next.0).await {
-            tracing::debug!(group = %self.group, %error, "hands over after the end");
+            tracing::debug!(group = %self.group, %error, "transfer skipped: raft has stopped");
             return;
         }
         let (flags, instance) = (self.flags.clone(), instance.clone());
@@ -216,8 +214,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         }));
     }
 
-    /// A leader that finds the voters in a joint step finishes it, unless it is at it: whoever
-    /// began the change is gone.
+    /// Completes a joint consensus left by an earlier leader, unless a local change is in progress.
     fn finish_joint_step(&self, instance: &Instance<RT, D>) {
         if !leads(instance) || !Standing::of(instance).is_joint() {
             return;
@@ -227,9 +224,9 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         drop(RT::spawn(async move {
             let finish = ChangeMembers::AddVoterIds(std::collections::BTreeSet::new());
             match instance.change_membership(finish, true).await {
-                Ok(_committed) => tracing::info!(%group, "finished another leader's joint step"),
-                // Not committed yet, or no leader any more: the next look sees.
-                Err(error) => tracing::debug!(%group, %error, "a joint step is not finished yet"),
+                Ok(_committed) => tracing::info!(%group, "completed an earlier joint consensus"),
+                // Not committed yet, or leadership was lost. The next check retries.
+                Err(error) => tracing::debug!(%group, %error, "joint consensus is still pending"),
             }
             drop(turn);
         }));
@@ -255,12 +252,12 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         }
     }
 
-    /// Ends an instance and waits until nothing of it touches the log any more.
+    /// Stops an instance and waits until it no longer accesses the log.
     async fn finish(&mut self, instance: &Instance<RT, D>) {
         self.leads_since = None;
         self.tell_leader(None, self.told.1);
         if let Err(error) = instance.shutdown().await {
-            tracing::warn!(group = %self.group, %error, "openraft did not end in order");
+            tracing::warn!(group = %self.group, %error, "openraft did not shut down cleanly");
         }
     }
 
@@ -270,10 +267,10 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
     }
 }
 
-/// Who leads and in which term; none while that cannot be said, which the next change mends.
+/// The leader and its term; `None` while the metrics are inconsistent, until their next update.
 ///
-/// openraft publishes the leader as it stands beside the vote as it was last *flushed*, so the two
-/// may be of different terms. It publishes a matching pair too, a moment later.
+/// openraft publishes the current leader together with the last *flushed* vote, so the two may
+/// belong to different terms. A consistent pair follows shortly after.
 fn known_leader<RT: AsyncRuntime, D: Disk>(
     instance: &Instance<RT, D>,
 ) -> Option<(Option<NodeId>, Term)> {
@@ -290,7 +287,7 @@ fn known_leader<RT: AsyncRuntime, D: Disk>(
 
 type Led = (Option<NodeId>, Term);
 
-/// Of a leader, beside the flushed vote, and of what was published last: a pair that is of one term.
+/// Picks a leader and term that belong together, from the flushed vote or the latest metrics.
 fn of_one_term((leader, flushed): (Option<NodeId>, Led), last: Led) -> Option<Led> {
     if leader.is_none() || leader == flushed.0 {
         return Some((leader, flushed.1));

@@ -1,4 +1,4 @@
-//! Whole groups in one process: the same scenarios on tokio and under a seed.
+//! Tests of whole groups in one process, on tokio and on the simulated runtime.
 
 mod cluster;
 mod compat;
@@ -25,7 +25,7 @@ use quorate_types::{EventKind, GroupId, Index, NodeId, Term};
 
 use crate::observer::Observer;
 
-/// Hears nothing.
+/// An observer that ignores all events.
 pub(crate) struct Deaf;
 
 impl Observer for Deaf {

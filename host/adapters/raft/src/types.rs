@@ -1,6 +1,6 @@
-//! openraft's type parameters, by hand: `declare_raft_types!` takes no generics,
-//! and ours has one, the runtime. Everything that is stored or sent stays
-//! concrete, so a log written under tokio is read in simulation and back.
+//! openraft's type configuration, written out because `declare_raft_types!` cannot be generic over
+//! the runtime. Stored and transmitted types stay concrete, so a log written on tokio is readable
+//! in simulation and vice versa.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -15,7 +15,7 @@ use openraft_rt::{AsyncRuntime, Mpsc, Oneshot};
 use quorate_ledger::Outcome;
 use quorate_types::{Index, NodeId, Term};
 
-/// One leader a term (Raft paper, 5.2); openraft's default would allow several.
+/// One leader per term (Raft paper, 5.2); openraft's default would allow several.
 pub(crate) type LeaderId = leader_id_std::LeaderId<u64, u64>;
 pub(crate) type CommittedLeaderId = leader_id_std::CommittedLeaderId<u64>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
@@ -32,9 +32,8 @@ pub(crate) type OneshotRx<RT, T> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::R
 pub(crate) type MpscTx<RT, T> = <<RT as AsyncRuntime>::Mpsc as Mpsc>::Sender<T>;
 pub(crate) type MpscRx<RT, T> = <<RT as AsyncRuntime>::Mpsc as Mpsc>::Receiver<T>;
 
-/// A command as it lies in a record: two bytes of head, then the ledger's entry
-/// ([`crate::record`]). Framed once, when proposed, so that the log, the wire
-/// and the state machine share one allocation.
+/// A command in record form: a two-byte header, then the ledger's entry. Framed once, when
+/// proposed, so that the log, the network and the state machine share one allocation.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Framed(pub(crate) Bytes);
 
@@ -50,8 +49,7 @@ impl fmt::Display for Framed {
     }
 }
 
-/// The type config. The runtime is only named, never held, so every bound is
-/// met whatever `RT` is.
+/// The type configuration. No `RT` value is stored, so the trait bounds hold for any `RT`.
 pub(crate) struct Tc<RT>(PhantomData<fn() -> RT>);
 
 impl<RT> fmt::Debug for Tc<RT> {
@@ -129,7 +127,7 @@ pub(crate) fn index_or_none(id: Option<&LogId>) -> Index {
     id.map_or(Index(0), |id| index_of(id.index))
 }
 
-/// openraft's log id of our (index, term); none for index 0.
+/// Converts an index and term to openraft's log id; `None` for index 0.
 pub(crate) fn log_id(index: Index, term: Term) -> Option<LogId> {
     let theirs = index.0.checked_sub(1)?;
     Some(LogId::new(CommittedLeaderId::new(term.0), theirs))
@@ -140,13 +138,13 @@ pub(crate) fn term_of(id: &LogId) -> Term {
     Term(id.leader_id.term)
 }
 
-/// Whom a committed vote names as leader.
+/// The leader named by a committed vote.
 pub(crate) fn leader_of(vote: &Vote) -> Option<NodeId> {
     vote.committed.then_some(NodeId(vote.leader_id.voted_for))
 }
 
-/// Locks a mutex that is never held across an await. A panic elsewhere does not
-/// make what it guards worse: every critical section here is complete in itself.
+/// Locks a mutex that is never held across an await. Ignores poisoning, because no critical section
+/// here leaves its data inconsistent.
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -32,7 +32,7 @@ fn options(node: NodeId) -> TransportOptions {
     TransportOptions::new(key, node, peers[&node].address, peers)
 }
 
-/// Sends every frame of `Call` and `Vote` back on its lane; bulk it only takes.
+/// Echoes `Call` and `Vote` frames on their lane and discards bulk frames.
 #[derive(Clone, Default)]
 struct Echo(Arc<OnceLock<Transport>>);
 
@@ -40,7 +40,7 @@ impl Inbox for Echo {
     async fn deliver(&self, event: WireEvent) {
         match event {
             WireEvent::Frame { from, lane: lane @ (Lane::Call | Lane::Vote), frame } => {
-                self.0.wait().send(from, lane, frame).expect("an echo has room");
+                self.0.wait().send(from, lane, frame).expect("the queue has capacity");
             }
             WireEvent::Frame { .. } | WireEvent::PeerUp(_) | WireEvent::PeerGone(..) => {}
         }
@@ -80,10 +80,10 @@ impl Here {
         let mut frame = vec![7; FRAME_BYTES];
         let nanos = u64::try_from((sent - start).as_nanos()).unwrap();
         frame[..8].copy_from_slice(&nanos.to_le_bytes());
-        self.transport.send(THERE, lane, Bytes::from(frame)).expect("the window has room");
+        self.transport.send(THERE, lane, Bytes::from(frame)).expect("the queue has capacity");
     }
 
-    /// Keeps `window` frames of `lane` in flight for a while; `beside` runs at each answer.
+    /// Keeps `window` frames of `lane` in flight for a while, and calls `on_reply` at each reply.
     fn round_trips(&self, name: &str, lane: Lane, window: usize, mut beside: impl FnMut()) {
         let start = Instant::now();
         for _ in 0..window {
@@ -125,7 +125,7 @@ impl Here {
     }
 }
 
-/// Another process that is n2 until it is killed.
+/// Spawns a child process that runs n2 until it is killed.
 fn spawn_there() -> Child {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .arg("there")
@@ -179,7 +179,7 @@ fn kills(here: &Here) {
         let (min, median, max) = (times[0], times[KILLS / 2], times[KILLS - 1]);
         println!("{name}: min {min:?}, median {median:?}, max {max:?} of {KILLS}");
     }
-    println!("kills first told as something else: {others}");
+    println!("kills first reported as another cause: {others}");
 }
 
 fn main() {
@@ -195,7 +195,7 @@ fn main() {
     here.bulk();
     let chunk = Bytes::from(vec![1; 64 << 10]);
     here.round_trips("1 vote in flight beside bulk", Lane::Vote, 1, || {
-        // Keeps the bulk lane full; a refusal says that it is.
+        // Fill the bulk lane until a send fails.
         while here.transport.send(THERE, Lane::Blob, chunk.clone()).is_ok() {}
     });
     there.kill().unwrap();

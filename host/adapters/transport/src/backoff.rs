@@ -1,5 +1,5 @@
-//! The waits between dials: doubled, capped, and jittered over their upper half,
-//! so that a cluster that lost a switch does not dial in step.
+//! Exponential backoff between dials, capped and jittered over the upper half of each delay, so
+//! that nodes do not redial in step after a switch fails.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use quorate_types::rng::Rng;
 pub(crate) struct Backoff {
     first: Duration,
     max: Duration,
-    /// The lower node of a pair dials at once, the higher one after a first wait: both may dial, and
-    /// seldom do so together.
+    /// The lower node of a pair dials at once and the higher after one delay, so dials rarely
+    /// cross.
     at_once: bool,
     failures: u32,
     rng: Rng,
@@ -20,7 +20,6 @@ impl Backoff {
         Self { first, max, at_once, failures: 0, rng }
     }
 
-    /// The next wait.
     pub(crate) fn next_wait(&mut self) -> Duration {
         let turn = self.failures;
         self.failures = self.failures.saturating_add(1);
@@ -29,14 +28,14 @@ impl Backoff {
             (turn, true) => turn - 1,
             (turn, false) => turn,
         };
-        // 2^20 first waits are above any cap in use and below any overflow.
+        // A factor of 2^20 exceeds any cap in use without overflowing.
         let wait = self.first.saturating_mul(1 << doublings.min(20)).min(self.max);
         let half = wait / 2;
         let spread = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).max(1);
         half + Duration::from_nanos(self.rng.below(spread))
     }
 
-    /// The peer was well for a while.
+    /// Resets the delay after a stable connection.
     pub(crate) fn reset(&mut self) {
         self.failures = 0;
     }

@@ -1,20 +1,20 @@
-//! What passed and what was lost, by lane, over all peers. Written by the lanes'
-//! tasks and by senders, read by metrics; relaxed, since nothing is decided by them.
+//! Traffic and error counters, summed over all peers. Only metrics read them, so relaxed ordering
+//! suffices.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_types::{Lane, SendError};
 
-/// A reading of one lane.
+/// A snapshot of one lane's counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LaneCounts {
     /// Frames written to a connection.
     pub frames_sent: u64,
-    /// Their bodies, bytes.
+    /// Body bytes written.
     pub bytes_sent: u64,
     /// Frames read and given to the inbox.
     pub frames_received: u64,
-    /// Their bodies, bytes.
+    /// Body bytes read.
     pub bytes_received: u64,
     /// Refused: the queue was full.
     pub refused_full: u64,
@@ -22,11 +22,11 @@ pub struct LaneCounts {
     pub refused_unconnected: u64,
     /// Refused: larger than the limit.
     pub refused_too_large: u64,
-    /// Taken, and lost with their connection before they were written.
+    /// Frames that were queued but lost with their connection before being written.
     pub lost: u64,
 }
 
-/// A reading of the whole transport.
+/// A snapshot of all the transport's counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// By lane number.
@@ -35,7 +35,7 @@ pub struct Counts {
     pub connections: u64,
     /// Dials that failed, for any reason.
     pub dials_failed: u64,
-    /// Dials that met another key than the member's.
+    /// Dials answered with a key other than the member's.
     pub wrong_identity: u64,
     /// Connections from peers outside the allow-list, refused after their handshake.
     pub strangers_refused: u64,
@@ -43,12 +43,12 @@ pub struct Counts {
     pub malformed: u64,
     /// Connections closed because pings failed.
     pub pings_failed: u64,
-    /// Lane streams opened again on a living connection.
+    /// Lane streams reopened on a live connection.
     pub lanes_reopened: u64,
 }
 
 impl Counts {
-    /// One lane's reading.
+    /// The counters of one lane.
     pub fn lane(&self, lane: Lane) -> LaneCounts {
         self.lanes[usize::from(lane.number())]
     }
@@ -110,7 +110,7 @@ impl LaneCounters {
     }
 }
 
-/// A count of events that concern no lane.
+/// A counter that is not tied to a lane.
 #[derive(Default)]
 pub(crate) struct Tally(AtomicU64);
 

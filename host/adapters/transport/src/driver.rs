@@ -1,6 +1,6 @@
-//! The swarm's task: turns its events into the peers' links, and obeys theirs.
-//! It waits for nothing but the swarm and commands; a link that is slow to listen
-//! loses its connection, never the others theirs.
+//! The swarm task: routes swarm events to the peer tasks and executes their commands.
+//!
+//! The driver never waits for a peer task, so a slow one loses only its own connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ use crate::session::{Cause, Connected, Heard};
 use crate::status::Board;
 use crate::swarm::{Behaviour, BehaviourEvent};
 
-/// A leaving node gives its connections this long to close.
+/// Timeout for closing connections at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A connection that is neither closed nor given up.
+/// A connection that is neither closed nor abandoned.
 struct Open {
     node: NodeId,
     peer: PeerId,
-    /// Its link's end; none while the peer, which decides, has not opened a lane on it.
+    /// Notifies the peer task of the close; `None` until this connection is chosen.
     closed: Option<oneshot::Sender<Cause>>,
     heard: Arc<Heard>,
     pings_failed: u32,
@@ -76,11 +76,11 @@ impl Driver {
         }
     }
 
-    /// Closes every connection in order.
+    /// Closes every connection gracefully.
     pub(crate) async fn close(mut self) {
         let peers: Vec<PeerId> = self.swarm.connected_peers().copied().collect();
         for peer in peers {
-            // An error says that the peer is gone already.
+            // An error means that the peer is already disconnected.
             self.swarm.disconnect_peer_id(peer).ok();
         }
         let closed = async {
@@ -89,12 +89,11 @@ impl Driver {
             }
         };
         if timeout(CLOSE_TIMEOUT, closed).await.is_err() {
-            tracing::debug!("a peer did not let its connection close in time");
+            tracing::debug!("timed out closing connections");
         }
     }
 
-    /// A node belongs to the cluster no more, or is another one now: its connections are closed at
-    /// once, whoever chose them.
+    /// Closes all connections to a node that was removed or whose address or key changed.
     pub(crate) fn remove(&mut self, node: NodeId) {
         self.links.remove(&node);
         self.dials.retain(|_connection, dialled| *dialled != node);
@@ -121,11 +120,11 @@ impl Driver {
     fn dial(&mut self, node: NodeId) {
         let Some(member) = self.members.get(node) else { return };
         if self.open.values().any(|open| open.node == node && open.closed.is_some()) {
-            // The peer's dial came first; the link will find it in its queue.
+            // The peer's dial won, and its connection is already queued for the peer task.
             return;
         }
         self.drop_unchosen(node);
-        // A new local port each time: the listener's own could meet a dying connection of the same pair.
+        // Use a new local port: reusing the listener's could collide with a closing connection.
         let options = DialOpts::peer_id(member.peer)
             .condition(PeerCondition::Always)
             .addresses(vec![
@@ -142,7 +141,7 @@ impl Driver {
 
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the swarm tells much that nobody here asks"
+        reason = "the other swarm events are irrelevant here"
     )]
     fn on_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
@@ -180,7 +179,7 @@ impl Driver {
         }
     }
 
-    /// Hands a connection to its link, as the only one.
+    /// Hands a connection to its peer task and abandons any older one.
     fn choose(&mut self, connection: ConnectionId) {
         let Some(mut open) = self.open.remove(&connection) else { return };
         let node = open.node;
@@ -203,7 +202,7 @@ impl Driver {
     fn on_closed(&mut self, connection: ConnectionId, cause: Cause) {
         let Some(open) = self.open.remove(&connection) else { return };
         match open.closed {
-            // The link may have given up first.
+            // The peer task may have dropped its receiver.
             Some(closed) => {
                 closed.send(cause).ok();
             }
@@ -227,16 +226,17 @@ impl Driver {
         }
     }
 
-    /// The queue to a link has room for all that an honest connection says; a link that is held back
-    /// by its inbox while a peer floods it loses the connection.
+    /// Sends an event to a peer task. The queue fits all events of a well-behaved connection; it
+    /// overflows only if a peer floods a task that is blocked on its inbox, which closes the
+    /// connection.
     fn tell(&mut self, node: NodeId, connection: ConnectionId, event: LinkEvent) {
         let told = self.links.get(&node).is_some_and(|link| link.try_send(event).is_ok());
         if !told {
-            self.give_up(connection, Cause::Unusable("its news outran its inbox".to_owned()));
+            self.give_up(connection, Cause::Unusable("event queue overflow".to_owned()));
         }
     }
 
-    /// What the peer did not choose within a handshake's time, it never will.
+    /// Drops connections that the peer did not choose within the handshake timeout.
     fn drop_unchosen(&mut self, node: NodeId) {
         let unchosen = |open: &Open| {
             open.node == node && open.closed.is_none() && open.heard.silence() > self.handshake
@@ -248,19 +248,19 @@ impl Driver {
         }
     }
 
-    /// Closes a connection without waiting for it: one to a dead host may take minutes to close.
+    /// Closes a connection without waiting, since closing one to a dead host may take minutes.
     fn give_up(&mut self, connection: ConnectionId, cause: Cause) {
         let Some(open) = self.open.remove(&connection) else { return };
         if let Some(closed) = open.closed {
-            // The link may have given up first.
+            // The peer task may have dropped its receiver.
             closed.send(cause).ok();
         }
         self.swarm.behaviour_mut().lanes.forget(connection);
         self.swarm.close_connection(connection);
     }
 
-    /// Failed pings count only if no frame came either: a ping waits behind bulk, and a peer whose
-    /// frames arrive is alive.
+    /// Counts a failed ping only if no frame arrived either, because pings queue behind bulk
+    /// traffic.
     fn on_ping(&mut self, event: ping::Event) {
         let Some(open) = self.open.get_mut(&event.connection) else { return };
         match event.result {
@@ -270,7 +270,7 @@ impl Driver {
             }
             Err(_) if open.heard.silence() < self.ping.timeout => open.pings_failed = 0,
             Err(failure) => {
-                // The protocol keeps the first failure to itself, so what is told is the second.
+                // libp2p does not report the first failure, so the first report is the second.
                 open.pings_failed = open.pings_failed.max(1) + 1;
                 tracing::debug!(node = %open.node, peer = %open.peer, %failure, "ping failed");
                 if open.pings_failed >= self.ping.failures_max {
@@ -283,20 +283,20 @@ impl Driver {
     fn on_dial_failed(&mut self, connection: ConnectionId, error: &DialError) {
         let Some(node) = self.dials.remove(&connection) else { return };
         if is_doubled(error) {
-            // Not a failure: the peer's own dial came first, and the link has it by now.
+            // Not a failure: the peer's own dial won, and the peer task has that connection.
             return;
         }
         self.counters.dials_failed.add();
         if let DialError::WrongPeerId { obtained, address } = error {
             self.counters.wrong_identity.add();
-            tracing::warn!(%node, %obtained, %address, "another key answers at this node's address");
+            tracing::warn!(%node, %obtained, %address, "peer id mismatch at a member's address");
         }
         self.tell_dial_failed(node, explain(error));
     }
 
     fn tell_dial_failed(&self, node: NodeId, problem: String) {
         if let Some(link) = self.links.get(&node) {
-            // If its queue is full, the link's own deadline ends the dial.
+            // If the queue is full, the peer task's own deadline ends the dial.
             link.try_send(LinkEvent::DialFailed(problem)).ok();
         }
     }
@@ -313,10 +313,10 @@ impl Driver {
             self.counters.strangers_refused.add();
             tracing::warn!(
                 ?peer, %from,
-                "refused a peer that is no member; to let it in: quorate cluster member add ID@ADDR --peer PEER"
+                "refused an unknown peer; to admit it: quorate cluster member add ID@ADDR --peer PEER"
             );
         } else {
-            tracing::debug!(?peer, %from, %error, "an incoming connection came to nothing");
+            tracing::debug!(?peer, %from, %error, "incoming connection failed");
         }
     }
 }
@@ -334,12 +334,12 @@ fn explain(error: &DialError) -> String {
     match error {
         DialError::WrongPeerId { obtained, address } => {
             format!(
-                "at {address} answers another key, {obtained}; correct its entry in the list of members"
+                "{address} has another peer id, {obtained}; correct its entry in the list of members"
             )
         }
         DialError::LocalPeerId { address } => {
             format!(
-                "at {address} answers this node itself; correct its entry in the list of members"
+                "{address} is this node's own address; correct its entry in the list of members"
             )
         }
         DialError::Transport(attempts) => attempts
@@ -354,7 +354,7 @@ fn explain(error: &DialError) -> String {
     }
 }
 
-/// The innermost cause: the layers above only say that they failed.
+/// The innermost error, since the outer layers add no detail.
 fn deepest(error: &dyn std::error::Error) -> String {
     let mut inner = error;
     while let Some(source) = inner.source() {

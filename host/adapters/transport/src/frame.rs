@@ -1,5 +1,5 @@
-//! Frames on a lane's stream: u32 big-endian length, then the body, whose bytes
-//! are its sender's business. The length is checked before anything is allocated.
+//! Framing on a lane's stream: a big-endian `u32` length, then an opaque body. The length is
+//! checked before the body is allocated.
 
 use std::io;
 
@@ -9,18 +9,18 @@ use quorate_types::limits::FRAME_BYTES_MAX;
 
 use crate::queue::BATCH_BYTES;
 
-/// A length that no frame has: the sender leaves in order and will write no more.
+/// A reserved length: the sender is shutting down gracefully and writes nothing more.
 const FAREWELL: u32 = u32::MAX;
 
-/// The multiplexer cuts what it is given into pieces of this size. A body above it is written by
-/// itself, since copying it costs more than the write it saves; and one piece is what a reader
-/// buffers, so that seven idle lanes of a peer cost 112 KiB.
+/// The size into which the multiplexer splits writes. Larger bodies are written directly, because
+/// copying them costs more than the saved write. Each reader buffers this much, so a peer's seven
+/// idle lanes cost 112 KiB.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// Why no further frame comes from a stream.
+/// Why a stream yields no more frames.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
-    #[error("a frame of {bytes} bytes is announced; the limit is {FRAME_BYTES_MAX}")]
+    #[error("frame length {bytes} exceeds the limit of {FRAME_BYTES_MAX} bytes")]
     TooLarge { bytes: u32 },
     #[error("the stream ended")]
     Ended(#[from] io::Error),
@@ -39,8 +39,8 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         Self(BufReader::with_capacity(PIECE_BYTES, stream))
     }
 
-    /// The next frame. Each owns its allocation, so that keeping a small one does not keep a whole
-    /// read buffer alive. A peer may announce [`FRAME_BYTES_MAX`] and be slow: a lane costs one frame.
+    /// Reads the next frame into its own allocation, so that retaining it does not pin the read
+    /// buffer. A slow peer can hold at most one frame of [`FRAME_BYTES_MAX`] per lane.
     pub(crate) async fn next(&mut self) -> Result<Arrival, FrameError> {
         let mut head = [0; 4];
         self.0.read_exact(&mut head).await?;
@@ -71,7 +71,7 @@ impl<S: AsyncWrite + Unpin> FrameWriter<S> {
     /// Writes all of `frames`, small ones joined into few writes. Does not flush.
     pub(crate) async fn write(&mut self, frames: &[Bytes]) -> io::Result<()> {
         for frame in frames {
-            // The queue took no frame above FRAME_BYTES_MAX, which fits easily.
+            // The queue rejects frames above `FRAME_BYTES_MAX`, so the length fits.
             let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
             self.joined.extend_from_slice(&length.to_be_bytes());
             if frame.len() <= PIECE_BYTES {
@@ -97,7 +97,7 @@ impl<S: AsyncWrite + Unpin> FrameWriter<S> {
         self.stream.flush().await
     }
 
-    /// Leaves in order.
+    /// Writes the close marker and closes the stream.
     pub(crate) async fn farewell(mut self) -> io::Result<()> {
         self.stream.write_all(&FAREWELL.to_be_bytes()).await?;
         self.stream.close().await

@@ -1,11 +1,10 @@
-//! The lanes of one connection, inside the swarm: opens each lane once, reopens
-//! those that the session asks for, and passes streams up when they are lanes.
+//! The libp2p connection handler: opens each lane of one connection, reopens lanes on request, and
+//! reports streams that completed the lane handshake.
 //!
-//! We speak to the swarm directly and not through `libp2p-stream`: that crate
-//! hands inbound streams over a channel of one and drops the second of two that
-//! arrive in one poll, as the three raft lanes of a fresh connection do; and it
-//! opens on a random one of several connections, where a lane belongs to exactly
-//! one. Here a stream is never dropped and always carries its connection's id.
+//! `libp2p-stream` is unsuitable for two reasons. Its inbound channel has capacity one and drops a
+//! second stream that arrives in the same poll, as the three Raft lanes of a new connection do. It
+//! also opens streams on a random connection, whereas a lane belongs to exactly one. This handler
+//! never drops a stream, and each stream carries its connection's id.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -23,16 +22,16 @@ use quorate_types::Lane;
 
 use crate::opening::{AcceptLane, OpenLane, OpeningError};
 
-/// What became of a lane.
+/// A change in a lane's state.
 #[derive(Debug)]
 pub(crate) enum LaneChange {
-    /// Ours to write.
+    /// An outbound stream, which this node writes.
     Opened(Lane, Stream),
-    /// Ours to read.
+    /// An inbound stream, which this node reads.
     Accepted(Lane, Stream),
-    /// The peer did not open the lane that we asked for.
+    /// The peer did not accept an outbound lane.
     Failed(Lane, String),
-    /// The peer broke the rules of opening.
+    /// The peer violated the lane handshake.
     Malformed(String),
 }
 
@@ -41,23 +40,23 @@ pub(crate) enum LaneChange {
 pub(crate) struct Reopen(pub(crate) Lane);
 
 pub(crate) struct LaneHandler {
-    /// At most one entry a lane, since the session asks again only when a lane ended.
+    /// At most one entry per lane, because a lane is reopened only after it ended.
     to_open: VecDeque<Lane>,
     /// Bounded by the multiplexer's streams; emptied at each poll.
     changes: VecDeque<LaneChange>,
-    /// Our lanes wait for the peer's first.
+    /// Outbound lanes wait until the peer opens its first lane.
     following: bool,
     timeout: Duration,
 }
 
 impl LaneHandler {
-    /// For the node that decides: it opens its lanes at once.
+    /// The handler for the node that chooses the connection, which opens its lanes at once.
     pub(crate) fn leading(timeout: Duration) -> Self {
         let (to_open, changes) = (VecDeque::from(Lane::ALL), VecDeque::new());
         Self { to_open, changes, following: false, timeout }
     }
 
-    /// For the other: it opens its lanes where it is given one.
+    /// The handler for the other node, which opens its lanes after accepting one.
     pub(crate) fn following(timeout: Duration) -> Self {
         let (to_open, changes) = (VecDeque::new(), VecDeque::new());
         Self { to_open, changes, following: true, timeout }
@@ -76,7 +75,7 @@ impl ConnectionHandler for LaneHandler {
         SubstreamProtocol::new(AcceptLane, ()).with_timeout(self.timeout)
     }
 
-    /// Members stay connected; only failed pings, broken framing and leaving end a connection.
+    /// Members stay connected until pings fail, framing is violated or a node shuts down.
     fn connection_keep_alive(&self) -> bool {
         true
     }
@@ -121,7 +120,7 @@ impl ConnectionHandler for LaneHandler {
             }
             ConnectionEvent::ListenUpgradeError(ListenUpgradeError { info: (), error }) => {
                 match error {
-                    // The peer opens again if it still wants the lane.
+                    // The peer reopens the lane if it still needs it.
                     OpeningError::Broken(_) => return,
                     OpeningError::UnknownLane { .. } | OpeningError::WrongEcho { .. } => {
                         LaneChange::Malformed(error.to_string())
@@ -136,8 +135,10 @@ impl ConnectionHandler for LaneHandler {
 
 fn reason_of(error: &StreamUpgradeError<OpeningError>) -> String {
     match error {
-        StreamUpgradeError::Timeout => "the peer did not confirm it in time".to_owned(),
-        StreamUpgradeError::NegotiationFailed => "the peer does not speak its protocol".to_owned(),
+        StreamUpgradeError::Timeout => "lane handshake timed out".to_owned(),
+        StreamUpgradeError::NegotiationFailed => {
+            "the peer does not support the lane's protocol".to_owned()
+        }
         StreamUpgradeError::Apply(error) => error.to_string(),
         StreamUpgradeError::Io(error) => error.to_string(),
     }

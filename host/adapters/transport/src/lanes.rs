@@ -1,13 +1,11 @@
-//! The gate of the swarm: who gets a connection, and which of two is kept.
+//! The swarm behaviour that admits peers and chooses among duplicate connections.
 //!
-//! A peer id outside the allow-list is refused when its handshake is done and
-//! before it has a single stream.
+//! A peer id outside the member list is rejected after its handshake, before it gets any stream.
 //!
-//! Both nodes of a pair may dial, and the lower one alone decides which connection
-//! they use: it keeps what it has while that is young, since two dials that cross
-//! are no reason to lose a frame, and later takes the newer, since a peer that
-//! comes again has given up the older. It says so by opening lanes; the higher one
-//! opens its own only on a connection where it was given one.
+//! Both nodes of a pair may dial, and the lower id chooses the connection. The chooser keeps a
+//! recent connection, so that crossing dials lose no frames. Otherwise it takes the new one,
+//! because a peer that redials has abandoned the old. Opening lanes signals the choice; the higher
+//! node opens its own lanes only on a connection where it has accepted one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,16 +23,16 @@ use quorate_types::{Lane, NodeId};
 use crate::handler::{LaneChange, LaneHandler, Reopen};
 use crate::members::Members;
 
-/// Why a connection was not taken.
+/// Why a connection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denial {
     #[error("the peer id is not on the list of members")]
     Stranger,
-    #[error("a young connection to the same peer is kept")]
+    #[error("duplicate of a recent connection")]
     Doubled,
 }
 
-/// News of a lane, with the connection it belongs to.
+/// A lane change, with its peer and connection.
 #[derive(Debug)]
 pub(crate) struct LaneEvent {
     pub(crate) node: NodeId,
@@ -47,13 +45,12 @@ struct Held {
     since: Instant,
 }
 
-/// The behaviour.
 pub(crate) struct Lanes {
     members: Arc<Members>,
     handshake_timeout: Duration,
-    /// The connections that this node chose, where the choice is its own.
+    /// The chosen connection to each peer for which this node decides.
     held: BTreeMap<NodeId, Held>,
-    /// Emptied by the swarm before it hands us anything more.
+    /// The swarm drains this queue before it delivers more input.
     events: VecDeque<ToSwarm<LaneEvent, Reopen>>,
 }
 
@@ -62,7 +59,7 @@ impl Lanes {
         Self { members, handshake_timeout, held: BTreeMap::new(), events: VecDeque::new() }
     }
 
-    /// Asks the peer for a lane again.
+    /// Reopens a lane on a connection.
     pub(crate) fn reopen(&mut self, peer: PeerId, connection: ConnectionId, lane: Lane) {
         self.events.push_back(ToSwarm::NotifyHandler {
             peer_id: peer,
@@ -71,7 +68,7 @@ impl Lanes {
         });
     }
 
-    /// The connection is given up, though it may take long to close: it stands in no other's way.
+    /// Forgets an abandoned connection, so that a slow close does not block its replacement.
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
         self.held.retain(|_, held| held.connection != connection);
     }
@@ -86,7 +83,7 @@ impl Lanes {
         if !self.members.decides(node) {
             return Ok(LaneHandler::following(self.handshake_timeout));
         }
-        // A dial that was under way when the held connection came ends within the handshake's bound.
+        // A dial that crossed the chosen connection completes within the handshake timeout.
         let young = |held: &Held| held.since.elapsed() < self.handshake_timeout;
         if self.held.get(&node).is_some_and(young) {
             return Err(ConnectionDenied::new(Denial::Doubled));
@@ -140,7 +137,7 @@ impl NetworkBehaviour for Lanes {
     }
 
     fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<LaneEvent, Reopen>> {
-        // Whoever adds an event also polls the swarm afterwards, so no waker is kept.
+        // Every caller that adds an event polls the swarm afterwards, so no waker is needed.
         self.events.pop_front().map_or(Poll::Pending, Poll::Ready)
     }
 }

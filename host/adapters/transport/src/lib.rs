@@ -1,23 +1,16 @@
-//! Frames between nodes over libp2p: TCP, noise, yamux; the only room that names
-//! libp2p.
+//! Frames between nodes over TCP, noise and yamux. This is the only crate that uses libp2p.
 //!
-//! A [`Transport`] is a [`Wire`](quorate_types::Wire) to every member of a list
-//! that may change while it runs, and gives what arrives to an [`Inbox`](quorate_types::Inbox). For
-//! each peer the inbox hears `PeerUp`, then frames, then `PeerGone`, in this order;
-//! `PeerUp` means that all lanes of both directions are open. A peer id outside the
-//! list gets its handshake and no stream. A lost peer is dialled for ever, and its
-//! address is asked at once whether its process is dead (`Gone::Refused`): killing
-//! a process is known to its peers within milliseconds.
+//! A [`Transport`] sends to the members of a changeable list and delivers to an
+//! [`Inbox`](quorate_types::Inbox). For each peer the inbox receives `PeerUp`, then frames, then
+//! `PeerGone`; `PeerUp` means that all lanes are open in both directions. Unlisted peers complete
+//! the handshake but get no stream. A lost peer is redialled indefinitely, and its address is
+//! probed at once, so a killed process is reported as `Gone::Refused` within milliseconds.
 //!
-//! It keeps one connection to a peer and on it one stream for each lane and
-//! direction, so lanes do not wait for each other beyond the bytes they share. It
-//! retries no frame, keeps no state on disk, and holds no opinion on what a frame
-//! means.
+//! Each peer has one connection, with one stream per lane and direction, so lanes share only
+//! bandwidth. The transport never retries, stores or interprets frames.
 //!
-//! Inside: `transport` is the handle, `service` the thread and who has a link on it;
-//! `driver` runs the `swarm` there; each peer
-//! has a `link` (dial, judge, tell) and, while connected, a `session` (lane tasks
-//! over `frame` and `queue`); `lanes`, `handler` and `opening` are the swarm's side.
+//! `transport` is the handle and `service` its thread. There `driver` runs the libp2p `swarm`, and
+//! one `peer` task per member dials, detects loss and moves frames.
 
 #![forbid(unsafe_code)]
 

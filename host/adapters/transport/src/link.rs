@@ -1,8 +1,7 @@
-//! The life of one peer: dial, open all lanes, exchange, lose, judge, dial again.
+//! One task per peer: dials, opens all lanes, exchanges frames, classifies a loss and redials.
 //!
-//! One task a peer, so that what its inbox hears is ordered: `PeerUp`, frames,
-//! `PeerGone`, and nothing between a `PeerGone` and the next `PeerUp` but one
-//! later `PeerGone(Refused)`, when a peer that was lost otherwise turns out dead.
+//! The single task orders the inbox's events: `PeerUp`, frames, `PeerGone`. Before the next
+//! `PeerUp`, only one further `PeerGone(Refused)` can follow, if the peer turns out to be dead.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,37 +20,35 @@ use crate::queue::PeerQueues;
 use crate::session::{Cause, Connected, End, Session};
 use crate::status::{Board, PeerState};
 
-/// What the swarm's task tells a link.
+/// An event from the swarm task to a peer task.
 pub(crate) enum LinkEvent {
     Connected(Connected),
     Lane { connection: ConnectionId, change: LaneChange },
     DialFailed(String),
 }
 
-/// What a link asks of the swarm's task.
+/// A command from a peer task to the swarm task.
 pub(crate) enum Command {
     Dial(NodeId),
     Reopen { node: NodeId, connection: ConnectionId, lane: Lane },
     Close { connection: ConnectionId, cause: Cause },
 }
 
-/// Whether a link goes on.
+/// Whether a peer task should keep running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stay {
-    /// It does.
     On,
-    /// The node leaves: what waits is sent.
+    /// This node is shutting down; queued frames are still sent.
     Leaving,
-    /// The peer is no member any more.
+    /// The peer was removed from the member list.
     Removed,
 }
 
-/// How long a link waits for things.
 #[derive(Clone, Copy)]
 pub(crate) struct Patience {
     pub(crate) handshake: Duration,
     pub(crate) probe: Duration,
-    /// A connection that lived this long earns an immediate redial.
+    /// A connection that lasted this long resets the backoff.
     pub(crate) steady: Duration,
 }
 
@@ -66,15 +63,15 @@ pub(crate) struct Link<I> {
     pub(crate) backoff: Backoff,
     pub(crate) patience: Patience,
     pub(crate) stay: watch::Receiver<Stay>,
-    /// The loss that was reported may still turn out to be a death.
+    /// The reported loss may still turn out to be a dead process.
     pub(crate) unsettled: bool,
-    /// The inbox holds the peer for up.
+    /// The last event sent to the inbox was `PeerUp`.
     pub(crate) told_up: bool,
     pub(crate) session: Option<Session<I>>,
 }
 
 impl<I: Inbox> Link<I> {
-    /// Until the node leaves, or the peer is removed.
+    /// Runs until this node shuts down or the peer is removed.
     pub(crate) async fn run(mut self) {
         let mut stay = self.stay.clone();
         tokio::select! {
@@ -109,7 +106,7 @@ impl<I: Inbox> Link<I> {
         }
     }
 
-    /// Dials with back-off until there is a connection, whoever dialled it.
+    /// Dials with backoff until either side has established a connection.
     async fn connect(&mut self) -> Connected {
         loop {
             let pause = Instant::now() + self.backoff.next_wait();
@@ -120,7 +117,7 @@ impl<I: Inbox> Link<I> {
                 continue;
             }
             self.ask(Command::Dial(self.member.node)).await;
-            // The swarm answers within the handshake's bound; the second is for a busy machine.
+            // The swarm answers within the handshake timeout; allow one more second for load.
             let answer = Instant::now() + self.patience.handshake + Duration::from_secs(1);
             if let Some(connected) = self.connection_until(answer, true).await {
                 return connected;
@@ -128,7 +125,7 @@ impl<I: Inbox> Link<I> {
         }
     }
 
-    /// Asks a peer, lost without a plain verdict, whether it is dead; tells the inbox once.
+    /// Probes a peer whose loss was inconclusive, and reports to the inbox if it is dead.
     async fn is_dead(&mut self) -> bool {
         let dead = probe(self.member.address, self.patience.probe).await == Probe::Refused;
         if dead {
@@ -138,7 +135,7 @@ impl<I: Inbox> Link<I> {
         dead
     }
 
-    /// The next connection, none at the deadline or, `while_dialling`, when the dial failed.
+    /// The next connection; `None` at the deadline or, if `while_dialling`, when the dial fails.
     async fn connection_until(
         &mut self,
         deadline: Instant,
@@ -158,14 +155,14 @@ impl<I: Inbox> Link<I> {
                         return None;
                     }
                 }
-                // Of a connection that is gone.
+                // A stale event from a closed connection.
                 LinkEvent::Lane { .. } => {}
             }
         }
     }
 
     async fn ask(&self, command: Command) {
-        // The swarm's task ends only with this one.
+        // The swarm task outlives this task.
         self.commands.send(command).await.ok();
     }
 
@@ -176,7 +173,7 @@ impl<I: Inbox> Link<I> {
         self.session = Some(session);
         loop {
             let Some(session) = self.session.as_mut() else {
-                return Cause::Broken("the node leaves".to_owned());
+                return Cause::Broken("the node is shutting down".to_owned());
             };
             let is_up = session.is_up();
             let fault = tokio::select! {
@@ -189,9 +186,10 @@ impl<I: Inbox> Link<I> {
                         on_lane(session, change)
                     }
                     Some(LinkEvent::Lane { .. } | LinkEvent::DialFailed(_)) => None,
-                    // The swarm's task closes the old one first, and that branch is polled first.
+                    // Unexpected: the swarm task closes the old one first, and that branch has
+                    // priority.
                     Some(LinkEvent::Connected(_)) | None => {
-                        Some(Cause::Unusable("a second connection came unannounced".to_owned()))
+                        Some(Cause::Unusable("unexpected second connection".to_owned()))
                     }
                 },
                 Some(end) = session.ended.recv() => match end {
@@ -216,8 +214,8 @@ impl<I: Inbox> Link<I> {
         }
     }
 
-    /// Tells the inbox that the peer is up, once all lanes are open. Queues open before, so that the
-    /// inbox may answer at once; readers begin after, so that it hears no frame first.
+    /// Reports `PeerUp` once all lanes are open. Queues open first, so that the inbox can send at
+    /// once; readers start afterwards, so that no frame precedes the event.
     async fn rise(&mut self) {
         let Some(session) = self.session.as_ref() else { return };
         if session.is_up() || !session.is_complete() {
@@ -237,7 +235,7 @@ impl<I: Inbox> Link<I> {
         }
     }
 
-    /// Ends the session, finds out what became of the peer and tells the inbox.
+    /// Stops the session, classifies the loss and reports it to the inbox.
     async fn lose(&mut self, cause: Cause) {
         self.close_queues();
         let Some(session) = self.session.take() else { return };
@@ -268,7 +266,7 @@ impl<I: Inbox> Link<I> {
             }
             Cause::Unusable(_) => {}
         }
-        tracing::warn!(%node, %reason, "connection given up");
+        tracing::warn!(%node, %reason, "connection abandoned");
     }
 
     async fn judge(&self, cause: &Cause) -> Gone {
@@ -277,10 +275,10 @@ impl<I: Inbox> Link<I> {
             Cause::Broken(_) => match settle(address, bound).await {
                 Probe::Refused => Gone::Refused,
                 Probe::Silent => Gone::Timeout,
-                // The process lives, or another took its place at once.
+                // The process is alive or was replaced immediately.
                 Probe::Answers => Gone::Closed,
             },
-            // A stopped process still has a kernel that answers for it.
+            // The operating system still accepts connections for a suspended process.
             Cause::Silent => match probe(address, bound).await {
                 Probe::Refused => Gone::Refused,
                 Probe::Silent | Probe::Answers => Gone::Timeout,
@@ -309,7 +307,7 @@ impl<I: Inbox> Link<I> {
     }
 }
 
-/// Takes a lane's news; a cause if the connection is no good.
+/// Applies a lane change. Returns a cause if the connection must be closed.
 fn on_lane<I: Inbox>(session: &mut Session<I>, change: LaneChange) -> Option<Cause> {
     match change {
         LaneChange::Opened(lane, stream) => (!session.write(lane, stream))
@@ -329,9 +327,9 @@ fn explain(cause: &Cause) -> String {
     match cause {
         Cause::Broken(reason) => format!("the connection broke: {reason}"),
         Cause::Silent => "pings went unanswered".to_owned(),
-        Cause::Left => "the peer left in order".to_owned(),
-        Cause::Replaced => "a newer connection took its place".to_owned(),
-        Cause::Malformed(reason) => format!("the peer broke the protocol: {reason}"),
-        Cause::Unusable(reason) => format!("the connection was of no use: {reason}"),
+        Cause::Left => "the peer shut down".to_owned(),
+        Cause::Replaced => "replaced by a newer connection".to_owned(),
+        Cause::Malformed(reason) => format!("protocol violation by the peer: {reason}"),
+        Cause::Unusable(reason) => format!("unusable connection: {reason}"),
     }
 }

@@ -1,5 +1,5 @@
-//! Who may speak to us: a list that is checked at the start, and that may be
-//! replaced while the transport runs.
+//! The member list that decides which peers may connect. Validated at startup and replaceable
+//! later.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,13 +23,13 @@ pub fn peer_id_of(seed: &[u8; 32]) -> String {
     keypair_of(seed).public().to_peer_id().to_string()
 }
 
-/// Many short texts are peer ids of some kind; ours hold an ed25519 key, so that one which lost its
-/// tail is seen here and not as a peer that never comes.
+/// Parses a peer id and requires an ed25519 key in it. Many short strings parse as peer ids, so
+/// without this check a truncated id would only show as a peer that never connects.
 fn ed25519_peer(text: &str) -> Result<PeerId, String> {
     let peer: PeerId = text.parse().map_err(|error| format!("{error}"))?;
     let key = PublicKey::try_decode_protobuf(peer.as_ref().digest())
-        .map_err(|error| format!("it holds no key: {error}"))?;
-    key.try_into_ed25519().map_err(|error| format!("its key is of another kind: {error}"))?;
+        .map_err(|error| format!("no public key: {error}"))?;
+    key.try_into_ed25519().map_err(|error| format!("not an ed25519 key: {error}"))?;
     Ok(peer)
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Member {
     pub(crate) address: SocketAddr,
 }
 
-/// All other nodes, findable by either name. Peer ids and nodes are in bijection.
+/// All other nodes, indexed by node id and by peer id, which correspond one to one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     by_node: BTreeMap<NodeId, Member>,
@@ -49,7 +49,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// The table that a list makes; where an entry is of no use, why.
+    /// Builds a table from `listed`, and calls `bad` for each invalid entry.
     fn read(
         own: (NodeId, PeerId),
         listed: &BTreeMap<NodeId, PeerAddress>,
@@ -94,7 +94,7 @@ impl Table {
     }
 }
 
-/// The list as it is now. The transport's thread changes it, and everything on that thread asks it.
+/// The current member list, read and replaced on the transport's thread.
 #[derive(Debug)]
 pub(crate) struct Members {
     own: NodeId,
@@ -109,32 +109,31 @@ impl Members {
         Ok(Self { own: options.node, own_peer, table: Mutex::new(table) })
     }
 
-    /// The table of another list. What is of no use in it is left out: the list is agreed on by
-    /// then, and the rest of it must work.
+    /// Builds the table for an updated list. Invalid entries are skipped, because the list is
+    /// already committed and its other members must stay connected.
     pub(crate) fn read(&self, listed: &BTreeMap<NodeId, PeerAddress>) -> Table {
         let leave_out = |error: StartError| {
-            tracing::warn!(%error, "a member cannot be connected to");
+            tracing::warn!(%error, "skipping an invalid member entry");
             Ok(())
         };
         Table::read((self.own, self.own_peer), listed, leave_out).unwrap_or_default()
     }
 
-    /// Puts another table in place.
     pub(crate) fn replace(&self, table: Table) {
         *self.table() = table;
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Every critical section here is complete in itself.
+        // No critical section leaves the table inconsistent, so poisoning is harmless.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether this node, and not the other, says which of two connections they use.
+    /// Whether this node, rather than `node`, chooses among duplicate connections.
     pub(crate) fn decides(&self, node: NodeId) -> bool {
         self.own < node
     }
 
-    /// The list at this moment.
+    /// A copy of the current table.
     pub(crate) fn now(&self) -> Table {
         self.table().clone()
     }

@@ -1,10 +1,8 @@
-//! How a lane's stream begins: the opener writes the lane's number, the other
-//! end repeats it. From then on the opener only writes and the other end only
-//! reads.
+//! The lane handshake: the opener writes the lane number and the acceptor echoes it. Afterwards the
+//! opener only writes and the acceptor only reads.
 //!
-//! The echo costs one round trip per lane and connection and buys a fact: when
-//! the opener has read it, the peer's reader exists. Optimistic negotiation
-//! (`V1Lazy`) alone would let a lane look open that the peer refused.
+//! The echo costs one round trip per lane and connection, and proves that the peer's reader exists.
+//! With optimistic negotiation (`V1Lazy`) alone, a rejected lane would appear open.
 
 #[cfg(test)]
 mod compat_tests;
@@ -31,7 +29,7 @@ fn protocol_of(lane: Lane) -> StreamProtocol {
     }
 }
 
-/// Why a stream did not become a lane.
+/// Why a lane handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpeningError {
     #[error("{protocol} has no lane {number}")]
@@ -78,7 +76,7 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     if echoed == asked { Ok(stream) } else { Err(OpeningError::WrongEcho { asked, echoed }) }
 }
 
-/// The other side.
+/// The acceptor's side.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AcceptLane;
 
@@ -125,7 +123,7 @@ mod tests {
 
     use super::*;
 
-    /// A peer that has said all that it will say, and the bytes that it was told.
+    /// A stream with scripted input that records its output.
     struct Spoken {
         says: &'static [u8],
         told: Vec<u8>,

@@ -1,4 +1,4 @@
-//! What a transport is told at its start, and what it refuses to start with.
+//! The transport's configuration and startup errors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,44 +9,44 @@ use std::time::Duration;
 use quorate_types::NodeId;
 use quorate_types::limits::LANE_BYTES_MAX;
 
-/// A member as the list names it.
+/// An entry of the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
     /// The peer id of its node key, as [`peer_id_of`](crate::peer_id_of) prints it.
     pub peer_id: String,
-    /// Where it listens; every member must reach it there.
+    /// The peer's address, which every member must be able to reach.
     pub address: SocketAddr,
 }
 
-/// Bounds of one lane's queue to one peer. What does not fit is refused with `SendError::Full`
-/// and lost; the sender's own deadline finds out.
+/// Limits of one lane's queue to one peer. A frame that does not fit is dropped with
+/// `SendError::Full`, and the sender's deadline handles the loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueBound {
-    /// Frames waiting.
+    /// Maximum queued frames.
     pub frames_max: usize,
-    /// Bytes waiting. An empty queue takes any legal frame.
+    /// Maximum queued bytes. An empty queue accepts any frame of legal size.
     pub bytes_max: usize,
 }
 
 impl Default for QueueBound {
-    /// 16,384 frames are 47 ms of the 345 K frames/s that one connection carries with 64 in flight,
-    /// beyond which a sender had better hear that the peer is slow. Two largest frames (8 MiB) let one
-    /// be written while the next is prepared; seven full lanes to a stalled peer then hold 56 MiB.
+    /// 16,384 frames are 47 ms at the 345,000 frames/s that one connection carries with 64 in
+    /// flight; beyond that, senders should learn that the peer is slow. 8 MiB hold two maximum-size
+    /// frames, one being written and the next. Seven full lanes to a stalled peer hold 56 MiB.
     fn default() -> Self {
         Self { frames_max: 16_384, bytes_max: LANE_BYTES_MAX }
     }
 }
 
-/// When a silent connection is given up.
+/// Ping settings for detecting an unresponsive connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PingLimits {
-    /// From an answer to the next ping.
+    /// Delay between a reply and the next ping.
     pub interval: Duration,
-    /// How long an answer may take. Longer than `interval`, because a ping waits behind the bulk
-    /// that shares its connection and behind a busy peer's scheduler.
+    /// Timeout for a reply. Longer than `interval`, because a ping queues behind bulk traffic and a
+    /// busy peer's scheduler.
     pub timeout: Duration,
-    /// Failures in a row, with no frame from the peer between them, that close the connection. The
-    /// first is never reported by the protocol, so 2 is the least that has an effect.
+    /// Consecutive failures, with no frame received between them, that close the connection. libp2p
+    /// never reports the first failure, so the effective minimum is 2.
     pub failures_max: u32,
 }
 
@@ -56,26 +56,25 @@ impl Default for PingLimits {
     }
 }
 
-/// Everything a [`Transport`](crate::Transport) is made of. `new` sets the limits, which may then be changed.
+/// Configuration of a [`Transport`](crate::Transport). `new` sets default limits.
 #[derive(Clone)]
 pub struct TransportOptions {
-    /// The ed25519 seed of this node's key: its peer id follows from it.
+    /// The ed25519 seed of this node's key, which determines its peer id.
     pub key: [u8; 32],
-    /// Which member this node is.
+    /// This node's id.
     pub node: NodeId,
-    /// Where to listen. Port 0 takes a free one.
+    /// The listen address. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// The list to begin with: every member is dialled, and nobody else gets in. An entry
-    /// for `node` itself is allowed and must carry this key's peer id.
+    /// The initial members: all are dialled, and no other peer may connect. An entry for `node`
+    /// itself is optional and must carry this key's peer id.
     pub peers: BTreeMap<NodeId, PeerAddress>,
     /// Bounds of each lane's queue to each peer.
     pub queue: QueueBound,
-    /// When a silent connection is given up.
+    /// Ping settings.
     pub ping: PingLimits,
-    /// From the first byte of a connection to its authentication, and again until all its lanes are open.
+    /// Timeout for authenticating a connection, and again for opening all its lanes.
     pub handshake_timeout: Duration,
-    /// How long a lost peer's address may leave a plain TCP connect unanswered before the peer
-    /// counts as silent. Three times the round trip between continents.
+    /// Timeout for the TCP probe of a lost peer: three intercontinental round trips.
     pub probe_timeout: Duration,
     /// The first wait between two dials; doubled at each failure and jittered.
     pub redial_first: Duration,
@@ -84,7 +83,7 @@ pub struct TransportOptions {
 }
 
 impl TransportOptions {
-    /// The default limits around what differs from node to node.
+    /// Options with the default limits.
     pub fn new(
         key: [u8; 32],
         node: NodeId,
@@ -106,7 +105,7 @@ impl TransportOptions {
     }
 }
 
-/// Without the key.
+/// Omits the secret key.
 impl fmt::Debug for TransportOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TransportOptions")
@@ -117,31 +116,31 @@ impl fmt::Debug for TransportOptions {
     }
 }
 
-/// Why a transport did not start: what, why, and what to do next.
+/// Why a transport did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A peer id does not parse.
     #[error(
-        "the peer id of {node}, `{text}`, is not one ({reason}); `quorate node key FILE` prints it there"
+        "invalid peer id `{text}` for {node} ({reason}); run `quorate node key FILE` on that node"
     )]
     BadPeerId {
-        /// Whose.
+        /// The member.
         node: NodeId,
-        /// What was given.
+        /// The invalid peer id.
         text: String,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
-    /// One peer id stands for two nodes.
+    /// Two nodes have the same peer id.
     #[error(
         "{first} and {second} carry the same peer id {peer_id}; each node needs a key of its own"
     )]
     SharedPeerId {
-        /// One of them.
+        /// The first node.
         first: NodeId,
-        /// The other.
+        /// The second node.
         second: NodeId,
-        /// What they share.
+        /// The shared peer id.
         peer_id: String,
     },
     /// The cluster file gives this node another key's peer id.
@@ -152,12 +151,12 @@ pub enum StartError {
     NotOurKey {
         /// This node.
         node: NodeId,
-        /// The cluster file's.
+        /// The peer id in the cluster file.
         listed: String,
-        /// The key's.
+        /// The peer id of the key.
         own: String,
     },
-    /// Another process listens there.
+    /// Another process uses the listen address.
     #[error("{address} is taken by another process; stop it, or choose another listen address")]
     PortTaken {
         /// The listen address.
@@ -168,15 +167,15 @@ pub enum StartError {
     Listen {
         /// The listen address.
         address: SocketAddr,
-        /// The system's answer.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The machine denies a thread, an event queue or the libraries their set-up.
+    /// A thread, an event queue or a library could not be initialized.
     #[error("cannot set up {what}; check the limits on threads and open files")]
     Setup {
-        /// What was being made.
+        /// The component that failed.
         what: &'static str,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
 }

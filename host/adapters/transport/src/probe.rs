@@ -1,6 +1,5 @@
-//! A plain TCP connect to a lost peer's address: the fastest honest answer to
-//! "is its process still there?". A dead process's port refuses within a round
-//! trip; this is what failover hangs on.
+//! Probes a lost peer's address with a plain TCP connect to learn whether its process is alive. A
+//! dead process's port refuses within one round trip, which fast failover depends on.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,18 +11,18 @@ use tokio::time::{sleep, timeout};
 /// Waits between the probes of [`settle`], milliseconds: 31 in all.
 const SETTLE_WAITS_MS: [u64; 5] = [1, 2, 4, 8, 16];
 
-/// What a peer's address says.
+/// The result of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// Somebody listens there, or at least the kernel completes connections for it.
+    /// The connection was accepted, at least by the operating system.
     Answers,
-    /// Nobody listens there.
+    /// No process listens at the address.
     Refused,
-    /// No answer within the bound, or no way to the address.
+    /// The probe timed out, or the address is unreachable.
     Silent,
 }
 
-/// Asks once.
+/// Probes once.
 pub(crate) async fn probe(address: SocketAddr, bound: Duration) -> Probe {
     match timeout(bound, TcpStream::connect(address)).await {
         Ok(Ok(stream)) => from_stream(&stream),
@@ -32,8 +31,8 @@ pub(crate) async fn probe(address: SocketAddr, bound: Duration) -> Probe {
     }
 }
 
-/// A local port that nobody listens on can be given to our own outgoing socket, which TCP then
-/// connects to itself.
+/// Detects a TCP self-connect, which happens if the outgoing socket is given the unused target
+/// port.
 fn from_stream(stream: &TcpStream) -> Probe {
     match (stream.local_addr(), stream.peer_addr()) {
         (Ok(ours), Ok(theirs)) if ours == theirs => Probe::Refused,
@@ -41,18 +40,18 @@ fn from_stream(stream: &TcpStream) -> Probe {
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the other kinds all mean: no way there")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds mean unreachable")]
 fn from_error(error: &io::Error) -> Probe {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => Probe::Refused,
-        // A listener that dies takes the connections in its backlog with it.
+        // A dying listener resets the connections in its backlog.
         io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted => Probe::Answers,
         _ => Probe::Silent,
     }
 }
 
-/// Asks until the answer is plain. A killed process's sockets close one by one, so its listener may
-/// still answer for a moment after its connection broke.
+/// Repeats the probe while it finds a listener. A killed process's sockets close one by one, so its
+/// listener may accept briefly after its connection broke.
 pub(crate) async fn settle(address: SocketAddr, bound: Duration) -> Probe {
     for wait in SETTLE_WAITS_MS {
         match probe(address, bound).await {

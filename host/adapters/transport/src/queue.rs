@@ -1,7 +1,7 @@
-//! One lane's queue to one peer: filled by any thread, emptied by the lane's writer.
+//! The send queue of one lane to one peer, filled by any thread and drained by the lane's writer.
 //!
-//! It takes frames only while the peer is connected; a loss empties it, because
-//! frames of an old connection must not surprise the peer's next life.
+//! The queue accepts frames only while the peer is connected. A disconnect clears it, so that stale
+//! frames never reach the peer's next incarnation.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,18 +20,18 @@ pub(crate) const BATCH_BYTES: usize = 64 << 10;
 enum Gate {
     Closed,
     Open,
-    /// The node is leaving: what waits is still sent.
+    /// The node is shutting down; queued frames are still sent.
     Draining,
 }
 
-/// What the writer is to do next.
+/// The writer's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Write the batch.
     Write,
     /// Flush and wait.
     Wait,
-    /// Say farewell and end.
+    /// Write the close marker and stop.
     Leave,
 }
 
@@ -41,7 +41,6 @@ struct State {
     bytes: usize,
 }
 
-/// The queue.
 pub(crate) struct LaneQueue {
     state: Mutex<State>,
     ready: Notify,
@@ -54,7 +53,7 @@ impl LaneQueue {
         Self { state: Mutex::new(state), ready: Notify::new(), bound }
     }
 
-    /// Nothing is left half-done under the lock, so a panic elsewhere leaves it usable.
+    /// No critical section leaves the state inconsistent, so poisoning is harmless.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -100,7 +99,7 @@ impl LaneQueue {
         }
     }
 
-    /// Until [`take`](Self::take) may have something new to say.
+    /// Waits until [`take`](Self::take) may return something new.
     pub(crate) async fn ready(&self) {
         self.ready.notified().await;
     }
@@ -114,7 +113,7 @@ impl LaneQueue {
         self.ready.notify_one();
     }
 
-    /// Refuses frames from now on and returns how many that waited are lost.
+    /// Rejects further frames, and returns the number of queued frames that were dropped.
     pub(crate) fn close(&self) -> usize {
         let mut state = self.state();
         state.gate = Gate::Closed;

@@ -1,5 +1,4 @@
-//! The transport's thread: it listens, runs the swarm, and keeps one link for each
-//! peer of the list as the list is now.
+//! The transport's thread: listens, runs the swarm and keeps one peer task per current member.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,19 +27,19 @@ use crate::queue::PeerQueues;
 use crate::status::{Board, PeerState, PeerStatus};
 use crate::swarm::{Behaviour, build_swarm};
 
-/// What one connection says at most while its link is busy: itself, 14 lanes, and as many reopened.
+/// Capacity of a peer task's event queue: one connection, 14 lanes and as many reopens must fit.
 const LINK_EVENTS_MAX: usize = 64;
 
-/// Commands waiting for the swarm's task; links wait for room.
+/// Capacity of the swarm task's command queue. Peer tasks wait while it is full.
 const COMMANDS_MAX: usize = 256;
 
-/// A listener on a concrete address is there at once; one on all addresses asks the system which.
+/// Binding a specific address is immediate, but a wildcard must enumerate the interfaces.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Every peer's queues; replaced as a whole when the list changes.
 pub(crate) type AllQueues = BTreeMap<NodeId, Arc<PeerQueues>>;
 
-/// A peer before its first connection.
+/// A peer's status before its first connection.
 pub(crate) fn first_status(member: &Member) -> PeerStatus {
     PeerStatus {
         node: member.node,
@@ -52,7 +51,7 @@ pub(crate) fn first_status(member: &Member) -> PeerStatus {
     }
 }
 
-/// What the thread owns.
+/// The state owned by the transport's thread.
 pub(crate) struct Service {
     pub(crate) options: TransportOptions,
     pub(crate) members: Arc<Members>,
@@ -63,9 +62,8 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// The whole life of the transport. Whoever starts it hears one word from `report`. It belongs
-    /// on one thread, swarm, connections and lanes together: with several, the wake-ups between
-    /// them cost more than they gain (1.3 to 2.3 times slower, measured).
+    /// Runs the transport until it stops, and calls `report` once with the startup result. Run it
+    /// on a single thread: with several, cross-thread wakeups make it 1.3 to 2.3 times slower.
     pub(crate) async fn run<I: Inbox>(
         self,
         inbox: I,
@@ -150,7 +148,7 @@ impl Service {
     }
 }
 
-/// The links that run, and what a new one is made of.
+/// The running peer tasks, and the parts needed to start one.
 struct Links<I> {
     service: Service,
     inbox: Arc<I>,
@@ -160,7 +158,7 @@ struct Links<I> {
 }
 
 impl<I> Drop for Links<I> {
-    /// Where the transport ends at once, its links end with it.
+    /// Aborts the peer tasks when the transport stops abruptly.
     fn drop(&mut self) {
         self.running.values().for_each(|(_stay, running)| running.abort());
     }
@@ -203,26 +201,25 @@ impl<I: Inbox> Links<I> {
         self.running.insert(member.node, (stay, tokio::spawn(link.run())));
     }
 
-    /// Begins and ends links until they are those of the table. A peer with another address or key
-    /// ends as one and begins as another.
+    /// Starts and stops peer tasks to match `table`. A changed address or key restarts the task.
     async fn follow(&mut self, driver: &mut Driver, table: Table) {
         let before = self.service.members.now();
         let ended = before.iter().filter(|member| table.get(member.node) != Some(**member));
         let ended: Vec<NodeId> = ended.map(|member| member.node).collect();
-        // From here on who was removed is a stranger.
+        // From here on, removed peers are rejected.
         self.service.members.replace(table.clone());
         for node in ended {
-            tracing::info!(%node, "a peer is on the list no more");
+            tracing::info!(%node, "peer removed");
             driver.remove(node);
             self.end(driver, node).await;
         }
         for member in table.iter().filter(|member| before.get(member.node) != Some(**member)) {
-            tracing::info!(node = %member.node, address = %member.address, "a peer is on the list");
+            tracing::info!(node = %member.node, address = %member.address, "peer added");
             self.begin(driver, *member);
         }
     }
 
-    /// Waits until the link has told its inbox, so that a later one of the same node is told after.
+    /// Stops a peer task and waits for its last event, which must precede those of a replacement.
     async fn end(&mut self, driver: &mut Driver, node: NodeId) {
         self.service.queues.rcu(|all| {
             let mut all = AllQueues::clone(all);
@@ -232,7 +229,7 @@ impl<I: Inbox> Links<I> {
         let Some((stay, running)) = self.running.remove(&node) else { return };
         stay.send_replace(Stay::Removed);
         tokio::select! {
-            // A link that fell is ended as well.
+            // A task that panicked has also ended.
             _ended = running => {}
             () = driver.drive() => {}
         }
@@ -245,7 +242,7 @@ impl<I: Inbox> Links<I> {
             stay.send_replace(Stay::Leaving);
         }
         for (_stay, running) in running.into_values() {
-            // As above.
+            // A task that panicked has also ended.
             running.await.ok();
         }
     }
@@ -260,7 +257,7 @@ fn entropy() -> u64 {
     let mut seed = [0; 8];
     match getrandom::fill(&mut seed) {
         Ok(()) => u64::from_le_bytes(seed),
-        // Jitter is worth no refusal to start.
+        // Weak jitter is better than failing to start.
         Err(_none) => u64::from(std::process::id()),
     }
 }

@@ -1,10 +1,8 @@
-//! One connection's lanes while it lives: fourteen streams, a writer task for
-//! each that is ours and a reader task for each that is the peer's.
+//! The lanes of one connection: fourteen streams, each with a writer or a reader task.
 //!
-//! Reader and writer are separate tasks because the multiplexer returns credit
-//! only when a stream is read again: a task that writes all before it reads hangs
-//! for good once both ends have some 128 KiB in flight. No frame is read before
-//! the peer counts as up, and none after the session stopped.
+//! Readers and writers are separate tasks because the multiplexer returns credit only on reads: a
+//! task that writes before reading deadlocks once both ends have about 128 KiB in flight. No frame
+//! is read before the peer is reported up or after the session stops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,11 +19,11 @@ use crate::counters::Counters;
 use crate::frame::{Arrival, FrameError, FrameReader, FrameWriter};
 use crate::queue::{Next, PeerQueues};
 
-/// Streams of a living connection do not break by themselves; a peer that breaks them again and
-/// again is cut off and comes back under the back-off.
+/// Maximum stream reopens per connection. Streams do not break spontaneously, so a peer that keeps
+/// breaking them is disconnected and redialled with backoff.
 const REOPENS_MAX: u32 = 16;
 
-/// A leaving node gives each peer this long to take what waits.
+/// Timeout for sending a peer its queued frames at shutdown.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(250);
 
 const LANES: usize = Lane::ALL.len();
@@ -33,21 +31,21 @@ const LANES: usize = Lane::ALL.len();
 /// Why a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// It broke, or the peer closed it.
+    /// The connection broke, or the peer closed it.
     Broken(String),
     /// Pings went unanswered and no frame came.
     Silent,
     /// The peer dialled again.
     Replaced,
-    /// The peer left in order, and all that it sent was delivered.
+    /// The peer shut down gracefully, and all its frames were delivered.
     Left,
-    /// The peer broke the framing or the opening.
+    /// The peer violated the framing or the lane handshake.
     Malformed(String),
     /// Not all lanes could be opened or kept open.
     Unusable(String),
 }
 
-/// When a peer was last heard, shared with the pings' judge.
+/// The time of the last frame from a peer, shared with the ping check.
 pub(crate) struct Heard {
     start: Instant,
     millis: AtomicU64,
@@ -77,20 +75,20 @@ pub(crate) struct Connected {
     pub(crate) heard: Arc<Heard>,
 }
 
-/// How a lane's task ended by itself.
+/// Why a lane's task ended.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// Our stream broke: ask for another.
+    /// The outbound stream broke and must be reopened.
     Wrote(Lane),
-    /// The peer's stream broke: it opens another if it wants.
+    /// The inbound stream broke; the peer may reopen it.
     Read,
-    /// The peer leaves in order.
+    /// The peer is shutting down gracefully.
     Farewell,
     /// The peer broke the framing.
     Malformed(String),
 }
 
-/// What every lane's task needs.
+/// State shared by all lane tasks.
 struct Shared<I> {
     node: NodeId,
     queues: Arc<PeerQueues>,
@@ -103,7 +101,7 @@ pub(crate) struct Session<I> {
     pub(crate) connection: ConnectionId,
     pub(crate) closed: oneshot::Receiver<Cause>,
     pub(crate) since: Instant,
-    /// Lanes on which the peer said that it leaves; each said so after its last frame.
+    /// Number of lanes that received the close marker, which follows the last frame.
     farewells: usize,
     shared: Arc<Shared<I>>,
     writers: [Option<JoinHandle<()>>; LANES],
@@ -125,7 +123,7 @@ impl<I: Inbox> Session<I> {
     ) -> Self {
         let heard = connected.heard;
         heard.now();
-        // Two tasks a lane, one word from each; a task that must wait for room has nothing else to do.
+        // Two tasks per lane send one message each, and blocking a finished task is harmless.
         let (ends, ended) = mpsc::channel(2 * LANES);
         Self {
             connection: connected.connection,
@@ -151,23 +149,23 @@ impl<I: Inbox> Session<I> {
         *self.up.borrow()
     }
 
-    /// The peer leaves.
+    /// Whether the peer is shutting down.
     pub(crate) fn is_leaving(&self) -> bool {
         self.farewells > 0
     }
 
-    /// One more lane heard the farewell; true at the last.
+    /// Counts a close marker. Returns true once all lanes have received one.
     pub(crate) fn on_farewell(&mut self) -> bool {
         self.farewells += 1;
         self.farewells >= LANES
     }
 
-    /// Lets the readers begin.
+    /// Starts the readers.
     pub(crate) fn set_up(&self) {
         self.up.send_replace(true);
     }
 
-    /// Gives a lane its stream to write on; false if it has had too many.
+    /// Starts a lane's writer on `stream`. Returns false after too many reopens.
     #[must_use]
     pub(crate) fn write(&mut self, lane: Lane, stream: Stream) -> bool {
         let slot = &mut self.writers[usize::from(lane.number())];
@@ -180,14 +178,14 @@ impl<I: Inbox> Session<I> {
         *slot = Some(tokio::spawn(async move {
             stop(previous).await;
             if write_lane(&shared, lane, stream).await.is_err() {
-                // The session is gone if it does not listen.
+                // A send error means that the session has ended.
                 ends.send(End::Wrote(lane)).await.ok();
             }
         }));
         self.reopens <= REOPENS_MAX
     }
 
-    /// Gives a lane its stream to read from. The newest wins: the peer has given up the older.
+    /// Starts a lane's reader on `stream`, replacing any older one, which the peer has abandoned.
     pub(crate) fn read(&mut self, lane: Lane, stream: Stream) {
         let slot = &mut self.readers[usize::from(lane.number())];
         let previous = slot.take();
@@ -211,9 +209,8 @@ impl<I: Inbox> Session<I> {
         }
     }
 
-    /// The node leaves: the writers send what waits and say farewell. The peer closes when it has read
-    /// all of them, or leaves as well; were we to close first, the system might throw away what is
-    /// still on its way.
+    /// Sends queued frames and close markers, then waits for the peer to close or to shut down too.
+    /// Closing first could make the operating system discard data in flight.
     pub(crate) async fn leave(mut self) {
         self.shared.queues.drain();
         let left = async {
@@ -222,7 +219,7 @@ impl<I: Inbox> Session<I> {
                     // A writer that was stopped has nothing more to send.
                     task.await.ok();
                 }
-                // Waited for once more, as `stop` does, it would panic.
+                // `stop` would panic if it awaited the finished handle again.
                 *writer = None;
             }
             loop {
@@ -238,7 +235,7 @@ impl<I: Inbox> Session<I> {
             }
         };
         if timeout(LEAVE_TIMEOUT, left).await.is_err() {
-            tracing::debug!(node = %self.shared.node, "the peer did not take all that waited");
+            tracing::debug!(node = %self.shared.node, "timed out sending queued frames");
         }
         self.stop().await;
     }
@@ -247,12 +244,12 @@ impl<I: Inbox> Session<I> {
 async fn stop(task: Option<JoinHandle<()>>) {
     if let Some(task) = task {
         task.abort();
-        // It ends as cancelled or had ended before; both are what we want.
+        // Cancellation and earlier completion are both fine.
         task.await.ok();
     }
 }
 
-/// Writes many frames, flushes once: a flush only when nothing waits.
+/// Writes queued frames, and flushes only when the queue is empty.
 async fn write_lane<I>(shared: &Shared<I>, lane: Lane, stream: Stream) -> std::io::Result<()> {
     let (queue, counters) = (shared.queues.lane(lane), shared.counters.lane(lane));
     let mut writer = FrameWriter::new(stream);

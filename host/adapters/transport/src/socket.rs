@@ -1,4 +1,4 @@
-//! What the kernel may do with a connection's bytes.
+//! TCP socket options that limit buffering and detect dead connections.
 
 use std::io;
 use std::time::Duration;
@@ -6,19 +6,19 @@ use std::time::Duration;
 use libp2p::tcp::tokio::TcpStream;
 use socket2::SockRef;
 
-/// Bytes that the kernel keeps unsent. Left alone it takes 4 MB, and a vote waits behind them: 16 ms
-/// on loopback beside full bulk, against 4 to 5 ms with this, at the same throughput. What is sent
-/// and not yet acknowledged does not count, so a long line is still filled.
+/// Maximum unsent bytes in the socket buffer. With the default of 4 MB, a vote behind bulk traffic
+/// takes 16 ms on loopback; with this limit it takes 4 to 5 ms at equal throughput. Sent but
+/// unacknowledged bytes do not count, so a high-latency path is still filled.
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
-/// A connection whose bytes go unacknowledged for so long is dead to the kernel as well. Pings give it
-/// up before; without this its socket would take a quarter of an hour to close.
+/// The TCP user timeout. Pings abandon a dead connection earlier, but without this its socket would
+/// take a quarter of an hour to close.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(15);
 
-/// Sets what it can: a system that denies an option is slower and not wrong.
+/// Sets the options on a best-effort basis, since they affect only performance.
 pub(crate) fn limit(stream: TcpStream) -> TcpStream {
     if let Err(error) = set(&SockRef::from(&stream.0)) {
-        tracing::debug!(%error, "a socket keeps the system's limits");
+        tracing::debug!(%error, "cannot set socket options");
     }
     stream
 }

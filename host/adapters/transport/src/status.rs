@@ -1,4 +1,4 @@
-//! What the transport knows of each peer, for people and metrics.
+//! The connection status of each peer, for operators and metrics.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,29 +8,29 @@ use std::time::Duration;
 use quorate_types::{Gone, NodeId};
 use tokio::sync::watch;
 
-/// How it stands with a peer.
+/// The state of the connection to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
     /// Not connected since the start.
     Connecting,
     /// Frames can be exchanged.
     Up,
-    /// Lost, for this reason; dialled again until it comes.
+    /// Disconnected for this reason, and being redialled.
     Gone(Gone),
 }
 
-/// A peer at one moment.
+/// A snapshot of one peer's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Which member.
+    /// The member's node id.
     pub node: NodeId,
     /// Its peer id.
     pub peer_id: String,
-    /// Where it is dialled.
+    /// The address that is dialled.
     pub address: SocketAddr,
-    /// How it stands.
+    /// The connection state.
     pub state: PeerState,
-    /// Why the last dial or connection failed; none once the peer is up.
+    /// The last dial or connection error; `None` once the peer is up.
     pub problem: Option<String>,
     /// The last answered ping's round trip.
     pub round_trip: Option<Duration>,
@@ -39,7 +39,7 @@ pub struct PeerStatus {
 /// A snapshot of all peers, by node.
 pub type Peers = BTreeMap<NodeId, PeerStatus>;
 
-/// Where the peers' tasks write and the transport's owner reads.
+/// The status of all peers, written by the peer tasks and watched by the transport's owner.
 #[derive(Clone)]
 pub(crate) struct Board(Arc<watch::Sender<Peers>>);
 
@@ -56,12 +56,10 @@ impl Board {
         });
     }
 
-    /// A peer came to the list.
     pub(crate) fn add(&self, status: PeerStatus) {
         self.0.send_modify(|peers| drop(peers.insert(status.node, status)));
     }
 
-    /// It is on the list no more.
     pub(crate) fn remove(&self, node: NodeId) {
         self.0.send_modify(|peers| drop(peers.remove(&node)));
     }

@@ -1,4 +1,4 @@
-//! What the swarm is made of: TCP, noise, yamux; limits, lanes, identify, ping.
+//! Builds the libp2p swarm: TCP, noise and yamux, with connection limits, lanes, identify and ping.
 
 use std::io;
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use crate::members::{Members, keypair_of};
 use crate::options::{StartError, TransportOptions};
 use crate::socket;
 
-/// Streams on one connection. Lanes need 14, ping 2, identify 4; the rest is room for reopening.
+/// Maximum streams per connection. Lanes need 14, ping 2 and identify 4; the rest allow reopening.
 const STREAMS_MAX: usize = 64;
 
-/// Handshakes from outside at once. Each costs a key exchange (some 0.2 ms) and a socket; a cluster of
-/// 60 that starts together stays below it.
+/// Maximum concurrent inbound handshakes. Each costs a key exchange (about 0.2 ms) and a socket; 60
+/// nodes that start together stay below the limit.
 const HANDSHAKES_MAX: u32 = 64;
 
-/// Connections of one peer. One is in use and dials add two; the rest is for those to a host that
-/// vanished, which take as long to close as the socket's limit says.
+/// Maximum connections per peer. One is in use and dials add two; the rest cover connections to a
+/// vanished host, which close only after the TCP user timeout.
 const CONNECTIONS_MAX: u32 = 16;
 
-/// What the swarm is composed of; `lanes` says who may connect and so comes before what speaks.
+/// The swarm's behaviours. `lanes` admits peers, so it precedes the protocols that send data.
 #[derive(NetworkBehaviour)]
 pub(crate) struct Behaviour {
     limits: connection_limits::Behaviour,
@@ -58,7 +58,7 @@ pub(crate) fn build_swarm(
         .boxed();
     let config = Config::with_tokio_executor()
         .with_substream_upgrade_protocol_override(Version::V1Lazy)
-        // Off: the lanes keep their connection alive, this is for the moment before they exist.
+        // Effectively disabled: a connection must survive until its lanes keep it alive.
         .with_idle_connection_timeout(Duration::from_secs(u64::MAX));
     let behaviour = Behaviour::new(options, members, &key);
     Ok(Swarm::new(transport, behaviour, key.public().to_peer_id(), config))

@@ -1,6 +1,6 @@
-//! A transport against a member that misbehaves: the same swarm, without the care.
+//! Tests of a transport against a misbehaving member, which drives the same swarm directly.
 
-#![allow(clippy::wildcard_enum_match_arm, reason = "whatever else comes is not what was expected")]
+#![allow(clippy::wildcard_enum_match_arm, reason = "any other event fails the test")]
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -25,7 +25,7 @@ use crate::members::Members;
 use crate::swarm::{Behaviour, BehaviourEvent, build_swarm};
 use crate::{PeerAddress, Transport, TransportOptions, peer_id_of};
 
-/// A bound for what must happen; reaching it is a failure.
+/// Timeout for expected events; reaching it fails the test.
 const SOON: Duration = Duration::from_secs(30);
 
 const HONEST: NodeId = NodeId(1);
@@ -55,7 +55,7 @@ fn options() -> [TransportOptions; 2] {
     })
 }
 
-/// The misbehaving member. What it does beyond opening its lanes is the test's.
+/// The misbehaving member. Only opens its lanes; each test scripts the rest.
 struct Rogue {
     swarm: Swarm<Behaviour>,
     at: Option<(PeerId, ConnectionId)>,
@@ -85,7 +85,7 @@ impl Rogue {
                     LaneChange::Opened(lane, stream) => drop(self.opened.insert(lane, stream)),
                     LaneChange::Accepted(lane, stream) => drop(self.accepted.insert(lane, stream)),
                     other @ (LaneChange::Failed(..) | LaneChange::Malformed(_)) => {
-                        tracing::debug!(?other, "as may be");
+                        tracing::debug!(?other, "ignored lane change");
                     }
                 }
             }
@@ -104,7 +104,7 @@ impl Rogue {
                 }
             }
         };
-        timeout(SOON, done).await.expect("what was waited for")
+        timeout(SOON, done).await.expect("timed out")
     }
 
     async fn until(&mut self, what: impl Fn(&Self) -> bool) {
@@ -113,7 +113,7 @@ impl Rogue {
                 self.step().await;
             }
         };
-        timeout(SOON, done).await.expect("what was waited for");
+        timeout(SOON, done).await.expect("timed out");
     }
 }
 
@@ -123,7 +123,7 @@ struct Pair {
     rogue: Rogue,
 }
 
-/// Both up, with all lanes of the rogue in its hands.
+/// A connected pair in which the rogue holds all its lane streams.
 async fn pair() -> Pair {
     let [honest, rogue] = options();
     let mut rogue = Rogue::start(&rogue);
@@ -207,7 +207,7 @@ async fn a_stream_that_breaks_on_a_living_connection_is_opened_again() {
                 assert!(turn > last, "in order and once: {turn} after {last}");
                 last = turn;
             }
-            Arrival::Farewell => panic!("nobody leaves"),
+            Arrival::Farewell => panic!("unexpected close marker"),
         }
     }
     assert_eq!(pair.rogue.connections, 1, "the connection lived on");
@@ -220,7 +220,7 @@ async fn a_peer_that_breaks_its_streams_for_ever_is_cut_off() {
     let cut_off = async {
         loop {
             pair.rogue.accepted.clear();
-            // Fails only once the peer is gone, which the event says.
+            // A send fails only after the disconnect, which the event reports.
             pair.honest.send(ROGUE, Lane::Gossip, vec![1; 16].into()).ok();
             tokio::select! {
                 event = pair.events.recv() => return event,
@@ -250,7 +250,7 @@ async fn of_two_streams_for_one_lane_the_newest_is_read() {
     pair.rogue.during(newer.flush()).await.unwrap();
     assert_eq!(pair.frame().await, b"second");
 
-    // The older stream is no longer read; whether writing to it fails yet is the network's.
+    // The older stream is no longer read. Whether writes to it fail yet depends on timing.
     pair.rogue.during(older.write(&["stale".into()])).await.ok();
     pair.rogue.during(older.flush()).await.ok();
     pair.rogue.during(newer.write(&["third".into()])).await.unwrap();

@@ -1,4 +1,4 @@
-//! The transport as its owner holds it: a cheap handle, a thread behind it.
+//! The public handle to the transport, and the startup of the thread behind it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,23 +24,23 @@ struct Inner {
     peers: watch::Receiver<Peers>,
     local_addr: SocketAddr,
     peer_id: String,
-    /// A word asks for an orderly end; dropping it ends the thread at once.
+    /// A message requests a graceful shutdown; dropping the sender stops the thread at once.
     stop: mpsc::Sender<()>,
     stopped: watch::Receiver<bool>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// This node's end of every connection. A clone is another handle to the same; when the last is
-/// dropped without [`shutdown`](Self::shutdown), peers see the connections break.
+/// A cloneable handle to this node's connections. If the last clone is dropped without
+/// [`shutdown`](Self::shutdown), peers see the connections break.
 #[derive(Clone)]
 pub struct Transport(Arc<Inner>);
 
 impl Transport {
-    /// Listens, and dials every member from now on. Events go to `inbox`, on a thread of the
-    /// transport's own: its `deliver` must not block that thread, only wait.
+    /// Starts listening and dialling all members. `inbox` is called on the transport's own thread,
+    /// so its `deliver` may await but must not block.
     ///
     /// # Errors
-    /// What is wrong with the options, or why it cannot listen.
+    /// Fails if the options are invalid or the address cannot be bound.
     pub fn start<I: Inbox>(options: TransportOptions, inbox: I) -> Result<Self, StartError> {
         let (service, ends) = parts(options)?;
         let what = "the transport's thread";
@@ -54,7 +54,7 @@ impl Transport {
                 let report = move |word| drop(report.send(word));
                 runtime.block_on(service.run(inbox, report, on_stop));
                 drop(runtime);
-                // Nobody may be waiting.
+                // There may be no receiver.
                 on_stopped.send(true).ok();
             })
             .map_err(|source| StartError::Setup { what, source })?;
@@ -64,11 +64,11 @@ impl Transport {
         Ok(half.whole(local_addr, Some(thread)))
     }
 
-    /// The same on the caller's runtime, which must be of one thread. Who answers most events, and
-    /// does nothing long there, saves two hops between threads with each frame.
+    /// Starts on the caller's runtime, which must be single-threaded. This saves two thread hops
+    /// per frame for a caller that handles most events there without blocking.
     ///
     /// # Errors
-    /// As of [`start`](Self::start).
+    /// The same as for [`start`](Self::start).
     pub async fn start_here<I: Inbox>(
         options: TransportOptions,
         inbox: I,
@@ -87,9 +87,9 @@ impl Transport {
         Ok(half.whole(local_addr, None))
     }
 
-    /// From now on these are the members, this node among them or not. Whoever is no longer listed
-    /// loses its connections at once and is refused from then on; whoever is new is dialled; a
-    /// member with another address is lost and dialled there. Never waits.
+    /// Replaces the member list, which may include this node, without waiting. Removed peers are
+    /// disconnected and rejected, new peers are dialled, and a peer with a new address is
+    /// redialled.
     pub fn set_peers(&self, listed: BTreeMap<NodeId, PeerAddress>) {
         self.0.listed.send_if_modified(|now| {
             let changed = *now != listed;
@@ -98,7 +98,7 @@ impl Transport {
         });
     }
 
-    /// Where it listens, with the port that was found if 0 was asked for.
+    /// The listen address, with the actual port if port 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
         self.0.local_addr
     }
@@ -108,27 +108,27 @@ impl Transport {
         &self.0.peer_id
     }
 
-    /// How it stands with every member but this node.
+    /// The status of every other member.
     pub fn peers(&self) -> Peers {
         self.0.peers.borrow().clone()
     }
 
-    /// The same, told at each change.
+    /// Subscribes to changes of [`peers`](Self::peers).
     pub fn watch_peers(&self) -> watch::Receiver<Peers> {
         self.0.peers.clone()
     }
 
-    /// What passed and what was lost.
+    /// A snapshot of the traffic and error counters.
     pub fn counts(&self) -> Counts {
         self.0.counters.read()
     }
 
-    /// Leaves in order: frames that wait are sent, peers are told, connections closed, the thread
-    /// joined. Takes at most about half a second; runs on any executor.
+    /// Shuts down gracefully: sends queued frames, notifies peers, closes connections and joins the
+    /// thread. Takes at most about half a second and runs on any executor.
     pub async fn shutdown(&self) {
-        // A full or closed channel says that somebody asked before.
+        // A full or closed channel means that shutdown was already requested.
         self.0.stop.try_send(()).ok();
-        // An error says that the thread is gone without a word, which is an end as well.
+        // An error means that the thread has exited without signalling.
         self.0.stopped.clone().wait_for(|stopped| *stopped).await.ok();
         let thread = self.0.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(thread) = thread
@@ -168,7 +168,7 @@ impl Half {
     }
 }
 
-/// What its handle and its life hold of one another.
+/// The handle, and the service's ends of the shutdown channels.
 struct Ends {
     half: Half,
     on_stop: mpsc::Receiver<()>,
@@ -211,8 +211,8 @@ impl Wire for Transport {
     }
 }
 
-/// libp2p listens with `SO_REUSEPORT`, so two nodes of one user would share a port and steal each
-/// other's connections; a plain bind says whether somebody is there.
+/// Detects a port in use with a plain bind. libp2p listens with `SO_REUSEPORT`, so two nodes of one
+/// user would otherwise share the port and steal each other's connections.
 fn refuse_taken_port(address: SocketAddr) -> Result<(), StartError> {
     if address.port() == 0 {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What is read of the log, by itself.
+//! Unit tests of the log store.
 
 use openraft::EntryPayload;
 use openraft_rt_sim::SimRuntime;
@@ -14,7 +14,7 @@ const NEW: NodeId = NodeId(4);
 
 type Store = LogStore<SimRuntime, MemoryDisk>;
 
-/// A log with these entries from the first on, all of one term.
+/// A log that holds these entries, all in term 1.
 async fn store(payloads: &[Payload]) -> Store {
     let options = LogOptions::new(DirectoryId([1; 16]));
     let opened = Log::open(MemoryDisk::new(), options, &Faults::none()).await;
@@ -89,7 +89,7 @@ fn who_is_let_in_by_any_entry_is_known() {
 
 #[test]
 fn only_what_contradicts_a_snapshot_makes_way_for_it() {
-    // Of a log of the terms 1, 1, 3, 3 in term 3: the snapshot, and the last entry and vote after it.
+    // Log terms 1, 1, 3, 3, voted in term 3. Cases: snapshot, resulting last index and term.
     let cases = [
         ((2, 1), 4, 3),
         ((3, 3), 4, 3),

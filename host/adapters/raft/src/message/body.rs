@@ -1,4 +1,4 @@
-//! The bodies of frames in CBOR, and what they mean.
+//! The CBOR bodies of frames, and their conversions to and from messages.
 
 use bytes::Bytes;
 use minicbor::{Decode, Encode, Encoder};
@@ -32,7 +32,7 @@ pub(super) struct AppendBody<'b> {
     entries: Vec<EntryBody<'b>>,
 }
 
-/// One of the kinds of reply to an append, told apart by `result`.
+/// A reply to an append; `result` selects the variant.
 #[derive(Encode, Decode)]
 #[cbor(map)]
 pub(super) struct AppendedBody {
@@ -152,7 +152,7 @@ pub(super) fn read_append(frame: &Bytes, body: AppendBody<'_>) -> Result<Append,
     for entry in body.entries {
         let log_id: LogId = entry.id.into();
         if log_id.index != next {
-            return Err(minicbor::decode::Error::message("entries do not follow each other").into());
+            return Err(minicbor::decode::Error::message("entries are not consecutive").into());
         }
         next = next.saturating_add(1);
         let payload = record::decode_payload(frame.slice_ref(entry.payload))?;
@@ -194,7 +194,7 @@ pub(super) fn read_chunk(frame: &Bytes, body: ChunkBody<'_>) -> Result<Chunk, Fr
 }
 
 fn no_such_result(kind: u16) -> FrameError {
-    minicbor::decode::Error::message(format!("frame kind {kind} has no such result")).into()
+    minicbor::decode::Error::message(format!("invalid result for frame kind {kind}")).into()
 }
 
 impl From<&Appended> for AppendedBody {

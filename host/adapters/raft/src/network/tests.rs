@@ -1,4 +1,4 @@
-//! Snapshots on their way, piece by piece, to a peer whose answers are given here.
+//! Tests of sending snapshots in chunks to a scripted peer.
 
 use std::sync::Mutex;
 
@@ -11,10 +11,10 @@ use crate::settings::Profile;
 use crate::types::{SnapshotMeta, locked};
 
 const PEER: NodeId = NodeId(2);
-/// A piece takes 10 ms.
+/// Time per chunk at the test's rate limit.
 const PACE: Duration = Duration::from_millis(10);
 
-/// Takes every frame, and answers it by the next of the answers there are.
+/// Accepts every frame and sends the next scripted reply.
 #[derive(Clone, Default)]
 struct Peer(Arc<Mutex<State>>);
 
@@ -22,9 +22,9 @@ struct Peer(Arc<Mutex<State>>);
 struct State {
     outbox: Option<Arc<Outbox<SimRuntime>>>,
     answers: Vec<Received>,
-    /// Why so many of the next frames are not taken.
+    /// Errors for the next sends.
     refusals: Vec<SendError>,
-    /// The place and length of each piece.
+    /// The offset and length of each chunk.
     pieces: Vec<(u64, usize)>,
 }
 
@@ -49,7 +49,7 @@ impl Wire for Peer {
 }
 
 impl Peer {
-    /// One that answers so, and a client of it.
+    /// A peer with these scripted replies, and a client for it.
     fn answering(answers: &[Received]) -> (Self, Client<SimRuntime>) {
         let peer = Self::default();
         let outbox = Outbox::new(GroupId(0), peer.clone(), 1);
@@ -67,8 +67,8 @@ impl Peer {
     }
 }
 
-/// Sends three pieces and a half to who answers so: whether it was installed, and what was sent, no
-/// faster than it may be.
+/// Sends 3.5 chunks to a scripted peer and checks the rate limit. Returns whether the snapshot was
+/// installed, and the chunks sent.
 fn send(answers: &[Received]) -> (bool, Vec<(u64, usize)>) {
     SimRuntime::with_seed(1).block_on(async {
         let (peer, client) = Peer::answering(answers);
@@ -96,7 +96,7 @@ fn a_snapshot_goes_piece_by_piece_from_where_the_peer_has_it() {
     let (head, last) = ((0, 0), (3 * chunk, half));
     assert_eq!(send(&all), (true, vec![head, first, second, third, last]));
     let some = [upto(&[2, 3]), vec![installed]].concat();
-    assert_eq!(send(&some), (true, vec![head, third, last]), "it had two from before");
+    assert_eq!(send(&some), (true, vec![head, third, last]), "resumed after two chunks");
     let lost = upto(&[0, 1, 2, 2]);
     assert_eq!(send(&lost), (false, vec![head, first, second, third]), "one did not arrive");
     assert_eq!(send(&[Received::Upto(whole)]), (false, vec![head]), "there is no more");
@@ -116,7 +116,7 @@ fn who_is_not_there_is_waited_for_and_a_full_lane_is_tried_again() {
         };
         locked(&peer.0).refusals = vec![SendError::Unconnected; 50];
         let begun = SimInstant::now();
-        assert!(!send().await, "it is to be read anew");
+        assert!(!send().await, "the first attempt fails");
         assert_eq!((begun.elapsed(), peer.pieces().len()), (50 * BACKOFF, 1));
         locked(&peer.0).refusals = vec![SendError::Full; 3];
         assert!(send().await);

@@ -1,4 +1,4 @@
-//! Snapshots on their shelf, by themselves.
+//! Unit tests of the snapshot store.
 
 use openraft_rt_sim::{SimInstant, SimRuntime};
 use quorate_storage::MemoryDisk;
@@ -38,7 +38,7 @@ fn a_snapshot_waits_for_room_while_it_is_wanted_and_for_nothing_else() {
         let (disk, body) = (MemoryDisk::new(), Bytes::from_static(b"state"));
         let shelf = shelf(&disk).await;
         disk.fill_after(0);
-        shelf.write(&upto(1), body.clone(), || false).await.expect_err("nobody wants it");
+        shelf.write(&upto(1), body.clone(), || false).await.expect_err("no longer wanted");
         let begun = SimInstant::now();
         let free_up = async {
             SimRuntime::sleep(3 * RETRY_AFTER / 2).await;
@@ -46,7 +46,7 @@ fn a_snapshot_waits_for_room_while_it_is_wanted_and_for_nothing_else() {
         };
         let first = upto(1);
         let (written, ()) = futures::join!(shelf.write(&first, body.clone(), || true), free_up);
-        written.expect("there is room again");
+        written.expect("space was freed");
         assert_eq!(begun.elapsed(), 2 * RETRY_AFTER);
         disk.fail_syncs_after(0);
         shelf.write(&upto(2), body, || true).await.expect_err("the disk has failed");
@@ -62,12 +62,12 @@ fn a_snapshot_that_has_rotted_is_taken_anew_for_whoever_needs_it() {
         let machine = Arc::new(Machine::new(empty, faults, Arc::new(Deaf), allowed));
         let mut state = StateMachine::new(machine, Arc::clone(&shelf));
         let mut builder = state.get_snapshot_builder().await;
-        let taken = builder.build_snapshot().await.expect("there is room");
+        let taken = builder.build_snapshot().await.expect("the disk has space");
         let path = disk.paths().into_iter().find(|path| path.ends_with(".snap")).expect("written");
         assert!(disk.tamper(&path, |bytes| *bytes.last_mut().expect("long") ^= 1));
-        shelf.latest().await.expect_err("it has rotted");
-        let sent = state.get_current_snapshot().await.expect("taken anew").expect("there is one");
+        shelf.latest().await.expect_err("corrupt snapshot");
+        let sent = state.get_current_snapshot().await.expect("rebuilt").expect("there is one");
         assert_eq!((&sent.meta, &sent.snapshot), (&taken.meta, &taken.snapshot));
-        assert!(shelf.latest().await.expect("sound").is_some(), "and it lies on the disk again");
+        assert!(shelf.latest().await.expect("valid").is_some(), "the snapshot is stored again");
     });
 }

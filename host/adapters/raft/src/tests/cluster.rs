@@ -1,4 +1,4 @@
-//! The fixture: `Cluster::start(3, seed)`, then verbs.
+//! The test fixture: an in-process cluster with operations to submit tasks and inject faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -23,7 +23,7 @@ use crate::types::locked;
 
 pub(super) const GROUP: GroupId = GroupId(0);
 
-/// No scenario waits longer for anything; on tokio it is real time.
+/// Timeout for every wait in a scenario; real time on tokio.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 struct Node<RT: AsyncRuntime> {
@@ -32,7 +32,7 @@ struct Node<RT: AsyncRuntime> {
     witness: Option<Arc<Witness<RT>>>,
 }
 
-/// How the nodes run.
+/// Options for all nodes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Settings {
     pub(super) profile: Profile,
@@ -45,14 +45,13 @@ pub(super) struct Settings {
 pub(super) struct Cluster<RT: AsyncRuntime> {
     mesh: Mesh<RT>,
     nodes: BTreeMap<NodeId, Node<RT>>,
-    /// The first voters.
     founders: BTreeSet<NodeId>,
     settings: Settings,
     judges: Arc<Mutex<Judges>>,
     bell: <RT::Watch as Watch>::Sender<u64>,
     ear: <RT::Watch as Watch>::Receiver<u64>,
     submissions: u64,
-    /// What every task from now on carries, bytes.
+    /// Input size of subsequently submitted tasks.
     pub(super) input_bytes: usize,
     /// Tasks whose submission was acknowledged.
     pub(super) acked: Vec<TaskId>,
@@ -123,7 +122,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self
     }
 
-    /// Starts a life of a node on whatever its disk holds.
+    /// Starts a new incarnation of a node from its disk.
     pub(super) async fn boot(&mut self, id: NodeId) {
         let disk = self.nodes[&id].disk.clone();
         let directory = DirectoryId([u8::try_from(id.0).unwrap(); 16]);
@@ -160,7 +159,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         }
     }
 
-    /// Power loss. The others hear of it as `gone`, or not at all.
+    /// Simulates power loss. Peers are notified with `gone`, if given.
     pub(super) fn kill(&mut self, id: NodeId, gone: Option<Gone>) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.disk = node.disk.crash();
@@ -171,14 +170,14 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         }
     }
 
-    /// A follower loses its power, and the others notice by its silence.
+    /// Kills a follower; its peers see a timeout.
     pub(super) async fn lose_follower(&mut self) -> NodeId {
         let away = self.follower().await;
         self.kill(away, Some(Gone::Timeout));
         away
     }
 
-    /// A new node with an empty disk comes, which nobody knows yet.
+    /// Starts a node with an empty disk that is not in the group yet.
     pub(super) async fn join(&mut self, id: NodeId) {
         let node = Node { disk: SlowDisk::new(id.0), raft: None, witness: None };
         self.nodes.insert(id, node);
@@ -190,7 +189,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.mesh.carried(to, lane)
     }
 
-    /// Ends a node in order.
+    /// Shuts a node down gracefully.
     pub(super) async fn stop(&mut self, id: NodeId) {
         self.handle(id).shutdown().await;
         self.kill(id, Some(Gone::Closed));
@@ -204,14 +203,14 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         }
     }
 
-    /// Nothing reaches the node any more, though it is still heard.
+    /// Drops all frames to the node. Its own frames still arrive.
     pub(super) fn deafen(&self, id: NodeId) {
         for other in self.ids() {
             self.mesh.cut(other, id);
         }
     }
 
-    /// The connection between two nodes breaks, and nothing passes until it is healed.
+    /// Breaks the connection between two nodes until `heal`.
     pub(super) fn part(&self, one: NodeId, other: NodeId) {
         self.mesh.cut(one, other);
         self.mesh.cut(other, one);
@@ -219,7 +218,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.handle(other).peer_gone(one, Gone::Timeout);
     }
 
-    /// Nothing that it sends arrives any more; what is on its way to it does.
+    /// Drops all frames from the node. Frames to it still arrive.
     pub(super) fn mute(&self, id: NodeId) {
         self.ids().into_iter().for_each(|other| self.mesh.cut(id, other));
     }
@@ -228,12 +227,12 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.mesh.heal();
     }
 
-    /// Waits until `condition` holds; looks whenever something is told, and now and then.
+    /// Waits until `condition` holds, checking after every observer event and periodically.
     pub(super) async fn until(&self, what: &str, condition: impl Fn(&Self) -> bool) {
         self.found(what, |cluster| condition(cluster).then_some(())).await;
     }
 
-    /// What a look has found; the next might not find it any more.
+    /// Polls `probe` and returns its first result, which a later call might not reproduce.
     async fn found<T>(&self, what: &str, look: impl Fn(&Self) -> Option<T>) -> T {
         let deadline = RT::Instant::now() + PATIENCE;
         let mut ear = self.ear.clone();
@@ -242,9 +241,9 @@ impl<RT: AsyncRuntime> Cluster<RT> {
                 return found;
             }
             assert!(RT::Instant::now() < deadline, "never {what}: {:#?}", self.statuses());
-            // Positions move without being told.
+            // Log positions change without an observer event.
             match RT::select2(ear.changed(), RT::sleep(Duration::from_millis(5))).await {
-                Select2::First(Err(_)) => panic!("the bell is gone"),
+                Select2::First(Err(_)) => panic!("the notifier was dropped"),
                 Select2::First(Ok(())) | Select2::Second(()) => {}
             }
         }
@@ -262,7 +261,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.live().into_iter().filter(leads).max_by_key(|id| self.status(*id).term)
     }
 
-    /// The node that leads, as it thinks itself; the newest term's where two do.
+    /// Waits for a node that considers itself leader, preferring the highest term.
     pub(super) async fn leader(&self) -> NodeId {
         self.found("a leader", Self::leader_now).await
     }
@@ -272,7 +271,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.live().into_iter().find(|id| *id != leader).unwrap()
     }
 
-    /// The next submission in bytes; the same bytes may be proposed again.
+    /// Encodes the next submission, which is safe to propose repeatedly.
     pub(super) fn submission(&mut self) -> Bytes {
         self.submissions += 1;
         let input = Payload::Inline(Bytes::from(vec![7; self.input_bytes]));
@@ -281,7 +280,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         Command::from(ShardCommand::Submit(vec![submission])).encode(Time(self.submissions))
     }
 
-    /// Submits tasks, one after the other, until each is acknowledged by whoever leads.
+    /// Submits tasks sequentially, retrying each until the leader acknowledges it.
     pub(super) async fn submit(&mut self, count: usize) {
         for _ in 0..count {
             let command = self.submission();
@@ -304,14 +303,14 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         }
     }
 
-    /// The same with tasks that each carry as much as one may.
+    /// Submits tasks with the largest inline input.
     pub(super) async fn submit_large(&mut self, count: usize) {
         let usual = std::mem::replace(&mut self.input_bytes, INLINE_BYTES_MAX);
         self.submit(count).await;
         self.input_bytes = usual;
     }
 
-    /// Waits until all live nodes have applied the same entries, then judges.
+    /// Waits until all live nodes have applied the same entries, then checks the invariants.
     pub(super) async fn settle(&self) {
         self.until("settled", |cluster| {
             let statuses = cluster.statuses();
@@ -322,7 +321,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.judge();
     }
 
-    /// Every acknowledged task is on every live node, the states are one, nobody complained.
+    /// Asserts that live nodes have all acknowledged tasks and equal states, with no violations.
     pub(super) fn judge(&self) {
         let views: Vec<_> =
             self.live().into_iter().map(|id| (id, self.handle(id).view())).collect();

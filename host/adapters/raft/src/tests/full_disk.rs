@@ -1,5 +1,4 @@
-//! A full disk on one node: nothing stops, nothing is lost, and the node comes back
-//! by itself when there is space.
+//! A full disk stops no group and loses no data, and the node recovers when space is freed.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use quorate_types::NodeId;
 use super::cluster::Cluster;
 use crate::propose::ProposeError;
 
-/// Tasks of this size fill half a segment after some 140.
+/// About 140 tasks of this size fill half a segment.
 const INPUT_BYTES: usize = 60_000;
 
 async fn cluster() -> Cluster<SimRuntime> {
@@ -33,7 +32,7 @@ fn a_follower_with_a_full_disk_falls_behind_and_catches_up() {
         fill(&cluster, follower);
         cluster.submit(250).await;
         let (applied, others) = (cluster.applied(follower), cluster.leader().await);
-        assert!(applied < cluster.applied(others), "it has no room for them");
+        assert!(applied < cluster.applied(others), "the follower lags");
         assert!(cluster.told(follower).failed.is_empty(), "and has not failed");
         cluster.disk(follower).memory().free_up();
         cluster.settle().await;
@@ -54,7 +53,7 @@ fn a_leader_with_a_full_disk_refuses_by_name_and_serves_again() {
         };
         assert_eq!(refused, ProposeError::DiskFull);
         SimRuntime::sleep(Duration::from_secs(10)).await;
-        assert!(cluster.told(leader).failed.is_empty(), "it goes on leading");
+        assert!(cluster.told(leader).failed.is_empty(), "the leader has not failed");
         assert_eq!(cluster.leader().await, leader);
         cluster.handle(leader).read_barrier().await.unwrap();
         cluster.disk(leader).memory().free_up();
@@ -78,8 +77,8 @@ fn with_every_disk_full_leaders_are_still_elected() {
         }
         let old = cluster.leader().await;
         cluster.kill(old, None);
-        // On a full disk the new leader's first entry is not taken by its followers, so it leads
-        // without a commit until there is space.
+        // Followers with full disks reject the new leader's first entry, so it cannot commit until
+        // there is space.
         cluster.leader().await;
         for id in cluster.ids() {
             cluster.disk(id).memory().free_up();

@@ -1,4 +1,4 @@
-//! Leadership moves without a timer, on purpose or after a death: to whom, and when not.
+//! Tests of planned leadership transfer and fast failover.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn where_nobody_is_named_the_one_with_most_of_the_log_takes_over() {
         let refused = cluster.handle(away).hand_over(None).await;
         assert_eq!(refused, Err(TransferError::NotLeader));
         cluster.handle(leader).hand_over(Some(leader)).await.unwrap();
-        assert_eq!(cluster.leader().await, leader, "it has it already");
+        assert_eq!(cluster.leader().await, leader, "transfer to self");
 
         cluster.isolate(away);
         cluster.submit(5).await;
@@ -39,7 +39,7 @@ fn where_nobody_is_named_the_one_with_most_of_the_log_takes_over() {
         cluster.heal();
         cluster.settle().await;
         cluster.handle(next).hand_over(Some(leader)).await.unwrap();
-        assert_eq!(cluster.leader().await, leader, "whoever is named");
+        assert_eq!(cluster.leader().await, leader, "named target");
 
         let alone = Cluster::<SimRuntime>::raft(1, 1).await;
         let only = alone.leader().await;
@@ -69,7 +69,7 @@ fn a_voter_that_is_behind_is_not_handed_what_it_could_not_take() {
         );
         cluster.submit(1).await;
         let after = cluster.status(leader);
-        assert_eq!((after.leads, after.term), (true, before), "nothing was begun");
+        assert_eq!((after.leads, after.term), (true, before), "no transfer started");
 
         let next = third(&cluster, [leader, away]);
         raft.hand_over_if_ready(next).await.unwrap();
@@ -82,14 +82,14 @@ fn a_voter_that_is_behind_is_not_handed_what_it_could_not_take() {
     });
 }
 
-/// The leader, and the others as they follow it in the ring of ids.
+/// All nodes in ring order, starting with the leader.
 async fn ring(cluster: &Cluster<SimRuntime>) -> Vec<NodeId> {
     let (leader, mut ids) = (cluster.leader().await, cluster.ids());
     ids.sort_by_key(|id| (*id < leader, *id));
     ids
 }
 
-/// Kills these at one instant, in this order; who leads then, well before any timer has run out.
+/// Kills `dead` in order at one instant. Returns the new leader, elected before any timeout.
 async fn successor(cluster: &mut Cluster<SimRuntime>, dead: &[NodeId]) -> NodeId {
     let (since, term) = (SimInstant::now(), cluster.status(dead[0]).term);
     dead.iter().for_each(|id| cluster.kill(*id, Some(Gone::Refused)));
@@ -152,7 +152,7 @@ fn a_survivor_that_answers_later_than_a_heartbeat_is_waited_for() {
     });
 }
 
-/// As behind a firewall that rejects.
+/// Models a firewall that rejects connections.
 #[test]
 fn a_follower_that_takes_all_others_for_dead_unseats_nobody() {
     SimRuntime::with_seed(7).block_on(async {
@@ -196,7 +196,7 @@ fn a_peer_that_is_back_is_sent_what_it_lacks_at_once() {
             cluster.heal();
             cluster.handle(leader).peer_up(away);
             let (since, goal) = (SimInstant::now(), cluster.status(leader).last_log);
-            cluster.until("it has come", |c| c.status(away).last_log >= goal).await;
+            cluster.until("caught up", |c| c.status(away).last_log >= goal).await;
             waited += SimInstant::now() - since;
         }
         assert!(waited < Duration::from_millis(8 * 50), "{waited:?}: a back-off has 200 ms");

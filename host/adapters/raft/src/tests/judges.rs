@@ -1,5 +1,4 @@
-//! What must hold at every moment, whatever happens: each judge notes what it
-//! sees and complains of what must not be.
+//! An observer that records each node's events, and a checker for invariants across nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,7 +10,7 @@ use quorate_types::{Digest, EventKind, GroupId, Index, NodeId, Term};
 use crate::observer::Observer;
 use crate::types::locked;
 
-/// Over all nodes and all their lives.
+/// Checks invariants across all nodes and incarnations.
 #[derive(Default)]
 pub(super) struct Judges {
     complaints: Vec<String>,
@@ -20,7 +19,7 @@ pub(super) struct Judges {
 }
 
 impl Judges {
-    /// Raft paper, figure 3: at most one leader a term.
+    /// Raft paper, figure 3: at most one leader per term.
     fn leader(&mut self, term: Term, leader: NodeId) {
         let first = *self.leaders.entry(term).or_insert(leader);
         if first != leader {
@@ -46,7 +45,7 @@ impl Judges {
     }
 }
 
-/// What one life of a node was told.
+/// The events observed by one incarnation of a node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Told {
     pub(super) applied: Index,
@@ -56,12 +55,12 @@ pub(super) struct Told {
     pub(super) events: usize,
 }
 
-/// One life's observer.
+/// The observer of one incarnation.
 pub(super) struct Witness<RT: AsyncRuntime> {
     pub(super) node: NodeId,
     pub(super) told: Mutex<Told>,
     pub(super) judges: Arc<Mutex<Judges>>,
-    /// Rung at every change, for whoever waits for one.
+    /// Signalled at every event.
     pub(super) bell: Mutex<<RT::Watch as Watch>::Sender<u64>>,
 }
 
@@ -79,7 +78,7 @@ impl<RT: AsyncRuntime> Observer for Witness<RT> {
         let mut told = locked(&self.told);
         let mut judges = locked(&self.judges);
         if index <= told.applied {
-            judges.complain(format!("{} was told {index} after {}", self.node, told.applied));
+            judges.complain(format!("{} observed {index} after {}", self.node, told.applied));
         }
         told.applied = index;
         told.events += events.len();

@@ -1,4 +1,4 @@
-//! What slows a group down, and what must not.
+//! Tests of a group under load, with slow disks and lagging followers.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ on_both_runtimes!(
     a_large_log_is_cut_by_its_size,
 );
 
-/// How long it takes to submit so many tasks, one after the other.
+/// The time taken to submit `count` tasks sequentially.
 async fn time_of<RT: AsyncRuntime>(cluster: &mut Cluster<RT>, count: usize) -> Duration {
     let since = RT::Instant::now();
     cluster.submit(count).await;
@@ -43,7 +43,7 @@ async fn a_slow_follower_never_slows_the_majority<RT: AsyncRuntime>() {
     println!(
         "100 commits: {before:?}, {while_slow:?} beside a slow disk, {while_still:?} a still one"
     );
-    // One commit that waited for it would cost 50 ms, a hundred of them five seconds.
+    // Waiting for the slow follower would cost 50 ms per commit, five seconds in total.
     assert_within::<RT>(while_slow.max(while_still), 2 * before + Duration::from_millis(200));
     cluster.disk(slow).stand_still(false);
     cluster.disk(slow).slow_down(Duration::ZERO);
@@ -54,7 +54,7 @@ async fn a_follower_far_behind_catches_up_while_others_go_on<RT: AsyncRuntime>()
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(1).await;
     let away = cluster.lose_follower().await;
-    // 20 MiB of entries: several windows of what may be under way at once.
+    // 20 MiB of entries span several replication windows.
     cluster.submit_large(320).await;
     cluster.boot(away).await;
     let since = RT::Instant::now();
@@ -64,8 +64,8 @@ async fn a_follower_far_behind_catches_up_while_others_go_on<RT: AsyncRuntime>()
     }
     let elapsed = RT::Instant::now() - since;
     println!("20 MiB behind, caught up in {elapsed:?}");
-    assert_eq!(cluster.told(away).restored, [] as [Index; 0], "it came by appends");
-    // An append that its lane refuses costs a back-off of 200 ms, and each window had one.
+    assert_eq!(cluster.told(away).restored, [] as [Index; 0], "caught up by appends");
+    // Overflowing the lane would cost a 200 ms backoff for each window.
     assert_within::<RT>(elapsed, Duration::from_secs(20));
     cluster.settle().await;
 }
@@ -129,7 +129,7 @@ async fn a_hand_over_that_nobody_takes_does_not_stop_the_group<RT: AsyncRuntime>
 async fn a_snapshot_goes_on_where_the_connection_broke<RT: AsyncRuntime>() {
     const PIECES: usize = 8;
     let compaction = Compaction { entries_per_snapshot: 50, entries_kept: 10 };
-    // Eight pieces a second: the break falls in the middle.
+    // At eight chunks per second, the disconnect happens mid-transfer.
     let snapshot_bytes_per_s = Some(8 << 20);
     let settings = Settings { compaction, snapshot_bytes_per_s, ..Settings::default() };
     let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
@@ -152,9 +152,9 @@ async fn a_snapshot_goes_on_where_the_connection_broke<RT: AsyncRuntime>() {
     let elapsed = RT::Instant::now() - since;
     let (frames, bytes) = cluster.carried(away, Lane::Snapshot);
     println!("{frames} frames, {bytes} bytes, {elapsed:?}");
-    assert!(!cluster.told(away).restored.is_empty(), "it came by snapshot");
-    assert!(bytes < (PIECES + 2) << 20, "{bytes} bytes: it was begun again");
-    assert!(elapsed > Duration::from_millis(900), "{elapsed:?}: faster than the pace");
+    assert!(!cluster.told(away).restored.is_empty(), "caught up by snapshot");
+    assert!(bytes < (PIECES + 2) << 20, "{bytes} bytes: the transfer restarted");
+    assert!(elapsed > Duration::from_millis(900), "{elapsed:?}: above the rate limit");
 }
 
 async fn a_large_log_is_cut_by_its_size<RT: AsyncRuntime>() {
@@ -163,7 +163,7 @@ async fn a_large_log_is_cut_by_its_size<RT: AsyncRuntime>() {
     let settings = Settings { log_size, ..Settings::default() };
     let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
     cluster.input_bytes = INLINE_BYTES_MAX;
-    // 6.25 MiB in a hundred entries: far from what counts entries alone.
+    // 6.25 MiB in a hundred entries, far below the count-based limit.
     cluster.submit(100).await;
     let nodes = cluster.ids();
     let cut = |c: &Cluster<RT>| {

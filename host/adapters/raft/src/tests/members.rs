@@ -1,4 +1,4 @@
-//! Groups that grow, shrink and replace their dead, and what they refuse.
+//! Tests of membership changes: growing, shrinking, replacing nodes and rejected changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +34,7 @@ fn set(ids: &[u64]) -> BTreeSet<NodeId> {
 }
 
 impl<RT: AsyncRuntime> Cluster<RT> {
-    /// Asks whoever leads for this change until it is made.
+    /// Retries `change` on the current leader until it succeeds.
     async fn change<F>(&self, change: impl Fn(crate::Raft<RT, super::slow_disk::SlowDisk<RT>>) -> F)
     where
         F: Future<Output = Result<(), MembersError>>,
@@ -70,13 +70,13 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         .await;
     }
 
-    /// The voters change while tasks are submitted.
+    /// Changes the voters while tasks are submitted.
     async fn vote_under_load(&mut self, ids: &[u64]) {
         let leader = self.leader().await;
         let (raft, voters) = (self.handle(leader), set(ids));
         let changing = RT::spawn(async move { raft.change_voters(voters).await });
         self.submit(20).await;
-        // A leader that was to leave has handed over, which the wait below goes on with.
+        // A departing leader only transfers leadership; the retry below completes the change.
         drop(changing.await);
         self.vote_with(ids).await;
     }
@@ -101,7 +101,7 @@ async fn a_group_grows_to_seven_and_shrinks_to_three_under_load<RT: AsyncRuntime
     cluster.vote_under_load(&[1, 2, 3, 4, 5]).await;
     cluster.until_voters(&[1, 2, 3, 4, 5]).await;
     cluster.vote_under_load(&[1, 2, 3, 4, 5, 6, 7]).await;
-    // Three of seven may go.
+    // Seven voters tolerate three failures.
     for id in [2, 4, 6] {
         cluster.kill(NodeId(id), Some(Gone::Refused));
     }
@@ -132,7 +132,7 @@ async fn a_dead_member_is_replaced<RT: AsyncRuntime>() {
     let ids: Vec<u64> = voters.iter().map(|id| id.0).collect();
     cluster.vote_under_load(&ids).await;
     cluster.change(|raft| async move { raft.remove_learner(dead).await }).await;
-    // One more may go now.
+    // The group tolerates another failure now.
     let next = cluster.lose_follower().await;
     cluster.submit(10).await;
     cluster.boot(next).await;
@@ -152,7 +152,7 @@ async fn a_leader_that_leaves_hands_over_first<RT: AsyncRuntime>() {
     let ids: Vec<u64> = voters.iter().map(|id| id.0).collect();
     cluster.vote_with(&ids).await;
     cluster.until_voters(&ids).await;
-    assert!(cluster.status(leaving).learners.contains(&leaving), "it follows still");
+    assert!(cluster.status(leaving).learners.contains(&leaving), "still a learner");
     cluster.submit(5).await;
     cluster.settle().await;
 }
@@ -213,7 +213,7 @@ fn a_leader_that_is_cut_off_while_it_waits_blames_no_other() {
 }
 
 async fn what_a_group_may_not_become_is_refused_by_name<RT: AsyncRuntime>() {
-    // Who comes late needs a snapshot, and minutes for it.
+    // A late joiner needs a snapshot, which takes minutes at this rate.
     let compaction = Compaction { entries_per_snapshot: 50, entries_kept: 10 };
     let snapshot_bytes_per_s = Some(1_000);
     // A busy machine may be late with an answer.
@@ -231,14 +231,14 @@ async fn what_a_group_may_not_become_is_refused_by_name<RT: AsyncRuntime>() {
     assert_eq!(voters(&many).await, Err(VotersError::TooMany(9).into()));
     assert_eq!(voters(&[1, 2, 4]).await, Err(MembersError::Unknown(NodeId(4))));
     assert_eq!(raft.remove_learner(leader).await, Err(MembersError::Voter(leader)));
-    assert_eq!(raft.remove_learner(NodeId(9)).await, Ok(()), "it is not there, as was asked");
+    assert_eq!(raft.remove_learner(NodeId(9)).await, Ok(()), "already absent");
     let there = cluster.handle(follower).add_learner(NodeId(4)).await;
     assert_eq!(there, Err(MembersError::NotLeader { leader: Some(leader) }));
-    // Learners that never came would hold up every commit of five, and the way back from it too.
+    // Promoting absent learners would block every commit, including a rollback.
     raft.add_learner(NodeId(4)).await.unwrap();
     raft.add_learner(NodeId(5)).await.unwrap();
     assert_eq!(voters(&[1, 2, 3, 4, 5]).await, Err(MembersError::Silent(NodeId(4))));
-    // In more than one piece, which the pace is between.
+    // The snapshot needs several chunks, because the rate limit applies between chunks.
     cluster.input_bytes = 2_000;
     for _ in 0..11 {
         let commands: Vec<_> = (0..100).map(|_| cluster.submission()).collect();
@@ -250,7 +250,7 @@ async fn what_a_group_may_not_become_is_refused_by_name<RT: AsyncRuntime>() {
     cluster.join(NodeId(5)).await;
     let behind = voters(&[1, 2, 3, 4, 5]).await;
     assert!(matches!(behind, Err(MembersError::Behind { entries: 1_100.., .. })), "{behind:?}");
-    // While one change waits, another is told so.
+    // A second change is rejected while the first waits.
     let mut waiting = Box::pin(voters(&[1, 2, 3, 4, 5]));
     RT::timeout(Duration::from_millis(20), &mut waiting).await.expect_err("the learners lag");
     assert_eq!(voters(&[1, 2, 3]).await, Err(MembersError::UnderWay));
@@ -282,7 +282,7 @@ async fn a_voter_that_the_list_does_not_name_is_taken_by_nobody<RT: AsyncRuntime
     let leader = cluster.leader().await;
     let refused = cluster.handle(leader).add_learner(NodeId(4)).await;
     assert_eq!(refused, Err(MembersError::Unadmitted(NodeId(4))));
-    // A leader that does it all the same is not followed.
+    // A follower rejects the entry even if a leader proposes it.
     let follower = cluster.follower().await;
     let status = cluster.status(follower);
     let prev = LogId::new(CommittedLeaderId::new(status.term.0), status.last_log.0 - 1);
@@ -296,7 +296,7 @@ async fn a_voter_that_the_list_does_not_name_is_taken_by_nobody<RT: AsyncRuntime
     };
     let frame = encode(GROUP, 1, &Message::Append(append));
     cluster.handle(follower).deliver(leader, Lane::Append, frame).await;
-    // Once it is admitted it may be.
+    // Once admitted, the node may become a voter.
     let admit = Command::from(SystemCommand::AdmitMember(member(4))).encode(Time(2));
     cluster.handle(leader).propose(admit).await.unwrap();
     cluster.settle().await;
@@ -326,5 +326,5 @@ async fn a_frame_of_another_group_is_dropped<RT: AsyncRuntime>() {
     }
     cluster.submit(3).await;
     cluster.settle().await;
-    assert_eq!(cluster.status(follower).term, before.term, "nobody heard of the other term");
+    assert_eq!(cluster.status(follower).term, before.term, "the other term was ignored");
 }

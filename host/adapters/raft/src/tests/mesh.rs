@@ -1,5 +1,5 @@
-//! A wire in memory: ordered lanes with delay and loss, cuts in one direction
-//! or both, and an end to whatever a dead node's life still has under way.
+//! An in-memory network: ordered lanes with delay, loss and one-way partitions. Frames in flight to
+//! or from a dead incarnation are dropped.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -17,10 +17,10 @@ use crate::types::locked;
 type Bell<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Sender<u64>;
 type Ear<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Receiver<u64>;
 
-/// A lane takes this many frames, like a transport's.
+/// A lane's capacity in frames.
 const QUEUE_MAX: usize = 256;
 
-/// How the wire behaves.
+/// Loss and delay on the network.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Weather {
     pub(super) loss_ppm: u32,
@@ -81,7 +81,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         locked(&self.0).weather = weather;
     }
 
-    /// A wire for a new life of `node`; what its earlier lives sent or were sent is lost.
+    /// An endpoint for a new incarnation of `node`. Frames of earlier incarnations are lost.
     pub(super) fn wire(&self, node: NodeId) -> MeshWire<RT> {
         let mut state = locked(&self.0);
         let port = state.ports.entry(node).or_insert(Port { life: 0, raft: None });
@@ -96,7 +96,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         }
     }
 
-    /// Ends the node's life on the wire.
+    /// Ends the node's current incarnation.
     pub(super) fn detach(&self, node: NodeId) {
         let raft = {
             let mut state = locked(&self.0);
@@ -161,7 +161,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         Ok(())
     }
 
-    /// Carries one lane's frames in order, for ever.
+    /// Delivers one lane's frames in order, indefinitely.
     async fn carry(self, key: (NodeId, NodeId, Lane), mut ear: Ear<RT>) {
         let (from, to, lane) = key;
         loop {
@@ -192,7 +192,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
     }
 }
 
-/// One life's end of the mesh.
+/// One incarnation's endpoint.
 pub(super) struct MeshWire<RT: AsyncRuntime> {
     mesh: Mesh<RT>,
     node: NodeId,

@@ -1,4 +1,4 @@
-//! Appends that only say what is committed.
+//! Tests of commit notices: empty appends that only carry the commit index.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use quorate_types::Lane;
 use super::cluster::Cluster;
 use super::mesh::Weather;
 
-/// The first answer commits an entry, of which the other follower is sent a notice; then its answer
-/// to the entry comes. Both may have elected another since they gave them.
+/// The first reply commits an entry and triggers a notice to the other follower, whose reply to the
+/// entry arrives afterwards. Both followers may have elected another leader since replying.
 #[test]
 fn answers_that_were_given_before_a_read_do_not_confirm_it() {
     SimRuntime::with_seed(1).block_on(async {
@@ -26,8 +26,8 @@ fn answers_that_were_given_before_a_read_do_not_confirm_it() {
             raft.read_barrier().await
         };
         let (written, read) = futures::join!(raft.propose(command), read);
-        written.expect("the answers were on their way");
-        read.expect_err("nobody has heard of this node since the read began");
+        written.expect("the replies were in flight");
+        read.expect_err("no reply was sent after the read started");
     });
 }
 
@@ -38,7 +38,7 @@ fn a_follower_is_told_what_is_committed_and_does_not_answer_that() {
         cluster.submit(1).await;
         cluster.settle().await;
         let ends = [cluster.follower().await, cluster.leader().await];
-        cluster.handle(ends[1]).read_barrier().await.expect("a read that is over changes nothing");
+        cluster.handle(ends[1]).read_barrier().await.expect("the read succeeds");
         let [sent, answers] = ends.map(|to| cluster.carried(to, Lane::Append).0);
         cluster.submit(1).await;
         cluster.settle().await;

@@ -1,5 +1,4 @@
-//! Planted faults do what they say, and without them the same scenario holds. Whether
-//! they are found is the simulator's to show.
+//! Checks that each injected bug takes effect only when enabled. The simulator tests detection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +25,7 @@ fn entry(index: u64, payload: crate::types::Payload) -> Entry {
 
 #[test]
 fn two_commands_may_change_places() {
-    // The first is refused and the second taken.
+    // The first command is rejected and the second accepted.
     let submit = |priority| {
         let spec = TaskSpec { priority, ..TaskSpec::default() };
         let submission = Submission { spec, nonce: (1, 1, u64::from(priority)) };

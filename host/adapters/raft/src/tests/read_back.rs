@@ -1,5 +1,4 @@
-//! What a group has put into a directory is told in words, and what is put there for it
-//! is what it would have put itself.
+//! Tests of the offline functions that decode and build log records.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +57,7 @@ fn what_is_put_there_for_a_group_is_understood() {
     let mark = committed_mark(Index(9), Term(2)).unwrap();
     assert_eq!(log_committed(&mark), Ok(Index(9)));
     let vote = vote_for_itself(Term(5), NodeId(2));
-    assert_eq!(log_vote(&vote), Ok((Term(5), NodeId(2), false)), "it has won nothing");
+    assert_eq!(log_vote(&vote), Ok((Term(5), NodeId(2), false)), "uncommitted vote");
     assert!(log_vote(&mark).is_err() && log_committed(&vote).is_err());
     assert!(snapshot_voters(&vote).is_err() && log_entry(vote).is_err());
 }

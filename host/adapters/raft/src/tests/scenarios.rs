@@ -1,4 +1,4 @@
-//! What a group does when things go right, and when one thing goes wrong.
+//! Scenarios of normal operation and of single faults.
 
 use std::any::TypeId;
 use std::time::Duration;
@@ -87,7 +87,7 @@ async fn three_nodes_elect_commit_and_agree<RT: AsyncRuntime>() {
 async fn a_single_voter_commits_alone<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(1, 1).await;
     cluster.submit(3).await;
-    // Longer than the watchdog gives a leader of several.
+    // Longer than the watchdog timeout for a leader of several voters.
     RT::sleep(Profile::Default.timing().watchdog() * 2).await;
     cluster.submit(1).await;
     cluster.settle().await;
@@ -111,7 +111,7 @@ async fn proposals_together_keep_their_order<RT: AsyncRuntime>() {
 
 async fn the_leaders_death_is_survived_by_hand_off<RT: AsyncRuntime>() {
     let elapsed = time_without_leader::<RT>(Gone::Refused).await;
-    // By timers it takes at least the lease and the shortest election timeout, 450 ms.
+    // A timeout-driven election takes at least 450 ms: the lease plus the minimum timeout.
     assert_within::<RT>(elapsed, Duration::from_millis(300));
 }
 
@@ -120,7 +120,7 @@ async fn the_leaders_death_is_survived_by_timers<RT: AsyncRuntime>() {
     assert_within::<RT>(elapsed, Duration::from_secs(10));
 }
 
-/// From the leader's power loss to the next acknowledgement; then it comes back.
+/// Measures from the leader's power loss to the next acknowledgement, then restarts the node.
 async fn time_without_leader<RT: AsyncRuntime>(gone: Gone) -> Duration {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(10).await;
@@ -155,7 +155,7 @@ async fn all_nodes_restart_from_their_disks<RT: AsyncRuntime>() {
     let leader = cluster.leader().await;
     let after = cluster.status(leader);
     assert!(after.term > before.term, "nobody came back as leader of its old term");
-    assert!(after.last_log > before.last_log, "the log went on, it did not begin again");
+    assert!(after.last_log > before.last_log, "the log survived the restart");
     assert_eq!(cluster.told(leader).events, 31, "what was committed was applied once more");
 }
 
@@ -165,7 +165,7 @@ async fn a_leader_cut_off_refuses_and_steps_aside<RT: AsyncRuntime>() {
     let old = cluster.leader().await;
     let term = cluster.status(old).term;
     cluster.isolate(old);
-    // Taken while its lease ran, so nobody can say what becomes of it; but it does not hang.
+    // The proposal is accepted during the lease, so its outcome is unknown, but it must not hang.
     let (command, raft) = (cluster.submission(), cluster.handle(old));
     let since = RT::Instant::now();
     let taken = RT::timeout(Duration::from_secs(60), raft.propose(command)).await.unwrap();
@@ -190,7 +190,7 @@ async fn a_leader_that_hears_nobody_does_not_block_the_others<RT: AsyncRuntime>(
     cluster.submit(5).await;
     let deaf = cluster.leader().await;
     let since = RT::Instant::now();
-    // Its heartbeats go on and renew the others' leases.
+    // The leader's heartbeats continue and renew the followers' leases.
     cluster.deafen(deaf);
     cluster
         .until("another leader", |c| c.ids().into_iter().any(|id| id != deaf && c.status(id).leads))
@@ -244,13 +244,13 @@ async fn who_does_not_answer_is_handed_nothing_and_writes_go_on<RT: AsyncRuntime
     let (dead, silent, raft) = (others[0], others[1], cluster.handle(leader));
     cluster.kill(dead, Some(Gone::Closed));
     assert_eq!(raft.hand_over(Some(dead)).await, Err(TransferError::Gone(dead)));
-    // It takes none while it hands over.
+    // A leader that had started a transfer would reject this proposal.
     raft.propose(cluster.submission()).await.unwrap();
     cluster.isolate(silent);
     RT::sleep(Profile::Default.timing().election_max() * 2).await;
     assert_eq!(raft.hand_over(Some(silent)).await, Err(TransferError::Silent(silent)));
     raft.propose(cluster.submission()).await.unwrap();
-    // Whoever has answered again is there again.
+    // A node that replies again is eligible again.
     cluster.heal();
     cluster.boot(dead).await;
     cluster.settle().await;
@@ -273,14 +273,17 @@ async fn a_leader_that_ends_in_order_hands_over<RT: AsyncRuntime>() {
     let raft = cluster.handle(old);
     let since = RT::Instant::now();
     cluster.stop(old).await;
-    assert!(cluster.live().into_iter().any(|id| cluster.status(id).leads), "it was not waited for");
+    assert!(
+        cluster.live().into_iter().any(|id| cluster.status(id).leads),
+        "a successor already leads"
+    );
     cluster.submit(1).await;
     let elapsed = RT::Instant::now() - since;
-    // By timers it takes at least the lease and the shortest election timeout, 450 ms.
+    // A timeout-driven election takes at least 450 ms: the lease plus the minimum timeout.
     assert_within::<RT>(elapsed, Duration::from_millis(300));
     assert_eq!(raft.propose(Bytes::new()).await, Err(ProposeError::Stopped));
     assert_eq!(raft.read_barrier().await, Err(ReadError::Stopped));
-    raft.shutdown().await; // Twice is no more than once.
+    raft.shutdown().await; // Shutdown is idempotent.
     cluster.submit(5).await;
     cluster.boot(old).await;
     cluster.settle().await;
@@ -297,7 +300,7 @@ async fn an_unknown_command_stops_the_group_and_is_never_skipped<RT: AsyncRuntim
     let stopped = |c: &Cluster<RT>| -> Vec<NodeId> {
         c.ids().into_iter().filter(|id| !c.told(*id).failed.is_empty()).collect()
     };
-    // The last may never hear that it is committed.
+    // The last node may never learn that the entry is committed.
     cluster.until("a quorum stopped", |c| stopped(c).len() >= 2).await;
     for id in stopped(&cluster) {
         let told = cluster.told(id);
@@ -361,7 +364,7 @@ fn proposals_in_flight_hold_their_places_until_they_end() {
     });
 }
 
-/// Between sites 100 ms apart a leader is found, and kept while frames take 75 to 125 ms.
+/// Sites 100 ms apart elect a leader and keep it while frames take 75 to 125 ms.
 #[test]
 fn sites_far_from_each_other_keep_their_leader() {
     for seed in 1..=3 {
@@ -389,7 +392,7 @@ fn sites_far_from_each_other_keep_their_leader() {
     }
 }
 
-/// The planted fault reaches openraft: the simulator must be able to switch it on.
+/// The injected bug must reach openraft, so that the simulator can enable it.
 #[test]
 fn a_restored_leader_can_be_planted() {
     SimRuntime::with_seed(3).block_on(async {

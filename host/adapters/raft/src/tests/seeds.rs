@@ -1,5 +1,4 @@
-//! Random weather and random faults under many seeds: loss, delay, power
-//! losses, cuts in one direction or both, while a client submits.
+//! Randomized runs under many seeds, with loss, delay, power loss and partitions during writes.
 
 use std::time::Duration;
 
@@ -14,11 +13,11 @@ use crate::settings::Compaction;
 
 const SEEDS: u64 = 30;
 const FAULTS: usize = 20;
-/// A sync takes up to so long: several appends fall into one.
+/// Maximum sync latency, long enough to batch several appends.
 const SYNC_MS: u64 = 6;
 const FOUL: Weather = Weather { loss_ppm: 10_000, delay_us: (500, 3_000) };
 
-/// How a run ended: equal for equal seeds.
+/// The final state of a run, which is equal for equal seeds.
 #[derive(Debug, PartialEq, Eq)]
 struct End {
     at: Duration,
@@ -35,7 +34,7 @@ fn nothing_acknowledged_is_lost_under_any_seed() {
         println!("seed {seed}: {end:?}");
         acked += end.acked;
     }
-    // One seed may leave hardly a quorum; all of them together do not.
+    // One seed may rarely have a quorum, so only the total is checked.
     assert!(acked > 1_000, "the client got through {acked} times");
 }
 
@@ -85,7 +84,7 @@ fn run(runtime: &mut SimRuntime, seed: u64) -> End {
     })
 }
 
-/// One proposal at a random node that may not lead; a lost one is not repeated.
+/// Proposes once, without retry, at a random node that may not be the leader.
 async fn try_submit(cluster: &mut Cluster<SimRuntime>, rng: &mut Rng) {
     SimRuntime::sleep(Duration::from_micros(500 + rng.below(5_000))).await;
     let live = cluster.live();

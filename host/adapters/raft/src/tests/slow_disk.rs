@@ -1,5 +1,5 @@
-//! A disk in memory whose syncs take time, so that a crash, a restart or an
-//! answer can fall between a write and its sync.
+//! An in-memory disk with slow syncs, so that a crash, restart or reply can fall between a write
+//! and its sync.
 
 use std::io;
 use std::marker::PhantomData;
@@ -14,11 +14,10 @@ use quorate_types::{Disk, DiskFile, Open};
 
 use crate::types::locked;
 
-/// Draws how long the next sync takes.
+/// Generates random sync latencies.
 struct Pace {
     rng: Rng,
     longest_us: u64,
-    /// No sync ends any more.
     still: bool,
 }
 
@@ -42,7 +41,7 @@ pub(super) struct SlowFile<RT> {
 }
 
 impl<RT> SlowDisk<RT> {
-    /// Syncs take no time until told otherwise.
+    /// Syncs are instantaneous by default.
     pub(super) fn new(seed: u64) -> Self {
         let pace = Arc::new(Mutex::new(Pace { rng: Rng::new(seed), longest_us: 0, still: false }));
         Self { disk: MemoryDisk::new(), pace, runtime: PhantomData }
@@ -52,7 +51,7 @@ impl<RT> SlowDisk<RT> {
         locked(&self.pace).longest_us = u64::try_from(longest.as_micros()).unwrap();
     }
 
-    /// Syncs that begin from now on end when the disk moves again.
+    /// While `stalled`, new syncs block.
     pub(super) fn stand_still(&self, still: bool) {
         locked(&self.pace).still = still;
     }
@@ -61,7 +60,7 @@ impl<RT> SlowDisk<RT> {
         &self.disk
     }
 
-    /// Power loss in which each unsynced sector is kept or not as a coin falls.
+    /// Simulates power loss, keeping each unsynced sector with probability one half.
     pub(super) fn crash(&self) -> Self {
         let disk = self.disk.crash_keeping(|| locked(&self.pace).rng.chance(500_000));
         Self { disk, ..self.clone() }

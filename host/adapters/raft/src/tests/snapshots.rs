@@ -1,4 +1,4 @@
-//! When a snapshot is taken, and that one does for a follower that is far behind.
+//! Tests of when snapshots are taken, and that one suffices for a lagging follower.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ async fn a_follower_far_behind_is_sent_a_snapshot<RT: AsyncRuntime>() {
     cluster.until("the log cut", |c| c.status(leader).purged > Index(120)).await;
     cluster.boot(away).await;
     cluster.settle().await;
-    assert!(!cluster.told(away).restored.is_empty(), "it came by snapshot");
-    // And a node that restarts begins with its own.
+    assert!(!cluster.told(away).restored.is_empty(), "caught up by snapshot");
+    // A restarted node restores its own snapshot.
     cluster.kill(away, Some(Gone::Timeout));
     cluster.boot(away).await;
     assert!(cluster.told(away).restored[0] > Index(120));
@@ -39,11 +39,10 @@ async fn a_follower_far_behind_is_sent_a_snapshot<RT: AsyncRuntime>() {
     cluster.settle().await;
 }
 
-/// After so many a snapshot is due, where one is sent slowly.
+/// Entries per snapshot in the tests with a slow transfer.
 const ENTRIES: u64 = 50;
 
-/// A cluster, its leader, and a follower that is away and will need a snapshot which takes a second
-/// to send.
+/// A cluster, its leader, and an offline follower whose snapshot will take a second to send.
 async fn left_behind<RT: AsyncRuntime>() -> (Cluster<RT>, NodeId, NodeId) {
     let settings = Settings {
         compaction: Compaction { entries_per_snapshot: ENTRIES, entries_kept: 10 },
@@ -68,8 +67,8 @@ fn a_snapshot_that_was_put_off_is_taken_though_nothing_more_is_written() {
         SimRuntime::sleep(Duration::from_millis(400)).await;
         let sent = cluster.status(leader).snapshot;
         cluster.submit(60).await;
-        assert!(cluster.told(away).restored.is_empty(), "one is on its way");
-        assert_eq!(cluster.status(leader).snapshot, sent, "and the next is put off");
+        assert!(cluster.told(away).restored.is_empty(), "a transfer is in flight");
+        assert_eq!(cluster.status(leader).snapshot, sent, "the next is deferred");
         cluster.until("the next is taken", |c| c.status(leader).snapshot > sent).await;
     });
 }
@@ -82,7 +81,7 @@ fn a_snapshot_that_was_begun_before_does_not_overtake_the_one_that_is_sent() {
         cluster.disk(leader).stand_still(true);
         cluster.handle(leader).snapshot_upto(cluster.applied(leader));
         cluster.boot(away).await;
-        cluster.until("it has set out", |c| c.carried(away, Lane::Snapshot).1 > 1 << 20).await;
+        cluster.until("transfer started", |c| c.carried(away, Lane::Snapshot).1 > 1 << 20).await;
         cluster.disk(leader).stand_still(false);
         cluster.settle().await;
         assert_eq!(cluster.told(away).restored, [sent]);
@@ -93,15 +92,15 @@ fn a_snapshot_that_was_begun_before_does_not_overtake_the_one_that_is_sent() {
 async fn a_follower_catches_up_by_snapshot_while_the_log_grows<RT: AsyncRuntime>() {
     let (mut cluster, leader, away) = left_behind::<RT>().await;
     cluster.boot(away).await;
-    // While it is sent there is enough for several snapshots.
+    // Enough entries for several snapshots are written during the transfer.
     let mut rounds = 0;
     while cluster.status(away).applied.0 + ENTRIES < cluster.status(leader).applied.0 {
         rounds += 1;
-        assert!(rounds < 500, "it never comes near: {:?}", cluster.status(away));
+        assert!(rounds < 500, "never caught up: {:?}", cluster.status(away));
         cluster.submit(10).await;
     }
     assert!(rounds > 5 || !is_simulated::<RT>(), "the follower caught up before the log grew");
-    assert_eq!(cluster.told(away).restored.len(), 1, "the first one did");
+    assert_eq!(cluster.told(away).restored.len(), 1, "one snapshot suffices");
     cluster.settle().await;
 }
 
@@ -110,7 +109,7 @@ fn a_snapshot_is_taken_for_whoever_needs_more_than_the_newest_has() {
     SimRuntime::with_seed(1).block_on(async {
         let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
         let node = cluster.follower().await;
-        // So far from what is applied the entry is that is needed, and whether one is taken.
+        // Cases: the requested index relative to the applied one, and whether a snapshot is taken.
         for (from_applied, is_taken) in [(1, false), (0, true), (-1, false), (-1, true)] {
             cluster.submit(1).await;
             cluster.settle().await;

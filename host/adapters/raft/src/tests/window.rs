@@ -1,5 +1,4 @@
-//! Appends to one follower: how many are under way, and what is made of answers that
-//! come late, out of turn or not at all.
+//! Tests of the replication pipeline: its window, and late, reordered or missing replies.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -25,7 +24,7 @@ const WITHIN: Duration = Duration::from_secs(1);
 
 type Request = AppendEntriesRequest<Tc<SimRuntime>>;
 
-/// Keeps every frame, but those that it was told to refuse.
+/// Records every frame, except for those with a scripted send error.
 #[derive(Clone, Default)]
 struct Port {
     frames: Arc<Mutex<Vec<Bytes>>>,
@@ -42,7 +41,7 @@ impl Wire for Port {
     }
 }
 
-/// One end of a follower's lane, and the other.
+/// Both ends of the lane to a follower.
 struct Lines {
     port: Port,
     outbox: Arc<Outbox<SimRuntime>>,
@@ -82,7 +81,7 @@ fn id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(1), index)
 }
 
-/// An append for each entry; each command has so many bytes.
+/// One append per index, each with a command of `bytes` bytes.
 fn appends(indices: Range<u64>, bytes: usize) -> impl Stream<Item = Request> + Unpin {
     stream::iter(indices.map(move |index| AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
@@ -95,7 +94,7 @@ fn appends(indices: Range<u64>, bytes: usize) -> impl Stream<Item = Request> + U
     }))
 }
 
-/// Lets it send what it can; there is no answer yet.
+/// Polls the pipeline so that it sends, and asserts that no reply is ready.
 async fn go_on<S: Stream<Item = Request> + Unpin>(pipeline: &mut Pipeline<SimRuntime, S>) {
     assert!(futures::poll!(pipeline.next()).is_pending());
 }
@@ -228,7 +227,7 @@ fn a_reply_that_says_what_none_says_is_no_frame() {
         let bytes = Frame { group: GroupId(0), id: 1, message }.encode();
         assert!(Frame::decode(&bytes).is_ok());
         for result in wrong {
-            // A result that needs more beside it stands last and alone.
+            // The result is the last byte. These values are unknown or need further fields.
             let mut other = bytes.to_vec();
             *other.last_mut().unwrap() = result;
             assert!(Frame::decode(&Bytes::from(other)).is_err(), "{result}");

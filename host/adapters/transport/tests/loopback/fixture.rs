@@ -13,7 +13,7 @@ use quorate_types::{Gone, Inbox, Lane, NodeId, SendError, Wire, WireEvent};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-/// A bound for what must happen; reaching it is a failure, never a way to wait.
+/// Timeout for expected events; reaching it fails the test.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
 
 pub(crate) fn key(node: u64) -> [u8; 32] {
@@ -93,7 +93,7 @@ impl Node {
         Ok(Self { transport, events: on_events, held })
     }
 
-    /// Lets this node's inbox take no frame of `lane`, or all again.
+    /// Blocks delivery of `lane` to this node's inbox, or unblocks it with `None`.
     pub(crate) fn hold(&self, lane: Option<Lane>) {
         self.held.send_replace(lane);
     }
@@ -134,7 +134,7 @@ impl Node {
         self.transport.send(NodeId(to), lane, frame.into())
     }
 
-    /// Waits until the peers' status is as asked.
+    /// Waits until the peers' status satisfies `what`.
     pub(crate) async fn see(&self, what: impl FnMut(&Peers) -> bool) {
         let mut peers = self.transport.watch_peers();
         timeout(SOON, peers.wait_for(what))
@@ -144,7 +144,7 @@ impl Node {
     }
 }
 
-/// Both are up to each other.
+/// Starts two nodes and waits until they are connected.
 pub(crate) async fn pair(cluster: &Cluster) -> (Node, Node) {
     let (mut one, mut two) = (cluster.start(1), cluster.start(2));
     one.up(2).await;

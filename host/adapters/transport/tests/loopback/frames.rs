@@ -7,7 +7,7 @@ use quorate_types::{Lane, NodeId, SendError, WireEvent};
 
 use crate::fixture::{Cluster, Node, pair};
 
-/// A frame that says who sent it, when, and fills the rest with what both imply.
+/// A frame that encodes its sender and sequence number, with predictable padding.
 fn numbered(from: u64, lane: Lane, turn: u64, bytes: usize) -> Vec<u8> {
     let mut frame = vec![lane.number() ^ turn.to_le_bytes()[0]; bytes.max(16)];
     frame[..8].copy_from_slice(&from.to_be_bytes());

@@ -1,4 +1,4 @@
-//! Only members get in, and each only as itself.
+//! Only members can connect, and each only under its own identity.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ struct Curious {
     identify: identify::Behaviour,
 }
 
-/// A node of somebody else: right protocols, unknown key.
+/// A peer with the right protocols and an unknown key.
 fn stranger() -> Swarm<Curious> {
     SwarmBuilder::with_new_identity()
         .with_tokio()
@@ -48,24 +48,24 @@ async fn a_stranger_is_disconnected_and_gets_no_stream_while_members_work_on() {
                 | SwarmEvent::OutgoingConnectionError { .. } => return,
                 SwarmEvent::Behaviour(CuriousEvent::Identify(
                     identify::Event::Received { .. } | identify::Event::Sent { .. },
-                )) => panic!("a stranger got a stream"),
+                )) => panic!("an unknown peer got a stream"),
                 _ => {}
             }
         }
     };
-    timeout(SOON, cut_off).await.expect("the stranger is cut off");
+    timeout(SOON, cut_off).await.expect("the unknown peer is disconnected");
 
     one.send(2, Lane::Call, "still here").unwrap();
     assert_eq!(two.frame().await, (NodeId(1), Lane::Call, "still here".into()));
     assert_eq!(one.transport.counts().strangers_refused, 1);
-    assert_eq!(one.transport.peers().len(), 1, "a stranger is no peer");
+    assert_eq!(one.transport.peers().len(), 1, "only members are listed");
 }
 
 #[tokio::test]
 async fn another_key_at_a_members_address_is_not_taken_for_the_member() {
     let cluster = Cluster::of(2);
     let mut one = cluster.start(1);
-    // It stands at n2's address, calls itself n2 and would talk to n1, but has not n2's key.
+    // The impostor uses n2's address and node id, but not n2's key.
     let mut options = cluster.options(2);
     options.key = key(9);
     options.peers.remove(&NodeId(2));

@@ -6,7 +6,7 @@ use quorate_types::{Gone, Lane, NodeId, SendError};
 use crate::fixture::{Cluster, Node, SOON, pair};
 use crate::proxy::{Mode, Proxy};
 
-/// A node whose handle is dropped dies without a word, as a killed process does.
+/// Waits until `dead` is reported dead. Dropping a node's handle acts like killing its process.
 async fn expect_death(survivor: &mut Node, dead: u64) {
     loop {
         match survivor.gone(dead).await {
@@ -56,7 +56,7 @@ async fn an_orderly_end_sends_what_waits_and_is_told_as_closed_then_as_dead() {
     }
     assert_eq!(two.gone(1).await, Gone::Closed);
     assert_eq!(two.gone(1).await, Gone::Refused, "its process no longer listens");
-    // A second end changes nothing.
+    // A second shutdown has no effect.
     one.transport.shutdown().await;
     let mut reborn = cluster.start(1);
     two.up(1).await;
@@ -74,12 +74,12 @@ async fn nodes_that_leave_at_once_do_not_wait_for_each_other_for_ever() {
     assert!(again.is_ok(), "its port is free: {again:?}");
 }
 
-/// n2 as n1 reaches it, through a proxy at n2's listed address.
+/// Connects n1 to n2 through a proxy at n2's listed address.
 async fn behind_proxy(cluster: &Cluster) -> (Proxy, Node, Node) {
     let mut far = cluster.watchful_options(2);
     far.listen.set_port(7999);
     let proxy = Proxy::start(cluster.address(2), far.listen).await;
-    // n2 learns no way to n1, so that every connection passes the proxy.
+    // n2 has no working address for n1, so every connection passes through the proxy.
     let nowhere = std::net::SocketAddr::from((cluster.address(1).ip(), 7998));
     far.peers.get_mut(&NodeId(1)).unwrap().address = nowhere;
     let (mut one, mut two) =
@@ -95,7 +95,7 @@ async fn a_cut_connection_to_a_living_peer_is_closed_once_and_comes_back() {
     let (proxy, mut one, mut two) = behind_proxy(&cluster).await;
     proxy.set(Mode::Cut);
     assert_eq!(one.gone(2).await, Gone::Closed);
-    // n2 asks at the address where nobody listens.
+    // n2 probes an address without a listener.
     assert_eq!(two.gone(1).await, Gone::Refused);
     proxy.set(Mode::Pass);
     one.up(2).await;
@@ -126,7 +126,7 @@ async fn a_silent_peer_that_turns_out_dead_is_told_once_more() {
     drop(proxy);
     assert_eq!(one.gone(2).await, Gone::Refused);
     assert_eq!(one.transport.peers()[&NodeId(2)].state, PeerState::Gone(Gone::Refused));
-    // Dials go on and none of them is told as a loss.
+    // Dialling continues, and failed dials are not reported as losses.
     one.see(|peers| {
         peers[&NodeId(2)].problem.as_deref().is_some_and(|told| told.contains("refused"))
     })

@@ -1,7 +1,7 @@
 //! Transports of several nodes on one machine, over real sockets.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on fails")]
-#![allow(clippy::wildcard_enum_match_arm, reason = "whatever else comes is not what was expected")]
+#![allow(clippy::wildcard_enum_match_arm, reason = "any other event fails the test")]
 
 mod fixture;
 mod frames;

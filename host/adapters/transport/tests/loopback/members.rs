@@ -55,7 +55,7 @@ async fn who_is_added_is_connected_and_who_is_removed_is_cut_off_at_once() {
     }
     assert_eq!(one.send(3, Lane::Call, "late"), Err(SendError::Unconnected));
     assert!(!one.transport.peers().contains_key(&NodeId(3)));
-    // It dials for ever, as a stranger now, and the others work on.
+    // The removed node keeps dialling and is rejected, while the others keep working.
     third.see(|peers| peers[&NodeId(1)].problem.is_some()).await;
     while one.transport.counts().strangers_refused == before {
         one.send(2, Lane::Gossip, "still here").unwrap();
@@ -78,7 +78,7 @@ async fn a_member_that_moved_is_found_where_it_is_now() {
     let mut peers = cluster.peers.clone();
     peers.get_mut(&NodeId(2)).unwrap().address = moved;
     let mut options = cluster.options(2);
-    // The one that moved does not dial: it must be found.
+    // The moved node does not dial, so its peer must find it.
     (options.listen, options.peers) = (moved, peers.clone());
     options.redial_first = SOON;
     let mut two = Node::start(options).unwrap();
@@ -86,7 +86,7 @@ async fn a_member_that_moved_is_found_where_it_is_now() {
     loop {
         match one.next().await {
             quorate_types::WireEvent::PeerUp(NodeId(2)) => break,
-            // That it is dead where it was.
+            // The probe of the old address reports the peer as dead.
             quorate_types::WireEvent::PeerGone(..) => {}
             other => panic!("{other:?}"),
         }

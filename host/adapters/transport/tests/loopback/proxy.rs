@@ -1,4 +1,4 @@
-//! A wire between two nodes that can be cut or made silent.
+//! A TCP proxy between two nodes that can break or stall their connections.
 
 use std::net::SocketAddr;
 
