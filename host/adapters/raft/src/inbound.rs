@@ -2,7 +2,7 @@
 //!
 //! Appends stay in order and are submitted several at a time, so that the log batches their writes.
 //! Votes, transfers and heartbeats each run in their own task and never queue behind appends.
-//! Snapshot chunks are reassembled by [`crate::assembly`] and then installed.
+//! Snapshot chunks are reassembled by [`crate::snapshot::receive`] and then installed.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,17 +20,17 @@ use quorate_ledger::Command;
 use quorate_types::{Disk, Lane, NodeId};
 
 use crate::allow_list::AllowList;
-use crate::assembly::{Assembly, Step};
-use crate::clock::Rest;
-use crate::hand_off;
 use crate::instance::{Instance, Slot};
+use crate::leadership::clock::Rest;
+use crate::leadership::successor;
 use crate::log::LogStore;
-use crate::message::{
+use crate::rpc::message::{
     Append, Appended, Ballot, Chunk, Frame, FrameError, Message, Transfer, Transferred, Voted,
 };
-use crate::outbox::Outbox;
-use crate::pipeline::appended;
+use crate::rpc::outbox::Outbox;
+use crate::rpc::pipeline::appended;
 use crate::settings::Timing;
+use crate::snapshot::receive::{Assembly, Step};
 use crate::types::{Entry, LogId, MpscRx, MpscTx, Snapshot, SnapshotMeta, Tc, locked};
 
 /// Maximum queued appends. The one leader has at most 32 in flight, so the queue fills only during
@@ -123,7 +123,7 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
             Message::Chunk(chunk) => self.take_chunk(from, lane, id, chunk),
             Message::Voted(voted) => {
                 if let Some(raft) = self.slot.current() {
-                    hand_off::after_tie(&raft, from, &voted);
+                    successor::after_tie(&raft, from, &voted);
                 }
                 self.outbox.complete(from, id, message);
             }

@@ -12,10 +12,10 @@ use openraft::{Config, ServerState};
 use openraft_rt::{AsyncRuntime, WatchReceiver};
 use quorate_types::{Disk, NodeId};
 
+use crate::apply::Machine;
 use crate::log::LogStore;
-use crate::machine::Machine;
-use crate::network::Factory;
-use crate::outbox::Outbox;
+use crate::rpc::client::Factory;
+use crate::rpc::outbox::Outbox;
 use crate::settings::{Compaction, LogSize, Timing};
 use crate::state_machine::{Shelf, StateMachine};
 use crate::types::Tc;

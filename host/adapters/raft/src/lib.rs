@@ -15,47 +15,34 @@
 #![forbid(unsafe_code)]
 
 mod allow_list;
-mod assembly;
-mod clock;
+mod apply;
 mod compaction;
-mod extent;
-mod hand_off;
 mod inbound;
 mod instance;
+mod leadership;
 mod log;
-mod machine;
-mod members;
-mod message;
-mod network;
 mod observer;
-mod outbox;
-mod pipeline;
-mod propose;
 mod raft;
-mod read_back;
-mod reads;
-mod record;
-mod sending;
+mod rpc;
 mod settings;
+mod snapshot;
 mod state_machine;
-mod succession;
-mod supervisor;
 mod types;
 
 #[cfg(test)]
 mod tests;
 
 pub use allow_list::AllowList;
-pub use hand_off::TransferError;
 pub use instance::OpenError;
-pub use log::make_way_for_snapshot;
-pub use members::MembersError;
-pub use message::{FRAME_VERSION, group_of, version_of};
-pub use observer::Observer;
-pub use propose::{ProposeError, Proposed, ReadError};
-pub use raft::{GroupStatus, Raft, RaftOptions, StartError};
-pub use read_back::{
+pub use leadership::successor::TransferError;
+pub use log::inspect::{
     LogEntry, committed_mark, founding_membership, log_committed, log_entry, log_vote,
     snapshot_voters, vote_for_itself,
 };
+pub use log::make_way_for_snapshot;
+pub use observer::Observer;
+pub use raft::members::MembersError;
+pub use raft::propose::{ProposeError, Proposed, ReadError};
+pub use raft::{GroupStatus, Raft, RaftOptions, StartError};
+pub use rpc::message::{FRAME_VERSION, group_of, version_of};
 pub use settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S};

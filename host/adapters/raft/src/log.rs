@@ -4,6 +4,10 @@
 //! callback, votes before the call returns. The commit index is saved asynchronously, so after a
 //! crash it may be stale but never wrong.
 
+pub(crate) mod inspect;
+pub(crate) mod record;
+pub(crate) mod size;
+
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -17,8 +21,7 @@ use quorate_storage::{Log, LogError, Record, SnapshotMeta, SubmitError};
 use quorate_types::limits::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};
 use quorate_types::{Disk, Faults, GroupId, Index, NodeId};
 
-use crate::extent::{Extent, Unsynced};
-use crate::record;
+use crate::log::size::{Extent, Unsynced};
 use crate::types::{Entry, LogId, Tc, Vote, index_of, index_or_none, locked, log_id, term_of};
 
 /// Maximum bytes of commands in one append to a follower. A larger command is sent alone.

@@ -1,5 +1,9 @@
 //! The public handle to one Raft group on this node: startup, status and shutdown.
 
+pub(crate) mod members;
+pub(crate) mod propose;
+pub(crate) mod reads;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
@@ -15,19 +19,19 @@ use quorate_types::{Disk, Faults, Gone, GroupId, Index, Lane, Layout, NodeId, Te
 use rand::Rng as _;
 
 use crate::allow_list::AllowList;
-use crate::hand_off;
+use crate::apply::Machine;
 use crate::inbound::Inbound;
 use crate::instance::{Instance, OpenError, Opener, Slot};
+use crate::leadership::fast_failover;
+use crate::leadership::successor;
+use crate::leadership::supervisor::{Flags, Supervisor};
 use crate::log::LogStore;
-use crate::machine::Machine;
-use crate::network::CHUNK_BYTES;
 use crate::observer::Observer;
-use crate::outbox::Outbox;
-use crate::reads::Reads;
+use crate::raft::reads::Reads;
+use crate::rpc::client::CHUNK_BYTES;
+use crate::rpc::outbox::Outbox;
 use crate::settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S, openraft_config};
 use crate::state_machine::Shelf;
-use crate::succession;
-use crate::supervisor::{Flags, Supervisor};
 use crate::types::{OneshotTx, index_of, index_or_none, locked, term_of};
 
 const _: () = assert!(CHUNK_BYTES < FRAME_BYTES_MAX);
@@ -289,7 +293,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// its port refuses connections, another voter campaigns without waiting for a timeout.
     pub fn peer_gone(&self, peer: NodeId, gone: Gone) {
         self.inner.outbox.peer_gone(peer, gone);
-        succession::after_death(self);
+        fast_failover::after_death(self);
     }
 
     /// The group's current status on this node.
@@ -334,7 +338,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     pub async fn shutdown(&self) {
         let next = self.inner.slot.current();
         let (own, outbox) = (self.inner.node, &self.inner.outbox);
-        let next = next.and_then(|instance| hand_off::best_successor(&instance, own, outbox));
+        let next = next.and_then(|instance| successor::best_successor(&instance, own, outbox));
         if let Some(next) = next
             && let Err(error) = self.transfer_to(next).await
         {

@@ -27,7 +27,7 @@ pub enum Profile {
 pub(crate) struct Timing {
     heartbeat_ms: u64,
     /// Later heartbeat replies are ignored. openraft calls this its heartbeat interval, but
-    /// [`crate::clock`] decides when heartbeats are sent.
+    /// [`crate::leadership::clock`] decides when heartbeats are sent.
     answer_ms: u64,
     election_min_ms: u64,
     election_max_ms: u64,

@@ -16,9 +16,9 @@ use quorate_ledger::Ledger;
 use quorate_storage::Snapshots;
 use quorate_types::{Disk, GroupId, Index, Term};
 
-use crate::machine::{Frozen, Machine};
-use crate::record;
-use crate::sending::Sendings;
+use crate::apply::{Frozen, Machine};
+use crate::log::record;
+use crate::snapshot::send::Sendings;
 use crate::types::{
     Entry, Framed, LogId, Snapshot, SnapshotMeta, StoredMembership, Tc, index_or_none, log_id,
     term_of,

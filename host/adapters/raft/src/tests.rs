@@ -1,16 +1,16 @@
 //! Tests of whole groups in one process, on tokio and on the simulated runtime.
 
+mod checker;
 mod cluster;
 mod compat;
 mod full_disk;
-mod hand_over;
-mod judges;
+mod injected_bugs;
+mod inspect;
+mod leader_transfer;
 mod load;
 mod members;
 mod mesh;
 mod notices;
-mod planted;
-mod read_back;
 mod scenarios;
 mod seeds;
 mod slow_disk;

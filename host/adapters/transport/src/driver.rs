@@ -16,13 +16,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::counters::Counters;
-use crate::handler::LaneChange;
-use crate::lanes::{Denial, LaneEvent};
-use crate::link::{Command, LinkEvent};
 use crate::members::Members;
 use crate::options::{PingLimits, TransportOptions};
-use crate::session::{Cause, Connected, Heard};
+use crate::peer::session::{Cause, Connected, Heard};
+use crate::peer::{Command, LinkEvent};
 use crate::status::Board;
+use crate::swarm::behaviour::{Denial, LaneEvent};
+use crate::swarm::handler::LaneChange;
 use crate::swarm::{Behaviour, BehaviourEvent};
 
 /// Timeout for closing connections at shutdown.

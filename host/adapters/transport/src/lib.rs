@@ -14,21 +14,12 @@
 
 #![forbid(unsafe_code)]
 
-mod backoff;
 mod counters;
 mod driver;
-mod frame;
-mod handler;
-mod lanes;
-mod link;
 mod members;
-mod opening;
 mod options;
-mod probe;
-mod queue;
+mod peer;
 mod service;
-mod session;
-mod socket;
 mod status;
 mod swarm;
 mod transport;

@@ -17,13 +17,13 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::backoff::Backoff;
 use crate::counters::Counters;
 use crate::driver::Driver;
-use crate::link::{Command, Link, Patience, Stay};
 use crate::members::{Member, Members, Table};
 use crate::options::{PeerAddress, StartError, TransportOptions};
-use crate::queue::PeerQueues;
+use crate::peer::backoff::Backoff;
+use crate::peer::queue::PeerQueues;
+use crate::peer::{Command, Link, Patience, Stay};
 use crate::status::{Board, PeerState, PeerStatus};
 use crate::swarm::{Behaviour, build_swarm};
 

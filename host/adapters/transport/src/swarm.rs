@@ -1,5 +1,10 @@
 //! Builds the libp2p swarm: TCP, noise and yamux, with connection limits, lanes, identify and ping.
 
+pub(crate) mod behaviour;
+pub(crate) mod handler;
+pub(crate) mod lane_handshake;
+pub(crate) mod socket;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +16,9 @@ use libp2p::identity::Keypair;
 use libp2p::swarm::{Config, NetworkBehaviour, Swarm};
 use libp2p::{connection_limits, identify, noise, ping, tcp, yamux};
 
-use crate::lanes::Lanes;
 use crate::members::{Members, keypair_of};
 use crate::options::{StartError, TransportOptions};
-use crate::socket;
+use crate::swarm::behaviour::Lanes;
 
 /// Maximum streams per connection. Lanes need 14, ping 2 and identify 4; the rest allow reopening.
 const STREAMS_MAX: usize = 64;

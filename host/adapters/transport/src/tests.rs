@@ -18,10 +18,10 @@ use quorate_types::{Gone, Inbox, Lane, NodeId, Wire, WireEvent};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::frame::{Arrival, FrameReader, FrameWriter};
-use crate::handler::LaneChange;
-use crate::lanes::LaneEvent;
 use crate::members::Members;
+use crate::peer::frame::{Arrival, FrameReader, FrameWriter};
+use crate::swarm::behaviour::LaneEvent;
+use crate::swarm::handler::LaneChange;
 use crate::swarm::{Behaviour, BehaviourEvent, build_swarm};
 use crate::{PeerAddress, Transport, TransportOptions, peer_id_of};
 

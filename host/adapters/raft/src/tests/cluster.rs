@@ -13,10 +13,10 @@ use quorate_types::{
     Faults, Gone, GroupId, Index, Lane, NodeId, Payload, Submission, TaskId, TaskSpec, Time,
 };
 
-use super::judges::{Judges, Told, Witness};
+use super::checker::{Judges, Told, Witness};
 use super::mesh::{Mesh, Weather};
 use super::slow_disk::SlowDisk;
-use crate::propose::ProposeError;
+use crate::raft::propose::ProposeError;
 use crate::raft::{GroupStatus, Raft, RaftOptions};
 use crate::settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S};
 use crate::types::locked;

@@ -10,11 +10,11 @@ use openraft::EntryPayload;
 use quorate_types::GroupId;
 
 use self::samples::{Samples, check, variants, wrap};
-use crate::message::{
+use crate::log::record;
+use crate::rpc::message::{
     Append, Appended, Ballot, Chunk, Frame, Message, Received, SnapshotHead, Transfer, Transferred,
     Voted,
 };
-use crate::record;
 use crate::types::{
     CommittedLeaderId, Entry, Framed, LeaderId, LogId, Membership, Payload, StoredMembership, Vote,
 };

@@ -7,7 +7,7 @@ use openraft_rt_sim::SimRuntime;
 use quorate_types::NodeId;
 
 use super::cluster::Cluster;
-use crate::propose::ProposeError;
+use crate::raft::propose::ProposeError;
 
 /// About 140 tasks of this size fill half a segment.
 const INPUT_BYTES: usize = 60_000;

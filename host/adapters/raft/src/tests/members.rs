@@ -13,8 +13,8 @@ use quorate_types::{Gone, GroupId, Lane, NodeId, Time};
 
 use super::cluster::{Cluster, GROUP, Settings, task_of};
 use super::scenarios::on_both_runtimes;
-use crate::members::MembersError;
-use crate::message::{Append, Message, encode};
+use crate::raft::members::MembersError;
+use crate::rpc::message::{Append, Message, encode};
 use crate::types::{CommittedLeaderId, Entry, LogId, Membership, Vote};
 use crate::{Compaction, Profile};
 

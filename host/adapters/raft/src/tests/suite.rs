@@ -14,8 +14,8 @@ use quorate_types::Faults;
 use super::Deaf;
 use super::cluster::GROUP;
 use crate::allow_list::AllowList;
+use crate::apply::Machine;
 use crate::log::LogStore;
-use crate::machine::Machine;
 use crate::state_machine::{Shelf, StateMachine};
 use crate::types::Tc;
 

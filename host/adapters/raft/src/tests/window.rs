@@ -14,9 +14,9 @@ use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::{SimInstant, SimRuntime};
 use quorate_types::{Gone, GroupId, Lane, NodeId, SendError, Wire};
 
-use crate::message::{Appended, Frame, Message, Received};
-use crate::outbox::Outbox;
-use crate::pipeline::Pipeline;
+use crate::rpc::message::{Appended, Frame, Message, Received};
+use crate::rpc::outbox::Outbox;
+use crate::rpc::pipeline::Pipeline;
 use crate::types::{CommittedLeaderId, Entry, Framed, LogId, Tc, Vote, locked};
 
 const FOLLOWER: NodeId = NodeId(2);
@@ -217,7 +217,7 @@ fn a_refusal_is_handed_on_and_nonsense_is_a_lost_answer() {
 
 #[test]
 fn a_reply_that_says_what_none_says_is_no_frame() {
-    use crate::message::Transferred;
+    use crate::rpc::message::Transferred;
     let replies = [
         (Message::Appended(Appended::Whole), [3, 9, 9]),
         (Message::Transferred(Transferred::Accepted), [1, 9, 9]),

@@ -11,8 +11,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 use quorate_types::NodeId;
 
-use crate::message::{Chunk, Received, SnapshotHead};
-use crate::network::wide;
+use crate::rpc::client::wide;
+use crate::rpc::message::{Chunk, Received, SnapshotHead};
 use crate::types::{LogId, Vote};
 
 /// Maximum snapshot size, deliberately more than a node can hold in memory: a follower that

@@ -20,7 +20,7 @@ use libp2p::swarm::{
 };
 use quorate_types::Lane;
 
-use crate::opening::{AcceptLane, OpenLane, OpeningError};
+use crate::swarm::lane_handshake::{AcceptLane, OpenLane, OpeningError};
 
 /// A change in a lane's state.
 #[derive(Debug)]

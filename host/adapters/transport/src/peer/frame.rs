@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use quorate_types::limits::FRAME_BYTES_MAX;
 
-use crate::queue::BATCH_BYTES;
+use crate::peer::queue::BATCH_BYTES;
 
 /// A reserved length: the sender is shutting down gracefully and writes nothing more.
 const FAREWELL: u32 = u32::MAX;

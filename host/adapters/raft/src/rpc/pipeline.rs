@@ -28,8 +28,8 @@ use openraft_rt::{AsyncRuntime, Instant};
 use quorate_types::limits::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX, LANE_BYTES_MAX};
 use quorate_types::{Lane, NodeId, SendError};
 
-use crate::message::{Append, Appended, Message};
-use crate::outbox::{Asked, Lost, Outbox};
+use crate::rpc::message::{Append, Appended, Message};
+use crate::rpc::outbox::{Asked, Lost, Outbox};
 use crate::types::{LogId, Tc};
 
 /// Limits on the appends in flight to one follower, by count and by bytes. The byte limit can be
@@ -293,7 +293,7 @@ mod tests {
     use quorate_types::{GroupId, Wire};
 
     use super::*;
-    use crate::message::Frame;
+    use crate::rpc::message::Frame;
     use crate::types::{CommittedLeaderId, Entry, Vote};
 
     /// Records every frame.

@@ -7,7 +7,7 @@ use super::{
     Append, Appended, Ballot, Chunk, FrameError, Received, SnapshotHead, Transfer, Transferred,
     Voted, Written, kind,
 };
-use crate::record::{self, LogIdBody, RecordError, VoteBody};
+use crate::log::record::{self, LogIdBody, RecordError, VoteBody};
 use crate::types::{Entry, LogId};
 
 #[derive(Encode, Decode)]

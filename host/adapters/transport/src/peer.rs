@@ -3,6 +3,12 @@
 //! The single task orders the inbox's events: `PeerUp`, frames, `PeerGone`. Before the next
 //! `PeerUp`, only one further `PeerGone(Refused)` can follow, if the peer turns out to be dead.
 
+pub(crate) mod backoff;
+pub(crate) mod frame;
+pub(crate) mod probe;
+pub(crate) mod queue;
+pub(crate) mod session;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,14 +17,14 @@ use quorate_types::{Gone, Inbox, Lane, NodeId, WireEvent};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep_until, timeout_at};
 
-use crate::backoff::Backoff;
 use crate::counters::Counters;
-use crate::handler::LaneChange;
 use crate::members::Member;
-use crate::probe::{Probe, probe, settle};
-use crate::queue::PeerQueues;
-use crate::session::{Cause, Connected, End, Session};
+use crate::peer::backoff::Backoff;
+use crate::peer::probe::{Probe, probe, settle};
+use crate::peer::queue::PeerQueues;
+use crate::peer::session::{Cause, Connected, End, Session};
 use crate::status::{Board, PeerState};
+use crate::swarm::handler::LaneChange;
 
 /// An event from the swarm task to a peer task.
 pub(crate) enum LinkEvent {

@@ -12,7 +12,7 @@ use quorate_types::{Faults, Submission, TaskSpec, Time};
 use super::Deaf;
 use super::cluster::{Cluster, Settings};
 use crate::allow_list::AllowList;
-use crate::machine::Machine;
+use crate::apply::Machine;
 use crate::types::{CommittedLeaderId, Entry, Framed, LogId, Membership, StoredMembership};
 
 fn machine(faults: Faults) -> Machine {

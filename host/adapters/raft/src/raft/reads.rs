@@ -14,8 +14,8 @@ use openraft_rt::{
 use quorate_types::{Disk, Index, NodeId};
 
 use crate::instance::Slot;
-use crate::outbox::Outbox;
-use crate::propose::{ReadError, WAITING_MAX};
+use crate::raft::propose::{ReadError, WAITING_MAX};
+use crate::rpc::outbox::Outbox;
 use crate::types::{MpscRx, MpscTx, OneshotTx, index_of};
 
 type Answer = Result<Index, ReadError>;

@@ -6,7 +6,7 @@ use openraft_rt_sim::{SimInstant, SimRuntime};
 use quorate_types::{GroupId, SendError, Wire};
 
 use super::*;
-use crate::message::Frame;
+use crate::rpc::message::Frame;
 use crate::settings::Profile;
 use crate::types::{SnapshotMeta, locked};
 

@@ -1,7 +1,7 @@
 //! Chooses the next leader without waiting for an election timeout.
 //!
 //! A planned transfer goes to the voter with the longest log. After a split vote, the candidate
-//! that would win campaigns again at once. For a dead leader, see [`crate::succession`].
+//! that would win campaigns again at once. For a dead leader, see [`crate::leadership::fast_failover`].
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
@@ -11,9 +11,9 @@ use openraft_rt::{AsyncRuntime, Instant, WatchReceiver};
 use quorate_types::{Disk, NodeId};
 
 use crate::instance::Instance;
-use crate::message::Voted;
-use crate::outbox::Outbox;
 use crate::raft::Raft;
+use crate::rpc::message::Voted;
+use crate::rpc::outbox::Outbox;
 
 /// Maximum lag of a caught-up voter, in entries: about the number in flight at a busy leader.
 const LAG_MAX: u64 = 1_024;

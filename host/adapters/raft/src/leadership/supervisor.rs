@@ -13,12 +13,13 @@ use openraft::{ChangeMembers, ServerState};
 use openraft_rt::{AsyncRuntime, Instant, Select3, WatchReceiver, WatchSender};
 use quorate_types::{Disk, GroupId, NodeId, Term};
 
-use crate::hand_off::best_successor;
+use crate::compaction;
 use crate::instance::{Instance, Opener, Slot, leads};
-use crate::members::{Standing, Turn};
+use crate::leadership::clock;
+use crate::leadership::successor::best_successor;
 use crate::observer::Observer;
+use crate::raft::members::{Standing, Turn};
 use crate::types::{OneshotRx, leader_of};
-use crate::{clock, compaction};
 
 /// Number of watchdog checks within its timeout.
 const LOOKS: u32 = 4;

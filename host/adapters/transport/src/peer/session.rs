@@ -16,8 +16,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::counters::Counters;
-use crate::frame::{Arrival, FrameError, FrameReader, FrameWriter};
-use crate::queue::{Next, PeerQueues};
+use crate::peer::frame::{Arrival, FrameError, FrameReader, FrameWriter};
+use crate::peer::queue::{Next, PeerQueues};
 
 /// Maximum stream reopens per connection. Streams do not break spontaneously, so a peer that keeps
 /// breaking them is disconnected and redialled with backoff.

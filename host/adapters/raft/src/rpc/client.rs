@@ -19,13 +19,13 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 use quorate_types::{Lane, NodeId, SendError};
 
-use crate::assembly::name_of;
-use crate::message::{
+use crate::rpc::message::{
     Ballot, Chunk, Message, Received, SnapshotHead, Transfer, Transferred, Voted,
 };
-use crate::outbox::{Lost, Outbox};
-use crate::pipeline::Pipeline;
+use crate::rpc::outbox::{Lost, Outbox};
+use crate::rpc::pipeline::Pipeline;
 use crate::settings::{BACKOFF, PIECE_RETRY, Timing};
+use crate::snapshot::receive::name_of;
 use crate::types::{Snapshot, Tc, Vote};
 
 /// Size of a snapshot chunk. Each chunk waits for the previous reply, so a transfer occupies one

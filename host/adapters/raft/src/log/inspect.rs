@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use quorate_types::{Index, NodeId, Term};
 
-use crate::record;
+use crate::log::record;
 use crate::types::{Membership, StoredMembership, Vote, index_of, log_id};
 
 /// An entry of the log.

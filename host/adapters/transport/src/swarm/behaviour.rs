@@ -20,8 +20,8 @@ use libp2p::swarm::{
 use libp2p::{Multiaddr, PeerId};
 use quorate_types::{Lane, NodeId};
 
-use crate::handler::{LaneChange, LaneHandler, Reopen};
 use crate::members::Members;
+use crate::swarm::handler::{LaneChange, LaneHandler, Reopen};
 
 /// Why a connection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

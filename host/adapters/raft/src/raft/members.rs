@@ -18,8 +18,8 @@ use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
 use quorate_types::quorum::{VotersError, check_voters, spare};
 use quorate_types::{Disk, NodeId};
 
-use crate::hand_off::TransferError;
 use crate::instance::Instance;
+use crate::leadership::successor::TransferError;
 use crate::raft::Raft;
 use crate::types::Tc;
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender};
 use quorate_types::{Gone, GroupId, Lane, NodeId, SendError, Wire};
 
-use crate::message::{Message, encode};
+use crate::rpc::message::{Message, encode};
 use crate::types::{OneshotRx, OneshotTx, locked};
 
 /// The type-erased network, so that only `Raft::start` is generic over it.
@@ -237,7 +237,7 @@ mod tests {
     use openraft_rt_tokio::TokioRuntime;
 
     use super::*;
-    use crate::message::Appended;
+    use crate::rpc::message::Appended;
 
     #[derive(Clone)]
     struct Nowhere;

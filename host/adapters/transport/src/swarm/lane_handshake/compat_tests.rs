@@ -1,6 +1,6 @@
 //! Lane handshakes and stream framing keep the encoding of their frozen samples.
 
-#[path = "../../../../../tests/fixtures/samples.rs"]
+#[path = "../../../../../../tests/fixtures/samples.rs"]
 mod samples;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use quorate_types::Lane;
 
 use self::samples::{check, check_bytes, variants};
 use super::{accept, open, protocol_of};
-use crate::frame::{Arrival, FrameReader, FrameWriter};
+use crate::peer::frame::{Arrival, FrameReader, FrameWriter};
 
 /// A sample is the negotiated protocol name, followed by the byte that opens the lane.
 #[test]

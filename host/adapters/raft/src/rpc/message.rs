@@ -17,7 +17,7 @@ use self::body::{
     AppendedBody, BallotBody, ReceivedBody, TransferBody, TransferredBody, VotedBody, read_append,
     read_chunk, write_append, write_chunk,
 };
-use crate::record::RecordError;
+use crate::log::record::RecordError;
 use crate::types::{Entry, LogId, StoredMembership, Vote};
 
 /// The version of the frames that replicas exchange.

@@ -22,10 +22,10 @@ use quorate_types::quorum::majority;
 use quorate_types::{Disk, Lane, NodeId};
 
 use crate::instance::Instance;
-use crate::members::Standing;
-use crate::message::{Ballot, Message, Transfer};
-use crate::outbox::Outbox;
+use crate::raft::members::Standing;
 use crate::raft::{Inner, Raft};
+use crate::rpc::message::{Ballot, Message, Transfer};
+use crate::rpc::outbox::Outbox;
 use crate::types::{LogId, Vote, leader_of};
 
 /// Starts failover if the current leader is dead. Call this whenever any peer disconnects, because
