@@ -3,8 +3,10 @@
 //! The watchdog may replace an instance with a new one over the same log and applied state, so
 //! other code fetches the current instance from the slot for each operation.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use openraft::errors::Fatal;
@@ -129,5 +131,50 @@ impl<RT: AsyncRuntime, D: Disk> Opener<RT, D> {
         begun.map_err(|fatal: Fatal<Tc<RT>>| {
             OpenError::Raft(self.machine.failure().unwrap_or_else(|| fatal.to_string()))
         })
+    }
+}
+
+/// Exclusive claim on a busy flag, released on drop.
+pub(crate) struct Turn(Arc<AtomicBool>);
+
+impl Turn {
+    pub(crate) fn take(busy: &Arc<AtomicBool>) -> Option<Self> {
+        let taken = busy.swap(true, Ordering::AcqRel);
+        (!taken).then(|| Self(Arc::clone(busy)))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Release);
+    }
+}
+
+/// A group's voters and learners, from the last membership entry in the local log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Standing {
+    /// One voter set, or two during joint consensus.
+    pub(crate) sets: Vec<BTreeSet<NodeId>>,
+    pub(crate) learners: BTreeSet<NodeId>,
+}
+
+impl Standing {
+    pub(crate) fn of<RT: AsyncRuntime, D: Disk>(instance: &Instance<RT, D>) -> Self {
+        let metrics = instance.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let sets = membership.get_joint_config().iter();
+        Self {
+            sets: sets.map(|set| set.iter().copied().map(NodeId).collect()).collect(),
+            learners: membership.learner_ids().map(NodeId).collect(),
+        }
+    }
+
+    pub(crate) fn is_joint(&self) -> bool {
+        self.sets.len() > 1
+    }
+
+    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
+        self.sets.iter().flatten().copied().collect()
     }
 }

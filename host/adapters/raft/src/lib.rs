@@ -34,7 +34,6 @@ mod tests;
 
 pub use allow_list::AllowList;
 pub use instance::OpenError;
-pub use leadership::successor::TransferError;
 pub use log::inspect::{
     LogEntry, committed_mark, founding_membership, log_committed, log_entry, log_vote,
     snapshot_voters, vote_for_itself,
@@ -43,6 +42,7 @@ pub use log::make_way_for_snapshot;
 pub use observer::Observer;
 pub use raft::members::MembersError;
 pub use raft::propose::{ProposeError, Proposed, ReadError};
+pub use raft::transfer::TransferError;
 pub use raft::{GroupStatus, Raft, RaftOptions, StartError};
 pub use rpc::message::{FRAME_VERSION, group_of, version_of};
 pub use settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S};

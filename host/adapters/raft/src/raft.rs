@@ -3,6 +3,7 @@
 pub(crate) mod members;
 pub(crate) mod propose;
 pub(crate) mod reads;
+pub(crate) mod transfer;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
@@ -293,7 +294,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// its port refuses connections, another voter campaigns without waiting for a timeout.
     pub fn peer_gone(&self, peer: NodeId, gone: Gone) {
         self.inner.outbox.peer_gone(peer, gone);
-        fast_failover::after_death(self);
+        let Inner { node, group, slot, outbox, profile, .. } = &*self.inner;
+        fast_failover::after_death(*node, *group, slot, outbox, profile.timing());
     }
 
     /// The group's current status on this node.

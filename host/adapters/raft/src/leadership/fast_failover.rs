@@ -19,27 +19,31 @@ use futures::stream::FuturesUnordered;
 use openraft::raft::TransferLeaderRequest;
 use openraft_rt::{AsyncRuntime, WatchReceiver};
 use quorate_types::quorum::majority;
-use quorate_types::{Disk, Lane, NodeId};
+use quorate_types::{Disk, GroupId, Lane, NodeId};
 
-use crate::instance::Instance;
-use crate::raft::members::Standing;
-use crate::raft::{Inner, Raft};
+use crate::instance::{Instance, Slot, Standing};
 use crate::rpc::message::{Ballot, Message, Transfer};
 use crate::rpc::outbox::Outbox;
+use crate::settings::Timing;
 use crate::types::{LogId, Vote, leader_of};
 
 /// Starts failover if the current leader is dead. Call this whenever any peer disconnects, because
 /// the next voter may have died with the leader.
-pub(crate) fn after_death<RT: AsyncRuntime, D: Disk>(raft: &Raft<RT, D>) {
-    let Inner { node, group, slot, outbox, profile, .. } = &*raft.inner;
+pub(crate) fn after_death<RT: AsyncRuntime, D: Disk>(
+    own: NodeId,
+    group: GroupId,
+    slot: &Slot<RT, D>,
+    outbox: &Arc<Outbox<RT>>,
+    timing: Timing,
+) {
     let Some(instance) = slot.current() else { return };
     let vote = instance.server_metrics().borrow_watched().vote;
     let Some(dead) = leader_of(&vote).filter(|leader| outbox.is_dead(*leader)) else { return };
     let mut there = Standing::of(&instance).voters();
-    there.retain(|voter| voter == node || outbox.is_up(*voter));
+    there.retain(|voter| *voter == own || outbox.is_up(*voter));
     let Some(next) = next_after(dead, &there) else { return };
-    let (own, group, outbox) = (*node, *group, Arc::clone(outbox));
-    let patience = profile.timing().append_timeout();
+    let outbox = Arc::clone(outbox);
+    let patience = timing.append_timeout();
     drop(RT::spawn(async move {
         let mut to = next;
         if next == own {

@@ -14,11 +14,10 @@ use openraft_rt::{AsyncRuntime, Instant, Select3, WatchReceiver, WatchSender};
 use quorate_types::{Disk, GroupId, NodeId, Term};
 
 use crate::compaction;
-use crate::instance::{Instance, Opener, Slot, leads};
+use crate::instance::{Instance, Opener, Slot, Standing, Turn, leads};
 use crate::leadership::clock;
 use crate::leadership::successor::best_successor;
 use crate::observer::Observer;
-use crate::raft::members::{Standing, Turn};
 use crate::types::{OneshotRx, leader_of};
 
 /// Number of watchdog checks within its timeout.

@@ -8,8 +8,6 @@
 //! a leader dies during joint consensus, the next leader's supervisor completes the change.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -18,9 +16,9 @@ use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
 use quorate_types::quorum::{VotersError, check_voters, spare};
 use quorate_types::{Disk, NodeId};
 
-use crate::instance::Instance;
-use crate::leadership::successor::TransferError;
+use crate::instance::{Instance, Standing, Turn};
 use crate::raft::Raft;
+use crate::raft::transfer::TransferError;
 use crate::types::Tc;
 
 /// Maximum lag of a learner that becomes a voter: 20 ms at 50,000 entries per second.
@@ -73,51 +71,6 @@ pub enum MembersError {
     /// The group has stopped on this node.
     #[error("the group has stopped on this node")]
     Stopped,
-}
-
-/// Exclusive claim on a busy flag, released on drop.
-pub(crate) struct Turn(Arc<AtomicBool>);
-
-impl Turn {
-    pub(crate) fn take(busy: &Arc<AtomicBool>) -> Option<Self> {
-        let taken = busy.swap(true, Ordering::AcqRel);
-        (!taken).then(|| Self(Arc::clone(busy)))
-    }
-}
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Release);
-    }
-}
-
-/// A group's voters and learners, from the last membership entry in the local log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
-    /// One voter set, or two during joint consensus.
-    pub(crate) sets: Vec<BTreeSet<NodeId>>,
-    pub(crate) learners: BTreeSet<NodeId>,
-}
-
-impl Standing {
-    pub(crate) fn of<RT: AsyncRuntime, D: Disk>(instance: &Instance<RT, D>) -> Self {
-        let metrics = instance.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let membership = metrics.membership_config.membership();
-        let sets = membership.get_joint_config().iter();
-        Self {
-            sets: sets.map(|set| set.iter().copied().map(NodeId).collect()).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
-        }
-    }
-
-    pub(crate) fn is_joint(&self) -> bool {
-        self.sets.len() > 1
-    }
-
-    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
-        self.sets.iter().flatten().copied().collect()
-    }
 }
 
 impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
@@ -327,6 +280,8 @@ fn refused<RT: AsyncRuntime>(error: ClientWriteError<Tc<RT>>) -> MembersError {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[test]

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use futures::Stream;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -25,8 +25,7 @@ use crate::rpc::message::{
 use crate::rpc::outbox::{Lost, Outbox};
 use crate::rpc::pipeline::Pipeline;
 use crate::settings::{BACKOFF, PIECE_RETRY, Timing};
-use crate::snapshot::receive::name_of;
-use crate::types::{Snapshot, Tc, Vote};
+use crate::types::{LogId, Snapshot, Tc, Vote};
 
 /// Size of a snapshot chunk. Each chunk waits for the previous reply, so a transfer occupies one
 /// frame of its lane and this much buffer space on the peer.
@@ -187,6 +186,15 @@ fn pace(bytes: usize, bytes_per_s: u64) -> Duration {
 /// Widens a length for the wire.
 pub(crate) fn wide(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
+}
+
+/// A snapshot's id: the body's CRC-32 in the high half, that of its position and length in the low.
+pub(crate) fn name_of(last: Option<&LogId>, body: &[u8]) -> u64 {
+    let mut place = Vec::with_capacity(24);
+    place.put_u64(last.map_or(0, |last| last.leader_id.term));
+    place.put_u64(last.map_or(u64::MAX, |last| last.index));
+    place.put_u64(wide(body.len()));
+    u64::from(crc32fast::hash(body)) << 32 | u64::from(crc32fast::hash(&place))
 }
 
 fn unreachable<RT: AsyncRuntime>(lost: Lost) -> RPCError<Tc<RT>> {

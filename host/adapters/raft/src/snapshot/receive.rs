@@ -7,26 +7,17 @@
 //! the id contains that of the whole body. Memory grows only as data arrives, and an oversized
 //! snapshot is rejected at its header.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use crc32fast::Hasher;
 use quorate_types::NodeId;
 
 use crate::rpc::client::wide;
 use crate::rpc::message::{Chunk, Received, SnapshotHead};
-use crate::types::{LogId, Vote};
+use crate::types::Vote;
 
 /// Maximum snapshot size, deliberately more than a node can hold in memory: a follower that
 /// rejected its leader's snapshot could never catch up.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 36;
-
-/// A snapshot's id: the body's CRC-32 in the high half, that of its position and length in the low.
-pub(crate) fn name_of(last: Option<&LogId>, body: &[u8]) -> u64 {
-    let mut place = Vec::with_capacity(24);
-    place.put_u64(last.map_or(0, |last| last.leader_id.term));
-    place.put_u64(last.map_or(u64::MAX, |last| last.index));
-    place.put_u64(wide(body.len()));
-    u64::from(crc32fast::hash(body)) << 32 | u64::from(crc32fast::hash(&place))
-}
 
 /// The action to take after receiving a chunk.
 #[derive(Debug, PartialEq)]
@@ -163,7 +154,8 @@ fn is_sound(head: &SnapshotHead, total: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{CommittedLeaderId, StoredMembership};
+    use crate::rpc::client::name_of;
+    use crate::types::{CommittedLeaderId, LogId, StoredMembership};
 
     const FROM: NodeId = NodeId(1);
     const WHOLE: &[u8] = b"abcdefgh";

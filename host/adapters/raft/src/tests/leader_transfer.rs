@@ -8,7 +8,7 @@ use quorate_types::{Gone, NodeId};
 
 use super::cluster::{Cluster, task_of};
 use super::mesh::Weather;
-use crate::leadership::successor::TransferError;
+use crate::raft::transfer::TransferError;
 
 async fn cluster(count: u64) -> Cluster<SimRuntime> {
     let mut cluster = Cluster::raft(count, 1).await;

@@ -11,7 +11,7 @@ use quorate_types::{Index, Lane, NodeId};
 
 use super::cluster::{Cluster, Settings};
 use super::scenarios::{assert_within, is_simulated, on_both_runtimes};
-use crate::leadership::successor::TransferError;
+use crate::raft::transfer::TransferError;
 use crate::settings::{Compaction, LogSize, Profile};
 
 on_both_runtimes!(

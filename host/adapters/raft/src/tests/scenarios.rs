@@ -12,8 +12,8 @@ use quorate_types::{Faults, Gone, NodeId};
 
 use super::cluster::{Cluster, Settings, task_of};
 use super::mesh::Weather;
-use crate::leadership::successor::TransferError;
 use crate::raft::propose::{ProposeError, ReadError, WAITING_MAX};
+use crate::raft::transfer::TransferError;
 use crate::settings::Profile;
 
 macro_rules! on_both_runtimes {
