@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_of_former_times_is_taken_and_proposed_no_more() {
+    fn former_member_is_accepted_but_not_proposed() {
         let list = AllowList::default();
         assert!(list.admits(NodeId(9)) && list.has_admitted(NodeId(9)), "there is no list yet");
         let member = |id: u64| RosterMember {

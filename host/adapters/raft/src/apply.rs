@@ -20,7 +20,7 @@ use crate::allow_list::AllowList;
 use crate::observer::Observer;
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, index_of, index_or_none, locked};
 
-struct State {
+struct AppliedState {
     ledger: Ledger,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -39,13 +39,13 @@ pub(crate) struct Batch {
 }
 
 /// A copy of the state to snapshot. Copying only increments a few reference counts.
-pub(crate) struct Frozen {
+pub(crate) struct FrozenState {
     pub(crate) ledger: Ledger,
     pub(crate) meta: SnapshotMeta,
 }
 
 /// Owns the group's ledger and its applied index.
-pub(crate) struct Machine {
+pub(crate) struct Applier {
     group: GroupId,
     faults: Faults,
     /// The initial state, into which snapshots are restored.
@@ -56,10 +56,10 @@ pub(crate) struct Machine {
     view: ArcSwap<Ledger>,
     /// Outside the lock, so that readers do not wait for a batch.
     applied: AtomicU64,
-    state: Mutex<State>,
+    state: Mutex<AppliedState>,
 }
 
-impl Machine {
+impl Applier {
     /// Starts from the initial state `empty`.
     pub(crate) fn new(
         empty: Ledger,
@@ -68,7 +68,7 @@ impl Machine {
         allow_list: AllowList,
     ) -> Self {
         let (group, view) = (empty.group(), ArcSwap::from_pointee(empty.clone()));
-        let state = State {
+        let state = AppliedState {
             ledger: empty.clone(),
             applied: None,
             membership: StoredMembership::default(),
@@ -117,13 +117,13 @@ impl Machine {
         let swapped = if self.faults.apply_swapped { swapped(entries) } else { None };
         let entries = swapped.as_deref().unwrap_or(entries);
         let mut batch = Batch { outcomes: Vec::with_capacity(entries.len()), failure: None };
-        let mut happened: Vec<(Index, Vec<EventKind>)> = Vec::new();
+        let mut batch_events: Vec<(Index, Vec<EventKind>)> = Vec::new();
         for entry in entries {
             match state.apply(entry) {
                 Ok((outcome, events)) => {
                     batch.outcomes.push(outcome);
                     if !events.is_empty() {
-                        happened.push((index_of(entry.log_id.index), events));
+                        batch_events.push((index_of(entry.log_id.index), events));
                     }
                 }
                 Err(reason) => {
@@ -135,22 +135,22 @@ impl Machine {
             }
         }
         if !batch.outcomes.is_empty() {
-            self.publish(&state, &happened);
+            self.publish(&state, &batch_events);
         }
         batch
     }
 
-    fn publish(&self, state: &State, happened: &[(Index, Vec<EventKind>)]) {
-        let (view, last) = self.show(state);
-        for (index, events) in happened {
+    fn publish(&self, state: &AppliedState, batch_events: &[(Index, Vec<EventKind>)]) {
+        let (view, last) = self.store_view(state);
+        for (index, events) in batch_events {
             self.observer.applied(self.group, *index, events, &view);
         }
-        if happened.last().is_none_or(|(index, _)| *index < last) {
+        if batch_events.last().is_none_or(|(index, _)| *index < last) {
             self.observer.applied(self.group, last, &[], &view);
         }
     }
 
-    fn show(&self, state: &State) -> (Arc<Ledger>, Index) {
+    fn store_view(&self, state: &AppliedState) -> (Arc<Ledger>, Index) {
         let view = Arc::new(state.ledger.clone());
         let last = index_or_none(state.applied.as_ref());
         if self.group == GroupId::SYSTEM {
@@ -162,18 +162,18 @@ impl Machine {
     }
 
     /// Copies the current state.
-    pub(crate) fn freeze(&self) -> Frozen {
+    pub(crate) fn freeze(&self) -> FrozenState {
         let state = locked(&self.state);
         let mut last_membership = state.membership.clone();
         if self.faults.snapshot_forgets_members {
             last_membership = StoredMembership::default();
         }
         let meta = SnapshotMeta { last_log_id: state.applied, last_membership };
-        Frozen { ledger: state.ledger.clone(), meta }
+        FrozenState { ledger: state.ledger.clone(), meta }
     }
 
     /// Injected bug: whether each replica restamps commands with its own clock.
-    pub(crate) fn stamps_anew(&self) -> bool {
+    pub(crate) fn restamps(&self) -> bool {
         self.faults.clock_in_apply
     }
 
@@ -194,7 +194,7 @@ impl Machine {
         state.ledger = ledger;
         state.applied = meta.last_log_id;
         state.membership = meta.last_membership.clone();
-        let (view, last) = self.show(&state);
+        let (view, last) = self.store_view(&state);
         self.observer.restored(self.group, last, &view);
         Ok(())
     }
@@ -211,7 +211,7 @@ fn swapped(entries: &[Entry]) -> Option<Vec<Entry>> {
     Some(entries)
 }
 
-impl State {
+impl AppliedState {
     fn admit(&self, generation: u64) -> io::Result<()> {
         if self.generation != generation {
             return Err(io::Error::other("this instance was restarted"));
@@ -250,7 +250,7 @@ mod tests {
     use quorate_types::Time;
 
     use super::*;
-    use crate::tests::Deaf;
+    use crate::tests::NoopObserver;
     use crate::types::{CommittedLeaderId, Framed};
 
     fn entry(index: u64, command: &[u8]) -> Entry {
@@ -258,36 +258,36 @@ mod tests {
         Entry { log_id, payload: EntryPayload::Normal(Framed::command(command)) }
     }
 
-    fn machine() -> Machine {
-        let observer = Arc::new(Deaf);
+    fn applier() -> Applier {
+        let observer = Arc::new(NoopObserver);
         let empty = Ledger::new(&Faults::none());
-        Machine::new(empty, Faults::none(), observer, AllowList::default())
+        Applier::new(empty, Faults::none(), observer, AllowList::default())
     }
 
     #[test]
     fn only_the_newest_instance_applies() {
-        let machine = machine();
+        let applier = applier();
         let sweep = Command::from(ShardCommand::Sweep).encode(Time(1));
-        let old = machine.next_generation();
-        assert!(machine.apply(old, &[entry(0, &sweep)]).failure.is_none());
-        let new = machine.next_generation();
-        let fenced = machine.apply(old, &[entry(1, &sweep)]);
+        let old = applier.next_generation();
+        assert!(applier.apply(old, &[entry(0, &sweep)]).failure.is_none());
+        let new = applier.next_generation();
+        let fenced = applier.apply(old, &[entry(1, &sweep)]);
         assert!(fenced.failure.is_some() && fenced.outcomes.is_empty());
-        assert_eq!(machine.applied_index(), Index(1), "earlier entries stay applied");
-        assert!(machine.apply(new, &[entry(1, &sweep)]).failure.is_none());
-        assert_eq!(machine.applied_index(), Index(2));
+        assert_eq!(applier.applied_index(), Index(1), "earlier entries stay applied");
+        assert!(applier.apply(new, &[entry(1, &sweep)]).failure.is_none());
+        assert_eq!(applier.applied_index(), Index(2));
     }
 
     #[test]
-    fn what_is_before_an_unknown_entry_is_applied_and_nothing_after() {
-        let machine = machine();
+    fn apply_stops_at_unknown_entry() {
+        let applier = applier();
         let sweep = Command::from(ShardCommand::Sweep).encode(Time(1));
-        let generation = machine.next_generation();
+        let generation = applier.next_generation();
         let entries = [entry(0, &sweep), entry(1, b"unknown kind"), entry(2, &sweep)];
-        let batch = machine.apply(generation, &entries);
+        let batch = applier.apply(generation, &entries);
         assert_eq!((batch.outcomes.len(), batch.failure.is_some()), (1, true));
-        assert!(machine.failure().is_some());
-        assert!(machine.apply(generation, &[entry(2, &sweep)]).failure.is_some());
-        assert_eq!((machine.applied_index(), machine.view().index()), (Index(1), Index(1)));
+        assert!(applier.failure().is_some());
+        assert!(applier.apply(generation, &[entry(2, &sweep)]).failure.is_some());
+        assert_eq!((applier.applied_index(), applier.view().index()), (Index(1), Index(1)));
     }
 }

@@ -20,8 +20,8 @@ use quorate_ledger::Command;
 use quorate_types::{Disk, Lane, NodeId};
 
 use crate::allow_list::AllowList;
-use crate::instance::{Instance, Slot};
-use crate::leadership::clock::Rest;
+use crate::instance::{Instance, InstanceSlot};
+use crate::leadership::clock::TickPause;
 use crate::leadership::successor;
 use crate::log::LogStore;
 use crate::rpc::message::{
@@ -30,7 +30,7 @@ use crate::rpc::message::{
 use crate::rpc::outbox::Outbox;
 use crate::rpc::pipeline::appended;
 use crate::settings::Timing;
-use crate::snapshot::receive::{Assembly, Step};
+use crate::snapshot::receive::{SnapshotReceiver, Step};
 use crate::types::{Entry, LogId, MpscRx, MpscTx, Snapshot, SnapshotMeta, Tc, locked};
 
 /// Maximum queued appends. The one leader has at most 32 in flight, so the queue fills only during
@@ -46,7 +46,7 @@ const URGENT_MAX: usize = 256;
 
 /// The part of an append that was discarded.
 #[derive(Clone, Copy)]
-enum Cut {
+enum Truncation {
     Nothing,
     /// The entries after this one.
     After(LogId),
@@ -60,37 +60,38 @@ struct Queued<RT: AsyncRuntime> {
     lane: Lane,
     id: u64,
     request: AppendEntriesRequest<Tc<RT>>,
-    cut: Cut,
+    cut: Truncation,
 }
 
 /// The receiving side of one group on one node.
 pub(crate) struct Inbound<RT: AsyncRuntime, D: Disk> {
-    slot: Arc<Slot<RT, D>>,
+    slot: Arc<InstanceSlot<RT, D>>,
     outbox: Arc<Outbox<RT>>,
     allow_list: AllowList,
     log: LogStore<RT, D>,
     appends: MpscTx<RT, Queued<RT>>,
     /// Number of running tasks that handle votes, heartbeats and transfers.
     urgent: Arc<AtomicUsize>,
-    arriving: Arc<Mutex<Assembly>>,
-    rest: Arc<Rest<RT, D>>,
+    receiver: Arc<Mutex<SnapshotReceiver>>,
+    tick_pause: Arc<TickPause<RT, D>>,
 }
 
 impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
     /// Also spawns the append task, which ends when this value is dropped.
     pub(crate) fn new(
-        slot: Arc<Slot<RT, D>>,
+        slot: Arc<InstanceSlot<RT, D>>,
         outbox: Arc<Outbox<RT>>,
         allow_list: AllowList,
         log: LogStore<RT, D>,
         timing: Timing,
     ) -> Self {
         let (appends, queue) = RT::Mpsc::channel(APPENDS_QUEUED_MAX);
-        let rest = Rest::new(Arc::clone(&slot), timing.rest());
-        let (there, out, resting) = (Arc::clone(&slot), Arc::clone(&outbox), Arc::clone(&rest));
-        drop(RT::spawn(take_appends(there, out, resting, queue)));
-        let (urgent, arriving) = (Arc::default(), Arc::default());
-        Self { slot, outbox, allow_list, log, appends, urgent, arriving, rest }
+        let tick_pause = TickPause::new(Arc::clone(&slot), timing.tick_pause());
+        let (task_slot, task_outbox, task_pause) =
+            (Arc::clone(&slot), Arc::clone(&outbox), Arc::clone(&tick_pause));
+        drop(RT::spawn(take_appends(task_slot, task_outbox, task_pause, queue)));
+        let (urgent, receiver) = (Arc::default(), Arc::default());
+        Self { slot, outbox, allow_list, log, appends, urgent, receiver, tick_pause }
     }
 
     /// Handles one frame. Waits only while the append queue is full.
@@ -140,8 +141,8 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
     /// In the system group a member counts as soon as its entry is appended, as a voter does.
     /// Waiting for the apply would deadlock when a new leader needs this replica to commit its
     /// first entry, because until then the leader cannot advance the commit index.
-    fn cut_unadmitted(&self, from: NodeId, append: &mut Append) -> Cut {
-        let is_strange = |at: usize, voter: &NodeId| {
+    fn cut_unadmitted(&self, from: NodeId, append: &mut Append) -> Truncation {
+        let is_unknown = |at: usize, voter: &NodeId| {
             let before = append.entries.get(..at).unwrap_or_default();
             let admits = |entry: &Entry| match &entry.payload {
                 EntryPayload::Normal(command) => Command::admits(command.entry(), *voter),
@@ -154,16 +155,16 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
         let names_unadmitted = |(at, entry): (usize, &Entry)| match &entry.payload {
             EntryPayload::Membership(membership) => {
                 let mut voters = membership.voter_ids().map(NodeId);
-                Some((at, voters.find(|voter| is_strange(at, voter))?))
+                Some((at, voters.find(|voter| is_unknown(at, voter))?))
             }
             EntryPayload::Blank | EntryPayload::Normal(_) => None,
         };
         let first = append.entries.iter().enumerate().find_map(names_unadmitted);
-        let Some((at, voter)) = first else { return Cut::Nothing };
+        let Some((at, voter)) = first else { return Truncation::Nothing };
         let group = self.outbox.group();
         tracing::warn!(%group, %from, %voter, "rejected a voter set that names a non-member");
         append.entries.truncate(at);
-        append.entries.last().map_or(Cut::All, |entry| Cut::After(entry.log_id))
+        append.entries.last().map_or(Truncation::All, |entry| Truncation::After(entry.log_id))
     }
 
     fn answer_urgent(&self, from: NodeId, lane: Lane, id: u64, message: Message) {
@@ -172,10 +173,10 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
             tracing::warn!(%from, "too many concurrent votes and heartbeats; dropping one");
             return;
         };
-        let (outbox, rest) = (Arc::clone(&self.outbox), Arc::clone(&self.rest));
+        let (outbox, tick_pause) = (Arc::clone(&self.outbox), Arc::clone(&self.tick_pause));
         drop(RT::spawn(async move {
-            if let Some(reply) = answer(&raft, &rest, message).await {
-                outbox.answer(from, lane, id, &reply);
+            if let Some(reply) = answer(&raft, &tick_pause, message).await {
+                outbox.reply(from, lane, id, &reply);
             }
             drop(permit);
         }));
@@ -184,14 +185,14 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
     fn take_chunk(&self, from: NodeId, lane: Lane, id: u64, chunk: Chunk) {
         let Some(raft) = self.slot.current() else { return };
         let transfer = chunk.transfer;
-        let (head, body) = match locked(&self.arriving).take(from, id, chunk) {
+        let (head, body) = match locked(&self.receiver).take(from, id, chunk) {
             Step::Install(head, body) => (head, body),
             Step::Wait => return,
-            Step::Answer(received) => {
-                return self.outbox.answer(from, lane, id, &Message::Received(received));
+            Step::Reply(received) => {
+                return self.outbox.reply(from, lane, id, &Message::Received(received));
             }
         };
-        let (arriving, outbox) = (Arc::clone(&self.arriving), Arc::clone(&self.outbox));
+        let (receiver, outbox) = (Arc::clone(&self.receiver), Arc::clone(&self.outbox));
         drop(RT::spawn(async move {
             let meta = SnapshotMeta { last_log_id: head.last, last_membership: head.membership };
             let snapshot = Snapshot { meta, snapshot: body };
@@ -200,9 +201,9 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
                 tracing::warn!(%from, %error, "a snapshot was not installed");
             }
             let vote = installed.ok().map(|response| response.vote);
-            let answer = locked(&arriving).finished(transfer, vote);
-            if let Some((asker, id, received)) = answer {
-                outbox.answer(asker, lane, id, &Message::Received(received));
+            let answer = locked(&receiver).finished(transfer, vote);
+            if let Some((sender, id, received)) = answer {
+                outbox.reply(sender, lane, id, &Message::Received(received));
             }
         }));
     }
@@ -226,16 +227,16 @@ impl Drop for Permit {
 }
 
 /// A reply with its destination; `None` if there is nothing to send.
-type Answer = Option<(NodeId, Lane, u64, Message)>;
+type AddressedReply = Option<(NodeId, Lane, u64, Message)>;
 
 /// Submits appends to openraft and replies, both in arrival order.
 async fn take_appends<RT: AsyncRuntime, D: Disk>(
-    slot: Arc<Slot<RT, D>>,
+    slot: Arc<InstanceSlot<RT, D>>,
     outbox: Arc<Outbox<RT>>,
-    rest: Arc<Rest<RT, D>>,
+    tick_pause: Arc<TickPause<RT, D>>,
     mut queue: MpscRx<RT, Queued<RT>>,
 ) {
-    let mut taken: FuturesOrdered<BoxFuture<'static, Answer>> = FuturesOrdered::new();
+    let mut taken: FuturesOrdered<BoxFuture<'static, AddressedReply>> = FuturesOrdered::new();
     loop {
         let next = if taken.is_empty() {
             Select2::First(queue.recv().await)
@@ -248,22 +249,27 @@ async fn take_appends<RT: AsyncRuntime, D: Disk>(
             Select2::First(None) => return,
             Select2::First(Some(queued)) => {
                 if let Some(raft) = slot.current() {
-                    let rest = Arc::clone(&rest);
+                    let tick_pause = Arc::clone(&tick_pause);
                     taken.push_back(Box::pin(async move {
                         let Queued { from, lane, id, request, cut } = queued;
-                        let answer = append(&raft, &rest, request).await?;
+                        let answer = append(&raft, &tick_pause, request).await?;
                         let appended = match (answer, cut) {
-                            (Appended::Whole, Cut::After(last)) => Appended::Upto(Some(last)),
+                            (Appended::Whole, Truncation::After(last)) => {
+                                Appended::Upto(Some(last))
+                            }
                             // Withholding the reply makes the sender back off.
-                            (Appended::Whole, Cut::All) => return None,
-                            (as_it_is, Cut::Nothing | Cut::After(_) | Cut::All) => as_it_is,
+                            (Appended::Whole, Truncation::All) => return None,
+                            (
+                                unchanged,
+                                Truncation::Nothing | Truncation::After(_) | Truncation::All,
+                            ) => unchanged,
                         };
                         Some((from, lane, id, Message::Appended(appended)))
                     }));
                 }
             }
             Select2::Second(Some(Some((from, lane, id, reply)))) => {
-                outbox.answer(from, lane, id, &reply);
+                outbox.reply(from, lane, id, &reply);
             }
             Select2::Second(Some(None) | None) => {}
         }
@@ -273,13 +279,13 @@ async fn take_appends<RT: AsyncRuntime, D: Disk>(
 /// Submits an append, and pauses the ticker if its sender leads. `None` if openraft has stopped.
 async fn append<RT: AsyncRuntime, D: Disk>(
     raft: &Instance<RT, D>,
-    rest: &Arc<Rest<RT, D>>,
+    tick_pause: &Arc<TickPause<RT, D>>,
     request: AppendEntriesRequest<Tc<RT>>,
 ) -> Option<Appended> {
-    let came = <RT::Instant as Instant>::now();
+    let received_at = <RT::Instant as Instant>::now();
     let appended = appended::<RT>(raft.append_entries(request).await.ok()?);
     match &appended {
-        Appended::Whole | Appended::Upto(_) | Appended::Conflict => rest.begin(came),
+        Appended::Whole | Appended::Upto(_) | Appended::Conflict => tick_pause.start(received_at),
         Appended::Higher(_vote) => {}
     }
     Some(appended)
@@ -288,12 +294,12 @@ async fn append<RT: AsyncRuntime, D: Disk>(
 /// openraft's reply; `None` if it has stopped, which looks like a lost frame to the requester.
 async fn answer<RT: AsyncRuntime, D: Disk>(
     raft: &Instance<RT, D>,
-    rest: &Arc<Rest<RT, D>>,
+    tick_pause: &Arc<TickPause<RT, D>>,
     message: Message,
 ) -> Option<Message> {
     match message {
         Message::Append(heartbeat) => {
-            append(raft, rest, request(heartbeat)).await.map(Message::Appended)
+            append(raft, tick_pause, request(heartbeat)).await.map(Message::Appended)
         }
         Message::Vote(ballot) => {
             raft.vote(vote_request(ballot)).await.ok().map(|response| voted::<RT>(response))
@@ -344,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_are_answered_at_once_and_no_more() {
+    fn urgent_permits_are_bounded() {
         let count = Arc::default();
         let mut permits: Vec<_> = (0..URGENT_MAX).map(|_| Permit::take(&count)).collect();
         assert!(permits.iter().all(Option::is_some));

@@ -14,12 +14,12 @@ use openraft::{Config, ServerState};
 use openraft_rt::{AsyncRuntime, WatchReceiver};
 use quorate_types::{Disk, NodeId};
 
-use crate::apply::Machine;
+use crate::apply::Applier;
 use crate::log::LogStore;
-use crate::rpc::client::Factory;
+use crate::rpc::client::ClientFactory;
 use crate::rpc::outbox::Outbox;
 use crate::settings::{Compaction, LogSize, Timing};
-use crate::state_machine::{Shelf, StateMachine};
+use crate::state_machine::{SnapshotStore, StateMachine};
 use crate::types::Tc;
 
 pub(crate) type Instance<RT, D> = openraft::Raft<Tc<RT>, StateMachine<RT, D>>;
@@ -29,43 +29,43 @@ pub(crate) fn leads<RT: AsyncRuntime, D: Disk>(instance: &Instance<RT, D>) -> bo
     instance.metrics().borrow_watched().state == ServerState::Leader
 }
 
-enum Life<RT: AsyncRuntime, D: Disk> {
+enum SlotState<RT: AsyncRuntime, D: Disk> {
     Running(Instance<RT, D>),
-    Between,
+    Restarting,
     Ended,
 }
 
 /// Holds the current openraft instance.
-pub(crate) struct Slot<RT: AsyncRuntime, D: Disk>(ArcSwap<Life<RT, D>>);
+pub(crate) struct InstanceSlot<RT: AsyncRuntime, D: Disk>(ArcSwap<SlotState<RT, D>>);
 
-impl<RT: AsyncRuntime, D: Disk> Slot<RT, D> {
+impl<RT: AsyncRuntime, D: Disk> InstanceSlot<RT, D> {
     pub(crate) fn new(instance: Instance<RT, D>) -> Self {
-        Self(ArcSwap::from_pointee(Life::Running(instance)))
+        Self(ArcSwap::from_pointee(SlotState::Running(instance)))
     }
 
     /// The running instance, if any.
     pub(crate) fn current(&self) -> Option<Instance<RT, D>> {
         match &**self.0.load() {
-            Life::Running(instance) => Some(instance.clone()),
-            Life::Between | Life::Ended => None,
+            SlotState::Running(instance) => Some(instance.clone()),
+            SlotState::Restarting | SlotState::Ended => None,
         }
     }
 
     /// Whether the group has stopped permanently.
     pub(crate) fn has_ended(&self) -> bool {
-        matches!(**self.0.load(), Life::Ended)
+        matches!(**self.0.load(), SlotState::Ended)
     }
 
     pub(crate) fn run(&self, instance: Instance<RT, D>) {
-        self.0.store(Arc::new(Life::Running(instance)));
+        self.0.store(Arc::new(SlotState::Running(instance)));
     }
 
     pub(crate) fn pause(&self) {
-        self.0.store(Arc::new(Life::Between));
+        self.0.store(Arc::new(SlotState::Restarting));
     }
 
     pub(crate) fn end(&self) {
-        self.0.store(Arc::new(Life::Ended));
+        self.0.store(Arc::new(SlotState::Ended));
     }
 }
 
@@ -84,7 +84,7 @@ pub enum OpenError {
 }
 
 /// The parts shared by every openraft instance of one group on this node.
-pub(crate) struct Opener<RT: AsyncRuntime, D: Disk> {
+pub(crate) struct InstanceFactory<RT: AsyncRuntime, D: Disk> {
     pub(crate) node: NodeId,
     pub(crate) config: Arc<Config>,
     pub(crate) compaction: Compaction,
@@ -93,58 +93,58 @@ pub(crate) struct Opener<RT: AsyncRuntime, D: Disk> {
     pub(crate) timing: Timing,
     pub(crate) outbox: Arc<Outbox<RT>>,
     pub(crate) log: LogStore<RT, D>,
-    pub(crate) machine: Arc<Machine>,
-    pub(crate) shelf: Arc<Shelf<RT, D>>,
+    pub(crate) applier: Arc<Applier>,
+    pub(crate) store: Arc<SnapshotStore<RT, D>>,
 }
 
-impl<RT: AsyncRuntime, D: Disk> Opener<RT, D> {
+impl<RT: AsyncRuntime, D: Disk> InstanceFactory<RT, D> {
     /// Starts the first instance: restores the latest snapshot, then replays the log.
     pub(crate) async fn open(&self) -> Result<Instance<RT, D>, OpenError> {
         let state_machine = self.state_machine();
         state_machine.restore().await.map_err(OpenError::Snapshot)?;
-        self.begin(state_machine).await
+        self.start(state_machine).await
     }
 
     /// Starts a later instance over the applied state, after flushing the log. The previous
     /// instance must have stopped.
     pub(crate) async fn reopen(&self) -> Result<Instance<RT, D>, OpenError> {
         let state_machine = self.state_machine();
-        self.log.clone().settle().await.map_err(OpenError::Log)?;
-        self.begin(state_machine).await
+        self.log.clone().flush().await.map_err(OpenError::Log)?;
+        self.start(state_machine).await
     }
 
     fn state_machine(&self) -> StateMachine<RT, D> {
-        StateMachine::new(Arc::clone(&self.machine), Arc::clone(&self.shelf))
+        StateMachine::new(Arc::clone(&self.applier), Arc::clone(&self.store))
     }
 
-    async fn begin(
+    async fn start(
         &self,
         state_machine: StateMachine<RT, D>,
     ) -> Result<Instance<RT, D>, OpenError> {
-        let network = Factory {
+        let network = ClientFactory {
             outbox: Arc::clone(&self.outbox),
             timing: self.timing,
             snapshot_bytes_per_s: self.snapshot_bytes_per_s,
         };
         let (config, log) = (Arc::clone(&self.config), self.log.clone());
-        let begun = Instance::new(self.node.0, config, network, log, state_machine).await;
-        begun.map_err(|fatal: Fatal<Tc<RT>>| {
-            OpenError::Raft(self.machine.failure().unwrap_or_else(|| fatal.to_string()))
+        let started = Instance::new(self.node.0, config, network, log, state_machine).await;
+        started.map_err(|fatal: Fatal<Tc<RT>>| {
+            OpenError::Raft(self.applier.failure().unwrap_or_else(|| fatal.to_string()))
         })
     }
 }
 
 /// Exclusive claim on a busy flag, released on drop.
-pub(crate) struct Turn(Arc<AtomicBool>);
+pub(crate) struct BusyGuard(Arc<AtomicBool>);
 
-impl Turn {
+impl BusyGuard {
     pub(crate) fn take(busy: &Arc<AtomicBool>) -> Option<Self> {
         let taken = busy.swap(true, Ordering::AcqRel);
         (!taken).then(|| Self(Arc::clone(busy)))
     }
 }
 
-impl Drop for Turn {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -152,13 +152,13 @@ impl Drop for Turn {
 
 /// A group's voters and learners, from the last membership entry in the local log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct MemberConfig {
     /// One voter set, or two during joint consensus.
     pub(crate) sets: Vec<BTreeSet<NodeId>>,
     pub(crate) learners: BTreeSet<NodeId>,
 }
 
-impl Standing {
+impl MemberConfig {
     pub(crate) fn of<RT: AsyncRuntime, D: Disk>(instance: &Instance<RT, D>) -> Self {
         let metrics = instance.server_metrics();
         let metrics = metrics.borrow_watched();

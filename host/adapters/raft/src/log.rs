@@ -21,7 +21,7 @@ use quorate_storage::{Log, LogError, Record, SnapshotMeta, SubmitError};
 use quorate_types::limits::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};
 use quorate_types::{Disk, Faults, GroupId, Index, NodeId};
 
-use crate::log::size::{Extent, Unsynced};
+use crate::log::size::{EntrySizes, Unsynced};
 use crate::types::{Entry, LogId, Tc, Vote, index_of, index_or_none, locked, log_id, term_of};
 
 /// Maximum bytes of commands in one append to a follower. A larger command is sent alone.
@@ -35,7 +35,7 @@ const _: () = assert!(COMMAND_BYTES_MAX + (64 << 10) < FRAME_BYTES_MAX);
 pub(crate) struct LogStore<RT: AsyncRuntime, D: Disk> {
     log: Log<RT, D>,
     group: GroupId,
-    extent: Arc<Mutex<Extent>>,
+    entry_sizes: Arc<Mutex<EntrySizes>>,
     unsynced: Arc<Mutex<Unsynced<RT::Instant>>>,
     /// Injected bug: treats every stored entry as committed.
     all_committed: bool,
@@ -43,39 +43,39 @@ pub(crate) struct LogStore<RT: AsyncRuntime, D: Disk> {
 
 impl<RT: AsyncRuntime, D: Disk> Clone for LogStore<RT, D> {
     fn clone(&self) -> Self {
-        let (extent, unsynced) = (Arc::clone(&self.extent), Arc::clone(&self.unsynced));
+        let (entry_sizes, unsynced) = (Arc::clone(&self.entry_sizes), Arc::clone(&self.unsynced));
         let (log, all_committed) = (self.log.clone(), self.all_committed);
-        Self { log, group: self.group, extent, unsynced, all_committed }
+        Self { log, group: self.group, entry_sizes, unsynced, all_committed }
     }
 }
 
 impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
     pub(crate) fn new(log: Log<RT, D>, group: GroupId) -> Self {
-        let mut extent = Extent::default();
+        let mut entry_sizes = EntrySizes::default();
         let first = log.purged(group).map_or(Index(1), |(index, _term)| Index(index.0 + 1));
         let end = log.last(group).map_or(Index(0), |(index, _term)| Index(index.0 + 1));
         if first < end {
             for record in log.read(group, first..end) {
-                extent.append(record.index, record.payload.len());
+                entry_sizes.append(record.index, record.payload.len());
             }
         }
-        let (extent, unsynced) = (Arc::new(Mutex::new(extent)), Arc::default());
-        Self { log, group, extent, unsynced, all_committed: false }
+        let (entry_sizes, unsynced) = (Arc::new(Mutex::new(entry_sizes)), Arc::default());
+        Self { log, group, entry_sizes, unsynced, all_committed: false }
     }
 
     /// Enables the injected bugs that affect the log.
-    pub(crate) fn planted(self, faults: &Faults) -> Self {
+    pub(crate) fn with_faults(self, faults: &Faults) -> Self {
         Self { all_committed: faults.committed_unasked, ..self }
     }
 
     /// Bytes of the entries after this index.
     pub(crate) fn bytes_after(&self, index: Index) -> u64 {
-        locked(&self.extent).bytes_after(index)
+        locked(&self.entry_sizes).bytes_after(index)
     }
 
     /// The last entry before the longest suffix that fits `bytes_kept`.
     pub(crate) fn last_beyond(&self, bytes_kept: u64) -> Option<Index> {
-        locked(&self.extent).last_beyond(bytes_kept)
+        locked(&self.entry_sizes).last_beyond(bytes_kept)
     }
 
     /// How long the oldest append has waited for the disk.
@@ -86,7 +86,7 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
 
     /// Waits until all submitted writes are durable. Call this before starting an openraft
     /// instance, which assumes that everything readable is durable.
-    pub(crate) async fn settle(&mut self) -> io::Result<()> {
+    pub(crate) async fn flush(&mut self) -> io::Result<()> {
         match self.read_vote().await? {
             Some(vote) => self.save_vote(&vote).await,
             None => Ok(()),
@@ -133,6 +133,7 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
 ///
 /// # Errors
 /// Fails if the log has stopped or its vote cannot be read.
+// RENAME: prepare_log_for_snapshot
 pub async fn make_way_for_snapshot<RT: AsyncRuntime, D: Disk>(
     log: &Log<RT, D>,
     (node, group): (NodeId, GroupId),
@@ -258,7 +259,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
         let records: Vec<Record> = records.collect();
         let sizes: Vec<_> =
             records.iter().map(|record| (record.index, record.payload.len())).collect();
-        let number = locked(&self.unsynced).begin(RT::Instant::now());
+        let number = locked(&self.unsynced).start(RT::Instant::now());
         let callback = Arc::new(Mutex::new(Some(callback)));
         loop {
             self.log.room(&records).await;
@@ -273,8 +274,8 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
                 // Another group used the capacity first.
                 Err(SubmitError::Busy { .. } | SubmitError::Full { .. }) => {}
                 Ok(()) => {
-                    let mut extent = locked(&self.extent);
-                    sizes.into_iter().for_each(|(index, bytes)| extent.append(index, bytes));
+                    let mut entry_sizes = locked(&self.entry_sizes);
+                    sizes.into_iter().for_each(|(index, bytes)| entry_sizes.append(index, bytes));
                     return Ok(());
                 }
                 Err(error) => return Err(io::Error::other(error)),
@@ -284,14 +285,14 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let index = index_or_none(last.as_ref());
-        locked(&self.extent).truncate_after(index);
+        locked(&self.entry_sizes).truncate_after(index);
         durable::<RT>(|done| self.log.truncate_after(self.group, index, done)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         // No need to wait: entries that reappear after a crash are purged again.
         let (index, term) = (index_of(upto.index), term_of(&upto));
-        locked(&self.extent).purge_upto(index);
+        locked(&self.entry_sizes).purge_upto(index);
         self.log.purge_upto(self.group, index, term, |_later| {}).map_err(io::Error::other)
     }
 }

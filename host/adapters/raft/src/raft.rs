@@ -20,9 +20,9 @@ use quorate_types::{Disk, Faults, Gone, GroupId, Index, Lane, Layout, NodeId, Te
 use rand::Rng as _;
 
 use crate::allow_list::AllowList;
-use crate::apply::Machine;
+use crate::apply::Applier;
 use crate::inbound::Inbound;
-use crate::instance::{Instance, OpenError, Opener, Slot};
+use crate::instance::{Instance, InstanceFactory, InstanceSlot, OpenError};
 use crate::leadership::fast_failover;
 use crate::leadership::successor;
 use crate::leadership::supervisor::{Flags, Supervisor};
@@ -32,7 +32,7 @@ use crate::raft::reads::Reads;
 use crate::rpc::client::CHUNK_BYTES;
 use crate::rpc::outbox::Outbox;
 use crate::settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S, openraft_config};
-use crate::state_machine::Shelf;
+use crate::state_machine::SnapshotStore;
 use crate::types::{OneshotTx, index_of, index_or_none, locked, term_of};
 
 const _: () = assert!(CHUNK_BYTES < FRAME_BYTES_MAX);
@@ -101,6 +101,7 @@ pub enum StartError {
     },
     /// The initial voter set could not be written.
     #[error("cannot initialize group {group}: {reason}")]
+    // RENAME: Initialize
     Begin {
         /// The group.
         group: GroupId,
@@ -117,6 +118,7 @@ pub struct GroupStatus {
     /// The leader known to this node.
     pub leader: Option<NodeId>,
     /// Whether this node is the leader.
+    // RENAME: is_leader
     pub leads: bool,
     /// The term.
     pub term: Term,
@@ -151,8 +153,8 @@ pub(crate) struct Inner<RT: AsyncRuntime, D: Disk> {
     pub(crate) node: NodeId,
     pub(crate) group: GroupId,
     pub(crate) profile: Profile,
-    pub(crate) slot: Arc<Slot<RT, D>>,
-    machine: Arc<Machine>,
+    pub(crate) slot: Arc<InstanceSlot<RT, D>>,
+    applier: Arc<Applier>,
     pub(crate) outbox: Arc<Outbox<RT>>,
     inbound: Inbound<RT, D>,
     pub(crate) log: LogStore<RT, D>,
@@ -189,14 +191,14 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             .map_err(|error| StartError::Settings(error.to_string()))?;
         let outbox = Outbox::new(group, wire, RT::thread_rng().next_u64());
         let unconfirmed = faults.read_unconfirmed;
-        let hears = Arc::clone(&observer);
+        let applier_observer = Arc::clone(&observer);
         let mut empty = Ledger::of(layout, group, &faults);
         if let Some(changes_max) = changes_kept {
             empty = empty.keeping_changes(changes_max);
         }
         let admits = allow_list.clone();
-        let machine = Arc::new(Machine::new(empty, faults.clone(), hears, admits));
-        let opener = Opener {
+        let applier = Arc::new(Applier::new(empty, faults.clone(), applier_observer, admits));
+        let factory = InstanceFactory {
             node,
             config,
             compaction,
@@ -204,34 +206,35 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             snapshot_bytes_per_s: snapshot_bytes_per_s.max(1),
             timing: profile.timing(),
             outbox: Arc::clone(&outbox),
-            log: LogStore::new(log, group).planted(&faults),
-            machine: Arc::clone(&machine),
-            shelf: Arc::new(Shelf::new(group, snapshots)),
+            log: LogStore::new(log, group).with_faults(&faults),
+            applier: Arc::clone(&applier),
+            store: Arc::new(SnapshotStore::new(group, snapshots)),
         };
-        let opened = opener.open().await;
+        let opened = factory.open().await;
         let instance = opened.map_err(|source| StartError::Open { group, source })?;
-        begin(&instance, node, &voters)
+        initialize(&instance, node, &voters)
             .await
             .map_err(|reason| StartError::Begin { group, reason })?;
 
-        let slot = Arc::new(Slot::new(instance));
-        let log = opener.log.clone();
+        let slot = Arc::new(InstanceSlot::new(instance));
+        let log = factory.log.clone();
         let (out, admitted) = (Arc::clone(&outbox), allow_list.clone());
         let timing = profile.timing();
         let inbound = Inbound::new(Arc::clone(&slot), out, admitted, log.clone(), timing);
-        let reads = Reads::begin(Arc::clone(&slot), Arc::clone(&outbox), unconfirmed);
+        let reads = Reads::start(Arc::clone(&slot), Arc::clone(&outbox), unconfirmed);
         let flags = Flags::default();
         let (stop, stopped) = RT::Oneshot::channel();
-        let (tell_ended, ended) = RT::Watch::channel(false);
-        let supervisor = Supervisor::new(group, opener, Arc::clone(&slot), observer, flags.clone());
-        drop(RT::spawn(supervisor.run(stopped, tell_ended)));
+        let (ended_tx, ended) = RT::Watch::channel(false);
+        let supervisor =
+            Supervisor::new(group, factory, Arc::clone(&slot), observer, flags.clone());
+        drop(RT::spawn(supervisor.run(stopped, ended_tx)));
         let (waiting, stop) = (Arc::default(), Mutex::new(Some(stop)));
         let inner = Inner {
             node,
             group,
             profile,
             slot,
-            machine,
+            applier,
             outbox,
             inbound,
             log,
@@ -248,12 +251,12 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
 
     /// The newest applied state.
     pub fn view(&self) -> Arc<Ledger> {
-        self.inner.machine.view()
+        self.inner.applier.view()
     }
 
     /// The applied state, with the index and term of the last applied entry of any kind.
     pub fn image(&self) -> (Index, Term, Ledger) {
-        let frozen = self.inner.machine.freeze();
+        let frozen = self.inner.applier.freeze();
         let last = frozen.meta.last_log_id;
         (index_or_none(last.as_ref()), last.as_ref().map_or(Term(0), term_of), frozen.ledger)
     }
@@ -295,7 +298,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     pub fn peer_gone(&self, peer: NodeId, gone: Gone) {
         self.inner.outbox.peer_gone(peer, gone);
         let Inner { node, group, slot, outbox, profile, .. } = &*self.inner;
-        fast_failover::after_death(*node, *group, slot, outbox, profile.timing());
+        fast_failover::on_peer_gone(*node, *group, slot, outbox, profile.timing());
     }
 
     /// The group's current status on this node.
@@ -307,7 +310,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             term: Term(0),
             last_log: Index(0),
             committed: Index(0),
-            applied: self.inner.machine.applied_index(),
+            applied: self.inner.applier.applied_index(),
             snapshot: Index(0),
             purged: Index(0),
             voters: Vec::new(),
@@ -359,13 +362,13 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
 
 /// Writes the initial voter set, which every initial voter does identically. Does nothing on a node
 /// that has a log or has voted.
-async fn begin<RT: AsyncRuntime, D: Disk>(
+async fn initialize<RT: AsyncRuntime, D: Disk>(
     instance: &Instance<RT, D>,
     node: NodeId,
     voters: &BTreeSet<NodeId>,
 ) -> Result<(), String> {
-    let begun = instance.is_initialized().await.map_err(|error| error.to_string())?;
-    if begun || !voters.contains(&node) {
+    let initialized = instance.is_initialized().await.map_err(|error| error.to_string())?;
+    if initialized || !voters.contains(&node) {
         return Ok(());
     }
     let voters: BTreeSet<u64> = voters.iter().map(|voter| voter.0).collect();

@@ -28,7 +28,7 @@ pub(crate) struct Timing {
     heartbeat_ms: u64,
     /// Later heartbeat replies are ignored. openraft calls this its heartbeat interval, but
     /// [`crate::leadership::clock`] decides when heartbeats are sent.
-    answer_ms: u64,
+    reply_timeout_ms: u64,
     election_min_ms: u64,
     election_max_ms: u64,
 }
@@ -38,7 +38,7 @@ impl Timing {
         // A follower survives the loss of one heartbeat without campaigning.
         assert!(election_min_ms >= 3 * heartbeat_ms);
         assert!(election_max_ms >= 2 * election_min_ms, "candidates must rarely collide");
-        Self { heartbeat_ms, answer_ms: heartbeat_ms, election_min_ms, election_max_ms }
+        Self { heartbeat_ms, reply_timeout_ms: heartbeat_ms, election_min_ms, election_max_ms }
     }
 
     /// A leader without a quorum for this long restarts its instance. If it can send but not
@@ -66,8 +66,8 @@ impl Timing {
 
     /// How long a follower's ticker pauses after contact with the leader. The next tick comes up to
     /// a fifth of openraft's interval later, and must not be after the minimum election timeout.
-    pub(crate) const fn rest(self) -> Duration {
-        Duration::from_millis(self.election_min_ms - self.answer_ms / 4)
+    pub(crate) const fn tick_pause(self) -> Duration {
+        Duration::from_millis(self.election_min_ms - self.reply_timeout_ms / 4)
     }
 
     /// The longest election timeout.
@@ -80,7 +80,7 @@ impl Profile {
     pub(crate) const fn timing(self) -> Timing {
         const DEFAULT: Timing = Timing::new(50, 150, 300);
         // A busy machine can be late by more than a heartbeat. openraft allows about 36 ms at most.
-        const LAN: Timing = Timing { answer_ms: 36, ..Timing::new(20, 60, 120) };
+        const LAN: Timing = Timing { reply_timeout_ms: 36, ..Timing::new(20, 60, 120) };
         const WAN: Timing = Timing::new(300, 1_000, 2_000);
         match self {
             Self::Default => DEFAULT,
@@ -143,7 +143,7 @@ const SNAPSHOT_TIMEOUT_MS: u64 = 10_000;
 pub const SNAPSHOT_BYTES_PER_S: u64 = 64 << 20;
 
 /// Interval at which an unanswered snapshot chunk is resent until its timeout.
-pub(crate) const PIECE_RETRY: Duration = Duration::from_millis(1_000);
+pub(crate) const CHUNK_RETRY: Duration = Duration::from_millis(1_000);
 
 /// openraft's configuration.
 pub(crate) fn openraft_config(
@@ -155,7 +155,7 @@ pub(crate) fn openraft_config(
     let timing = profile.timing();
     let config = Config {
         cluster_name: name,
-        heartbeat_interval: timing.answer_ms,
+        heartbeat_interval: timing.reply_timeout_ms,
         // An acknowledged append also serves as a heartbeat.
         heartbeat_min_interval: Some(timing.heartbeat_ms * 3 / 4),
         election_timeout_min: timing.election_min_ms,
@@ -188,15 +188,15 @@ mod tests {
     }
 
     #[test]
-    fn what_ships_never_restores_a_leader() {
+    fn production_config_never_restores_a_leader() {
         for profile in [Profile::Default, Profile::Lan, Profile::Wan] {
             let config = config(profile, &Faults::none());
             assert_eq!(config.enable_leader_restore, Some(false));
             assert_eq!(config.enable_pre_vote, Some(true));
             assert_eq!(config.allow_log_reversion, Some(false));
-            let spared = config.heartbeat_min_interval.unwrap();
+            let min_interval = config.heartbeat_min_interval.unwrap();
             let beat = profile.timing().heartbeat_ms;
-            assert!((beat / 2..beat).contains(&spared), "no heartbeat suppresses the next");
+            assert!((beat / 2..beat).contains(&min_interval), "no heartbeat suppresses the next");
             let probe = config.quorum_loss_probe_interval.unwrap();
             assert!(probe >= 2 * config.election_timeout_max, "{profile:?}");
             assert!(profile.timing().watchdog() >= 2 * profile.timing().election_max());
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_and_its_copies_are_bounded() {
+    fn compaction_limits_reach_openraft() {
         let kept = |entries_kept| {
             let compaction = Compaction { entries_per_snapshot: 100, entries_kept };
             let faults = Faults::none();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_planted_fault_is_passed_through() {
+    fn injected_leader_restore_reaches_config() {
         let faults = Faults { leader_restore: true, ..Faults::none() };
         assert_eq!(config(Profile::Default, &faults).enable_leader_restore, Some(true));
     }

@@ -16,9 +16,9 @@ use quorate_ledger::Ledger;
 use quorate_storage::Snapshots;
 use quorate_types::{Disk, GroupId, Index, Term};
 
-use crate::apply::{Frozen, Machine};
+use crate::apply::{Applier, FrozenState};
 use crate::log::record;
-use crate::snapshot::send::Sendings;
+use crate::snapshot::send::ActiveSends;
 use crate::types::{
     Entry, Framed, LogId, Snapshot, SnapshotMeta, StoredMembership, Tc, index_or_none, log_id,
     term_of,
@@ -32,19 +32,19 @@ const BATCH_MAX: usize = 1_024;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Interval at which a new snapshot checks whether an older one is still being sent.
-const LOOK_AFTER: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The group's snapshots, one writer at a time.
-pub(crate) struct Shelf<RT: AsyncRuntime, D: Disk> {
+pub(crate) struct SnapshotStore<RT: AsyncRuntime, D: Disk> {
     group: GroupId,
     snapshots: Snapshots<D>,
     newest: RT::Mutex<Index>,
-    pub(crate) sendings: Arc<Sendings>,
+    pub(crate) sends: Arc<ActiveSends>,
 }
 
-impl<RT: AsyncRuntime, D: Disk> Shelf<RT, D> {
+impl<RT: AsyncRuntime, D: Disk> SnapshotStore<RT, D> {
     pub(crate) fn new(group: GroupId, snapshots: Snapshots<D>) -> Self {
-        Self { group, snapshots, newest: RT::Mutex::new(Index(0)), sendings: Arc::default() }
+        Self { group, snapshots, newest: RT::Mutex::new(Index(0)), sends: Arc::default() }
     }
 
     /// The newest snapshot on disk.
@@ -90,7 +90,7 @@ impl<RT: AsyncRuntime, D: Disk> Shelf<RT, D> {
 
 /// Runs `work` on a blocking thread, since processing a large state takes seconds and must not
 /// delay heartbeats. The simulated runtime has no threads and runs it inline.
-async fn aside<RT: AsyncRuntime, T: Send + 'static>(
+async fn run_blocking<RT: AsyncRuntime, T: Send + 'static>(
     work: impl Fn() -> T + Clone + Send + 'static,
 ) -> io::Result<T> {
     match RT::spawn_blocking(work.clone()).await {
@@ -100,7 +100,7 @@ async fn aside<RT: AsyncRuntime, T: Send + 'static>(
 }
 
 /// Injected bug: shifts the leader's timestamps by this node's own clock.
-fn stamp_anew(entries: &mut [Entry], since: Duration) {
+fn restamp(entries: &mut [Entry], since: Duration) {
     for entry in entries {
         if let EntryPayload::Normal(command) = &entry.payload
             && let Some((head, rest)) = command.entry().split_first_chunk::<4>()
@@ -116,8 +116,8 @@ fn stamp_anew(entries: &mut [Entry], since: Duration) {
 
 /// The state machine of one openraft instance.
 pub(crate) struct StateMachine<RT: AsyncRuntime, D: Disk> {
-    machine: Arc<Machine>,
-    shelf: Arc<Shelf<RT, D>>,
+    applier: Arc<Applier>,
+    store: Arc<SnapshotStore<RT, D>>,
     generation: u64,
     /// Dropped with this instance, which cancels its pending snapshots.
     alive: Arc<()>,
@@ -127,25 +127,25 @@ pub(crate) struct StateMachine<RT: AsyncRuntime, D: Disk> {
 
 impl<RT: AsyncRuntime, D: Disk> StateMachine<RT, D> {
     /// Fences the state machines of all earlier instances.
-    pub(crate) fn new(machine: Arc<Machine>, shelf: Arc<Shelf<RT, D>>) -> Self {
-        let generation = machine.next_generation();
+    pub(crate) fn new(applier: Arc<Applier>, store: Arc<SnapshotStore<RT, D>>) -> Self {
+        let generation = applier.next_generation();
         let origin = <RT::Instant as Instant>::now();
-        Self { machine, shelf, generation, alive: Arc::default(), origin }
+        Self { applier, store, generation, alive: Arc::default(), origin }
     }
 
     /// Restores the latest snapshot on disk at startup.
     pub(crate) async fn restore(&self) -> io::Result<()> {
-        let Some(snapshot) = self.shelf.latest().await? else { return Ok(()) };
+        let Some(snapshot) = self.store.latest().await? else { return Ok(()) };
         let index = index_or_none(snapshot.meta.last_log_id.as_ref());
-        *self.shelf.newest.lock().await = index;
+        *self.store.newest.lock().await = index;
         let ledger = self.read(snapshot.snapshot).await?;
-        self.machine.install(self.generation, &snapshot.meta, ledger)
+        self.applier.install(self.generation, &snapshot.meta, ledger)
     }
 
     /// Decodes a snapshot on a blocking thread.
     async fn read(&self, body: Bytes) -> io::Result<Ledger> {
-        let machine = Arc::clone(&self.machine);
-        aside::<RT, _>(move || machine.read_snapshot(&body)).await?.map_err(io::Error::other)
+        let applier = Arc::clone(&self.applier);
+        run_blocking::<RT, _>(move || applier.read_snapshot(&body)).await?.map_err(io::Error::other)
     }
 }
 
@@ -154,7 +154,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
     type SnapshotBuilder = Builder<RT, D>;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        Ok(self.machine.applied())
+        Ok(self.applier.applied())
     }
 
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
@@ -165,10 +165,10 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.into_iter().collect::<Result<Vec<_>, io::Error>>()?;
             let (mut entries, responders): (Vec<_>, Vec<_>) = chunk.into_iter().unzip();
-            if self.machine.stamps_anew() {
-                stamp_anew(&mut entries, <RT::Instant as Instant>::now() - self.origin);
+            if self.applier.restamps() {
+                restamp(&mut entries, <RT::Instant as Instant>::now() - self.origin);
             }
-            let batch = self.machine.apply(self.generation, &entries);
+            let batch = self.applier.apply(self.generation, &entries);
             // The view is already published, so a proposer can read its own write.
             for (responder, outcome) in responders.into_iter().zip(batch.outcomes) {
                 if let Some(responder) = responder {
@@ -181,15 +181,15 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<RT, D>> {
-        if !force && self.shelf.sendings.hold_others_back() {
+        if !force && self.store.sends.blocks_new_snapshots() {
             return None;
         }
         Some(self.get_snapshot_builder().await)
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder<RT, D> {
-        let (frozen, shelf) = (self.machine.freeze(), Arc::clone(&self.shelf));
-        Builder { frozen, shelf, wanted: Arc::downgrade(&self.alive) }
+        let (frozen, store) = (self.applier.freeze(), Arc::clone(&self.store));
+        Builder { frozen, store, wanted: Arc::downgrade(&self.alive) }
     }
 
     async fn install_snapshot(
@@ -199,18 +199,18 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
     ) -> Result<(), io::Error> {
         // Decode first, so that an unreadable snapshot never becomes the latest on disk.
         let ledger = self.read(snapshot.clone()).await?;
-        self.shelf.write(meta, snapshot, || true).await?;
-        self.machine.install(self.generation, meta, ledger)
+        self.store.write(meta, snapshot, || true).await?;
+        self.applier.install(self.generation, meta, ledger)
     }
 
     /// Reads the snapshot for a follower; the transfer counts as in flight until the body is
     /// dropped. An unreadable snapshot is rebuilt from the current state.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let sending = self.shelf.sendings.begin();
-        let latest = match self.shelf.latest().await {
+        let sending = self.store.sends.start();
+        let latest = match self.store.latest().await {
             Ok(latest) => latest,
             Err(error) => {
-                tracing::error!(group = %self.shelf.group, %error, "snapshot is unreadable; rebuilding it");
+                tracing::error!(group = %self.store.group, %error, "snapshot is unreadable; rebuilding it");
                 // Applies are blocked meanwhile, so the build must wait neither for this transfer
                 // nor for disk space. On a full disk the node stops instead.
                 let mut builder = self.get_snapshot_builder().await;
@@ -225,8 +225,8 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
 
 /// Takes one snapshot.
 pub(crate) struct Builder<RT: AsyncRuntime, D: Disk> {
-    frozen: Frozen,
-    shelf: Arc<Shelf<RT, D>>,
+    frozen: FrozenState,
+    store: Arc<SnapshotStore<RT, D>>,
     wanted: Weak<()>,
 }
 
@@ -235,14 +235,14 @@ impl<RT: AsyncRuntime, D: Disk> RaftSnapshotBuilder<Tc<RT>> for Builder<RT, D> {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let ledger = self.frozen.ledger.clone();
-        let body = aside::<RT, _>(move || ledger.snapshot()).await?;
+        let body = run_blocking::<RT, _>(move || ledger.snapshot()).await?;
         let meta = self.frozen.meta.clone();
         let is_wanted = || self.wanted.strong_count() > 0;
-        self.shelf.write(&meta, body.clone(), is_wanted).await?;
+        self.store.write(&meta, body.clone(), is_wanted).await?;
         // openraft purges the log when this returns, so wait for transfers of older snapshots.
-        let must_wait = self.shelf.sendings.supersede();
+        let must_wait = self.store.sends.supersede();
         while must_wait() && is_wanted() {
-            RT::sleep(LOOK_AFTER).await;
+            RT::sleep(POLL_INTERVAL).await;
         }
         Ok(Snapshot { meta, snapshot: body })
     }

@@ -26,9 +26,9 @@ use quorate_types::{EventKind, GroupId, Index, NodeId, Term};
 use crate::observer::Observer;
 
 /// An observer that ignores all events.
-pub(crate) struct Deaf;
+pub(crate) struct NoopObserver;
 
-impl Observer for Deaf {
+impl Observer for NoopObserver {
     fn applied(&self, _: GroupId, _: Index, _: &[EventKind], _: &Arc<Ledger>) {}
     fn leadership(&self, _: GroupId, _: Option<NodeId>, _: Term) {}
     fn failed(&self, _: GroupId, _: String) {}

@@ -16,10 +16,10 @@ use bytes::Bytes;
 use quorate_transport::{PeerAddress, Transport, TransportOptions, peer_id_of};
 use quorate_types::{Gone, Inbox, Lane, NodeId, Wire, WireEvent};
 
-const HERE: NodeId = NodeId(1);
-const THERE: NodeId = NodeId(2);
+const LOCAL: NodeId = NodeId(1);
+const REMOTE: NodeId = NodeId(2);
 const FRAME_BYTES: usize = 256;
-const SPAN: Duration = Duration::from_secs(3);
+const DURATION: Duration = Duration::from_secs(3);
 const KILLS: usize = 30;
 
 fn options(node: NodeId) -> TransportOptions {
@@ -48,23 +48,23 @@ impl Inbox for Echo {
 }
 
 /// Hands every event to the measuring thread.
-struct Ear(mpsc::Sender<(Instant, WireEvent)>);
+struct ChannelInbox(mpsc::Sender<(Instant, WireEvent)>);
 
-impl Inbox for Ear {
+impl Inbox for ChannelInbox {
     async fn deliver(&self, event: WireEvent) {
         self.0.send((Instant::now(), event)).ok();
     }
 }
 
-struct Here {
+struct LocalNode {
     transport: Transport,
     events: mpsc::Receiver<(Instant, WireEvent)>,
 }
 
-impl Here {
+impl LocalNode {
     fn start() -> Self {
         let (events, on_events) = mpsc::channel();
-        let transport = Transport::start(options(HERE), Ear(events)).unwrap();
+        let transport = Transport::start(options(LOCAL), ChannelInbox(events)).unwrap();
         Self { transport, events: on_events }
     }
 
@@ -80,11 +80,11 @@ impl Here {
         let mut frame = vec![7; FRAME_BYTES];
         let nanos = u64::try_from((sent - start).as_nanos()).unwrap();
         frame[..8].copy_from_slice(&nanos.to_le_bytes());
-        self.transport.send(THERE, lane, Bytes::from(frame)).expect("the queue has capacity");
+        self.transport.send(REMOTE, lane, Bytes::from(frame)).expect("the queue has capacity");
     }
 
     /// Keeps `window` frames of `lane` in flight for a while, and calls `on_reply` at each reply.
-    fn round_trips(&self, name: &str, lane: Lane, window: usize, mut beside: impl FnMut()) {
+    fn round_trips(&self, name: &str, lane: Lane, window: usize, mut on_reply: impl FnMut()) {
         let start = Instant::now();
         for _ in 0..window {
             self.send(lane, Instant::now(), start);
@@ -98,8 +98,8 @@ impl Here {
                 start + Duration::from_nanos(u64::from_le_bytes(frame[..8].try_into().unwrap()));
             times.push(now - sent);
             in_flight -= 1;
-            beside();
-            if start.elapsed() < SPAN {
+            on_reply();
+            if start.elapsed() < DURATION {
                 self.send(lane, Instant::now(), start);
                 in_flight += 1;
             }
@@ -115,18 +115,18 @@ impl Here {
         let frame = Bytes::from(vec![1; 64 << 10]);
         let before = self.transport.counts().lane(Lane::Blob).bytes_sent;
         let start = Instant::now();
-        while start.elapsed() < SPAN {
-            if self.transport.send(THERE, Lane::Blob, frame.clone()).is_err() {
+        while start.elapsed() < DURATION {
+            if self.transport.send(REMOTE, Lane::Blob, frame.clone()).is_err() {
                 std::thread::yield_now();
             }
         }
         let bytes = self.transport.counts().lane(Lane::Blob).bytes_sent - before;
-        println!("bulk of 64 KiB frames: {:.0} MB/s", bytes as f64 / 1e6 / SPAN.as_secs_f64());
+        println!("bulk of 64 KiB frames: {:.0} MB/s", bytes as f64 / 1e6 / DURATION.as_secs_f64());
     }
 }
 
 /// Spawns a child process that runs n2 until it is killed.
-fn spawn_there() -> Child {
+fn spawn_remote() -> Child {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .arg("there")
         .stdin(Stdio::piped())
@@ -138,27 +138,27 @@ fn spawn_there() -> Child {
     child
 }
 
-fn be_there() {
+fn run_remote() {
     let echo = Echo::default();
-    let transport = Transport::start(options(THERE), echo.clone()).unwrap();
+    let transport = Transport::start(options(REMOTE), echo.clone()).unwrap();
     assert!(echo.0.set(transport).is_ok());
     println!("ready");
     // Until killed, or until the parent is gone.
     std::io::stdin().read_to_end(&mut Vec::new()).ok();
 }
 
-fn kills(here: &Here) {
+fn kills(local: &LocalNode) {
     let (mut refused, mut reconnected) = (Vec::new(), Vec::new());
     let mut others = 0;
     for _ in 0..KILLS {
         let started = Instant::now();
-        let mut there = spawn_there();
-        here.until_up();
+        let mut remote = spawn_remote();
+        local.until_up();
         reconnected.push(started.elapsed());
         let killed = Instant::now();
-        there.kill().unwrap();
+        remote.kill().unwrap();
         loop {
-            match here.next() {
+            match local.next() {
                 (at, WireEvent::PeerGone(_, Gone::Refused)) => {
                     refused.push(at - killed);
                     break;
@@ -169,7 +169,7 @@ fn kills(here: &Here) {
                 }
             }
         }
-        there.wait().unwrap();
+        remote.wait().unwrap();
     }
     for (name, times) in
         [("SIGKILL to PeerGone(Refused)", refused), ("start to PeerUp", reconnected)]
@@ -184,22 +184,22 @@ fn kills(here: &Here) {
 
 fn main() {
     if std::env::args().nth(1).as_deref() == Some("there") {
-        return be_there();
+        return run_remote();
     }
-    let here = Here::start();
-    let mut there = spawn_there();
-    here.until_up();
-    here.round_trips("1 in flight", Lane::Call, 1, || {});
-    here.round_trips("64 in flight", Lane::Call, 64, || {});
-    here.round_trips("512 in flight", Lane::Call, 512, || {});
-    here.bulk();
+    let local = LocalNode::start();
+    let mut remote = spawn_remote();
+    local.until_up();
+    local.round_trips("1 in flight", Lane::Call, 1, || {});
+    local.round_trips("64 in flight", Lane::Call, 64, || {});
+    local.round_trips("512 in flight", Lane::Call, 512, || {});
+    local.bulk();
     let chunk = Bytes::from(vec![1; 64 << 10]);
-    here.round_trips("1 vote in flight beside bulk", Lane::Vote, 1, || {
+    local.round_trips("1 vote in flight beside bulk", Lane::Vote, 1, || {
         // Fill the bulk lane until a send fails.
-        while here.transport.send(THERE, Lane::Blob, chunk.clone()).is_ok() {}
+        while local.transport.send(REMOTE, Lane::Blob, chunk.clone()).is_ok() {}
     });
-    there.kill().unwrap();
-    there.wait().unwrap();
-    while !matches!(here.next().1, WireEvent::PeerGone(_, Gone::Refused)) {}
-    kills(&here);
+    remote.kill().unwrap();
+    remote.wait().unwrap();
+    while !matches!(local.next().1, WireEvent::PeerGone(_, Gone::Refused)) {}
+    kills(&local);
 }

@@ -38,6 +38,7 @@ pub struct Counts {
     /// Dials answered with a key other than the member's.
     pub wrong_identity: u64,
     /// Connections from peers outside the allow-list, refused after their handshake.
+    // RENAME: unknown_peers_refused
     pub strangers_refused: u64,
     /// Connections closed because the peer broke the framing.
     pub malformed: u64,
@@ -67,19 +68,19 @@ pub(crate) struct LaneCounters {
 }
 
 /// `usize` is at most 64 bits wide here.
-fn wide(number: usize) -> u64 {
+fn to_u64(number: usize) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }
 
 impl LaneCounters {
     pub(crate) fn sent(&self, frames: usize, bytes: usize) {
-        self.frames_sent.fetch_add(wide(frames), Ordering::Relaxed);
-        self.bytes_sent.fetch_add(wide(bytes), Ordering::Relaxed);
+        self.frames_sent.fetch_add(to_u64(frames), Ordering::Relaxed);
+        self.bytes_sent.fetch_add(to_u64(bytes), Ordering::Relaxed);
     }
 
     pub(crate) fn received(&self, bytes: usize) {
         self.frames_received.fetch_add(1, Ordering::Relaxed);
-        self.bytes_received.fetch_add(wide(bytes), Ordering::Relaxed);
+        self.bytes_received.fetch_add(to_u64(bytes), Ordering::Relaxed);
     }
 
     pub(crate) fn refused(&self, error: SendError) {
@@ -92,7 +93,7 @@ impl LaneCounters {
     }
 
     pub(crate) fn lost(&self, frames: usize) {
-        self.lost.fetch_add(wide(frames), Ordering::Relaxed);
+        self.lost.fetch_add(to_u64(frames), Ordering::Relaxed);
     }
 
     fn read(&self) -> LaneCounts {
@@ -112,9 +113,9 @@ impl LaneCounters {
 
 /// A counter that is not tied to a lane.
 #[derive(Default)]
-pub(crate) struct Tally(AtomicU64);
+pub(crate) struct Counter(AtomicU64);
 
-impl Tally {
+impl Counter {
     pub(crate) fn add(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
@@ -127,13 +128,14 @@ impl Tally {
 #[derive(Default)]
 pub(crate) struct Counters {
     lanes: [LaneCounters; Lane::ALL.len()],
-    pub(crate) connections: Tally,
-    pub(crate) dials_failed: Tally,
-    pub(crate) wrong_identity: Tally,
-    pub(crate) strangers_refused: Tally,
-    pub(crate) malformed: Tally,
-    pub(crate) pings_failed: Tally,
-    pub(crate) lanes_reopened: Tally,
+    pub(crate) connections: Counter,
+    pub(crate) dials_failed: Counter,
+    pub(crate) wrong_identity: Counter,
+    // RENAME: unknown_peers_refused
+    pub(crate) strangers_refused: Counter,
+    pub(crate) malformed: Counter,
+    pub(crate) pings_failed: Counter,
+    pub(crate) lanes_reopened: Counter,
 }
 
 impl Counters {

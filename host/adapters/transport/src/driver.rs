@@ -18,9 +18,9 @@ use tokio::time::timeout;
 use crate::counters::Counters;
 use crate::members::Members;
 use crate::options::{PingLimits, TransportOptions};
-use crate::peer::session::{Cause, Connected, Heard};
-use crate::peer::{Command, LinkEvent};
-use crate::status::Board;
+use crate::peer::session::{CloseCause, Connected, LastReceived};
+use crate::peer::{Command, PeerEvent};
+use crate::status::StatusTable;
 use crate::swarm::behaviour::{Denial, LaneEvent};
 use crate::swarm::handler::LaneChange;
 use crate::swarm::{Behaviour, BehaviourEvent};
@@ -29,12 +29,12 @@ use crate::swarm::{Behaviour, BehaviourEvent};
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A connection that is neither closed nor abandoned.
-struct Open {
+struct OpenConnection {
     node: NodeId,
     peer: PeerId,
     /// Notifies the peer task of the close; `None` until this connection is chosen.
-    closed: Option<oneshot::Sender<Cause>>,
-    heard: Arc<Heard>,
+    closed: Option<oneshot::Sender<CloseCause>>,
+    last_received: Arc<LastReceived>,
     pings_failed: u32,
     dialled: bool,
 }
@@ -42,13 +42,13 @@ struct Open {
 pub(crate) struct Driver {
     pub(crate) swarm: Swarm<Behaviour>,
     pub(crate) members: Arc<Members>,
-    pub(crate) links: BTreeMap<NodeId, mpsc::Sender<LinkEvent>>,
+    pub(crate) tasks: BTreeMap<NodeId, mpsc::Sender<PeerEvent>>,
     pub(crate) commands: mpsc::Receiver<Command>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) board: Board,
+    pub(crate) statuses: StatusTable,
     pub(crate) ping: PingLimits,
     handshake: Duration,
-    open: BTreeMap<ConnectionId, Open>,
+    open: BTreeMap<ConnectionId, OpenConnection>,
     dials: BTreeMap<ConnectionId, NodeId>,
 }
 
@@ -58,12 +58,12 @@ impl Driver {
         members: Arc<Members>,
         commands: mpsc::Receiver<Command>,
         counters: Arc<Counters>,
-        board: Board,
+        statuses: StatusTable,
         options: &TransportOptions,
     ) -> Self {
-        let (links, open, dials) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (tasks, open, dials) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (ping, handshake) = (options.ping, options.handshake_timeout);
-        Self { swarm, members, links, commands, counters, board, ping, handshake, open, dials }
+        Self { swarm, members, tasks, commands, counters, statuses, ping, handshake, open, dials }
     }
 
     /// Runs the swarm until dropped.
@@ -95,12 +95,12 @@ impl Driver {
 
     /// Closes all connections to a node that was removed or whose address or key changed.
     pub(crate) fn remove(&mut self, node: NodeId) {
-        self.links.remove(&node);
+        self.tasks.remove(&node);
         self.dials.retain(|_connection, dialled| *dialled != node);
         let theirs = self.open.iter().filter(|(_, open)| open.node == node);
         let theirs: Vec<ConnectionId> = theirs.map(|(id, _)| *id).collect();
         for connection in theirs {
-            self.give_up(connection, Cause::Left);
+            self.abandon(connection, CloseCause::Left);
         }
     }
 
@@ -113,7 +113,7 @@ impl Driver {
                     self.swarm.behaviour_mut().lanes.reopen(peer, connection, lane);
                 }
             }
-            Command::Close { connection, cause } => self.give_up(connection, cause),
+            Command::Close { connection, cause } => self.abandon(connection, cause),
         }
     }
 
@@ -152,13 +152,13 @@ impl Driver {
                 self.on_established(peer_id, connection_id, dialled);
             }
             SwarmEvent::ConnectionClosed { connection_id, cause, .. } => {
-                self.on_closed(connection_id, Cause::Broken(reason_of(cause.as_ref())));
+                self.on_closed(connection_id, CloseCause::Broken(reason_of(cause.as_ref())));
             }
             SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => {
                 self.on_dial_failed(connection_id, &error);
             }
             SwarmEvent::IncomingConnectionError { error, peer_id, send_back_addr, .. } => {
-                self.on_refused(&error, peer_id, &send_back_addr);
+                self.on_incoming_error(&error, peer_id, &send_back_addr);
             }
             SwarmEvent::ListenerClosed { reason, .. } => {
                 tracing::error!(?reason, "the listener closed; peers can no longer dial this node");
@@ -172,7 +172,14 @@ impl Driver {
 
     fn on_established(&mut self, peer: PeerId, connection: ConnectionId, dialled: bool) {
         let Some(node) = self.members.node_of(&peer) else { return };
-        let open = Open { node, peer, closed: None, heard: Heard::new(), pings_failed: 0, dialled };
+        let open = OpenConnection {
+            node,
+            peer,
+            closed: None,
+            last_received: LastReceived::new(),
+            pings_failed: 0,
+            dialled,
+        };
         self.open.insert(connection, open);
         if self.members.decides(node) {
             self.choose(connection);
@@ -190,16 +197,17 @@ impl Driver {
             .map(|(id, _)| *id)
             .collect();
         for id in older {
-            self.give_up(id, Cause::Replaced);
+            self.abandon(id, CloseCause::Replaced);
         }
         let (closed, on_closed) = oneshot::channel();
-        let connected = Connected { connection, closed: on_closed, heard: open.heard.clone() };
+        let connected =
+            Connected { connection, closed: on_closed, last_received: open.last_received.clone() };
         open.closed = Some(closed);
         self.open.insert(connection, open);
-        self.tell(node, connection, LinkEvent::Connected(connected));
+        self.notify(node, connection, PeerEvent::Connected(connected));
     }
 
-    fn on_closed(&mut self, connection: ConnectionId, cause: Cause) {
+    fn on_closed(&mut self, connection: ConnectionId, cause: CloseCause) {
         let Some(open) = self.open.remove(&connection) else { return };
         match open.closed {
             // The peer task may have dropped its receiver.
@@ -207,7 +215,7 @@ impl Driver {
                 closed.send(cause).ok();
             }
             None if open.dialled => {
-                self.tell_dial_failed(open.node, "the peer kept another connection".to_owned());
+                self.report_dial_failed(open.node, "the peer kept another connection".to_owned());
             }
             None => {}
         }
@@ -220,36 +228,38 @@ impl Driver {
             self.choose(connection);
         }
         if let LaneChange::Malformed(reason) = change {
-            self.give_up(connection, Cause::Malformed(reason));
+            self.abandon(connection, CloseCause::Malformed(reason));
         } else {
-            self.tell(node, connection, LinkEvent::Lane { connection, change });
+            self.notify(node, connection, PeerEvent::Lane { connection, change });
         }
     }
 
     /// Sends an event to a peer task. The queue fits all events of a well-behaved connection; it
     /// overflows only if a peer floods a task that is blocked on its inbox, which closes the
     /// connection.
-    fn tell(&mut self, node: NodeId, connection: ConnectionId, event: LinkEvent) {
-        let told = self.links.get(&node).is_some_and(|link| link.try_send(event).is_ok());
-        if !told {
-            self.give_up(connection, Cause::Unusable("event queue overflow".to_owned()));
+    fn notify(&mut self, node: NodeId, connection: ConnectionId, event: PeerEvent) {
+        let sent = self.tasks.get(&node).is_some_and(|task| task.try_send(event).is_ok());
+        if !sent {
+            self.abandon(connection, CloseCause::Unusable("event queue overflow".to_owned()));
         }
     }
 
     /// Drops connections that the peer did not choose within the handshake timeout.
     fn drop_unchosen(&mut self, node: NodeId) {
-        let unchosen = |open: &Open| {
-            open.node == node && open.closed.is_none() && open.heard.silence() > self.handshake
+        let unchosen = |open: &OpenConnection| {
+            open.node == node
+                && open.closed.is_none()
+                && open.last_received.silence() > self.handshake
         };
         let old: Vec<ConnectionId> =
             self.open.iter().filter(|(_, open)| unchosen(open)).map(|(id, _)| *id).collect();
         for id in old {
-            self.give_up(id, Cause::Replaced);
+            self.abandon(id, CloseCause::Replaced);
         }
     }
 
     /// Closes a connection without waiting, since closing one to a dead host may take minutes.
-    fn give_up(&mut self, connection: ConnectionId, cause: Cause) {
+    fn abandon(&mut self, connection: ConnectionId, cause: CloseCause) {
         let Some(open) = self.open.remove(&connection) else { return };
         if let Some(closed) = open.closed {
             // The peer task may have dropped its receiver.
@@ -266,15 +276,15 @@ impl Driver {
         match event.result {
             Ok(round_trip) => {
                 open.pings_failed = 0;
-                self.board.change(open.node, |peer| peer.round_trip = Some(round_trip));
+                self.statuses.change(open.node, |peer| peer.round_trip = Some(round_trip));
             }
-            Err(_) if open.heard.silence() < self.ping.timeout => open.pings_failed = 0,
+            Err(_) if open.last_received.silence() < self.ping.timeout => open.pings_failed = 0,
             Err(failure) => {
                 // libp2p does not report the first failure, so the first report is the second.
                 open.pings_failed = open.pings_failed.max(1) + 1;
                 tracing::debug!(node = %open.node, peer = %open.peer, %failure, "ping failed");
                 if open.pings_failed >= self.ping.failures_max {
-                    self.give_up(event.connection, Cause::Silent);
+                    self.abandon(event.connection, CloseCause::Silent);
                 }
             }
         }
@@ -282,7 +292,7 @@ impl Driver {
 
     fn on_dial_failed(&mut self, connection: ConnectionId, error: &DialError) {
         let Some(node) = self.dials.remove(&connection) else { return };
-        if is_doubled(error) {
+        if is_duplicate(error) {
             // Not a failure: the peer's own dial won, and the peer task has that connection.
             return;
         }
@@ -291,17 +301,17 @@ impl Driver {
             self.counters.wrong_identity.add();
             tracing::warn!(%node, %obtained, %address, "peer id mismatch at a member's address");
         }
-        self.tell_dial_failed(node, explain(error));
+        self.report_dial_failed(node, explain(error));
     }
 
-    fn tell_dial_failed(&self, node: NodeId, problem: String) {
-        if let Some(link) = self.links.get(&node) {
+    fn report_dial_failed(&self, node: NodeId, problem: String) {
+        if let Some(task) = self.tasks.get(&node) {
             // If the queue is full, the peer task's own deadline ends the dial.
-            link.try_send(LinkEvent::DialFailed(problem)).ok();
+            task.try_send(PeerEvent::DialFailed(problem)).ok();
         }
     }
 
-    fn on_refused(&self, error: &ListenError, peer: Option<PeerId>, from: &Multiaddr) {
+    fn on_incoming_error(&self, error: &ListenError, peer: Option<PeerId>, from: &Multiaddr) {
         let denial = match error {
             ListenError::Denied { cause } => cause.downcast_ref::<Denial>(),
             ListenError::Aborted
@@ -309,7 +319,7 @@ impl Driver {
             | ListenError::LocalPeerId { .. }
             | ListenError::Transport(_) => None,
         };
-        if denial == Some(&Denial::Stranger) {
+        if denial == Some(&Denial::UnknownPeer) {
             self.counters.strangers_refused.add();
             tracing::warn!(
                 ?peer, %from,
@@ -325,9 +335,9 @@ fn reason_of(cause: Option<&ConnectionError>) -> String {
     cause.map_or_else(|| "it was closed".to_owned(), ToString::to_string)
 }
 
-fn is_doubled(error: &DialError) -> bool {
+fn is_duplicate(error: &DialError) -> bool {
     matches!(error, DialError::Denied { cause }
-        if cause.downcast_ref::<Denial>() == Some(&Denial::Doubled))
+        if cause.downcast_ref::<Denial>() == Some(&Denial::Duplicate))
 }
 
 fn explain(error: &DialError) -> String {
@@ -344,7 +354,7 @@ fn explain(error: &DialError) -> String {
         }
         DialError::Transport(attempts) => attempts
             .iter()
-            .map(|(address, error)| format!("{address}: {}", deepest(error)))
+            .map(|(address, error)| format!("{address}: {}", root_cause(error)))
             .collect::<Vec<_>>()
             .join("; "),
         DialError::NoAddresses
@@ -355,7 +365,7 @@ fn explain(error: &DialError) -> String {
 }
 
 /// The innermost error, since the outer layers add no detail.
-fn deepest(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut inner = error;
     while let Some(source) = inner.source() {
         inner = source;

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_may_name_this_node_and_does_not_make_it_a_peer_of_itself() {
+    fn own_entry_is_not_a_peer() {
         let listed = [(1, peer_id_of(&[1; 32])), (2, peer_id_of(&[2; 32]))];
         let members = Members::from_options(&options(&listed)).unwrap();
         let nodes: Vec<NodeId> = members.now().iter().map(|member| member.node).collect();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_list_leaves_out_what_is_of_no_use() {
+    fn updated_list_skips_invalid_entries() {
         let members = Members::from_options(&options(&[(2, peer_id_of(&[2; 32]))])).unwrap();
         let later = [
             (3, peer_id_of(&[3; 32])),
@@ -186,17 +186,17 @@ mod tests {
     }
 
     #[test]
-    fn each_bad_list_is_refused_by_name() {
-        let refusal = |listed: &[(u64, String)]| {
+    fn invalid_lists_return_specific_errors() {
+        let error_text = |listed: &[(u64, String)]| {
             Members::from_options(&options(listed)).unwrap_err().to_string()
         };
-        let text = refusal(&[(2, "12D3KooBogus".to_owned())]);
+        let text = error_text(&[(2, "12D3KooBogus".to_owned())]);
         assert!(text.contains("n2") && text.contains("12D3KooBogus"), "{text}");
-        let text = refusal(&[(1, peer_id_of(&[9; 32]))]);
+        let text = error_text(&[(1, peer_id_of(&[9; 32]))]);
         assert!(text.contains(&peer_id_of(&[1; 32])) && text.contains("own key"), "{text}");
-        let text = refusal(&[(2, peer_id_of(&[2; 32])), (3, peer_id_of(&[2; 32]))]);
+        let text = error_text(&[(2, peer_id_of(&[2; 32])), (3, peer_id_of(&[2; 32]))]);
         assert!(text.contains("n2 and n3"), "{text}");
-        let text = refusal(&[(2, peer_id_of(&[1; 32]))]);
+        let text = error_text(&[(2, peer_id_of(&[1; 32]))]);
         assert!(text.contains("n1 and n2"), "{text}");
     }
 }

@@ -22,12 +22,12 @@ use crate::members::Member;
 use crate::peer::backoff::Backoff;
 use crate::peer::probe::{Probe, probe, settle};
 use crate::peer::queue::PeerQueues;
-use crate::peer::session::{Cause, Connected, End, Session};
-use crate::status::{Board, PeerState};
+use crate::peer::session::{CloseCause, Connected, LaneExit, Session};
+use crate::status::{PeerState, StatusTable};
 use crate::swarm::handler::LaneChange;
 
 /// An event from the swarm task to a peer task.
-pub(crate) enum LinkEvent {
+pub(crate) enum PeerEvent {
     Connected(Connected),
     Lane { connection: ConnectionId, change: LaneChange },
     DialFailed(String),
@@ -37,13 +37,13 @@ pub(crate) enum LinkEvent {
 pub(crate) enum Command {
     Dial(NodeId),
     Reopen { node: NodeId, connection: ConnectionId, lane: Lane },
-    Close { connection: ConnectionId, cause: Cause },
+    Close { connection: ConnectionId, cause: CloseCause },
 }
 
 /// Whether a peer task should keep running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stay {
-    On,
+pub(crate) enum RunState {
+    Running,
     /// This node is shutting down; queued frames are still sent.
     Leaving,
     /// The peer was removed from the member list.
@@ -51,53 +51,53 @@ pub(crate) enum Stay {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct Timeouts {
     pub(crate) handshake: Duration,
     pub(crate) probe: Duration,
     /// A connection that lasted this long resets the backoff.
     pub(crate) steady: Duration,
 }
 
-pub(crate) struct Link<I> {
+pub(crate) struct PeerTask<I> {
     pub(crate) member: Member,
-    pub(crate) events: mpsc::Receiver<LinkEvent>,
+    pub(crate) events: mpsc::Receiver<PeerEvent>,
     pub(crate) commands: mpsc::Sender<Command>,
     pub(crate) queues: Arc<PeerQueues>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) inbox: Arc<I>,
-    pub(crate) board: Board,
+    pub(crate) statuses: StatusTable,
     pub(crate) backoff: Backoff,
-    pub(crate) patience: Patience,
-    pub(crate) stay: watch::Receiver<Stay>,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) run_state: watch::Receiver<RunState>,
     /// The reported loss may still turn out to be a dead process.
-    pub(crate) unsettled: bool,
+    pub(crate) may_be_dead: bool,
     /// The last event sent to the inbox was `PeerUp`.
-    pub(crate) told_up: bool,
+    pub(crate) reported_up: bool,
     pub(crate) session: Option<Session<I>>,
 }
 
-impl<I: Inbox> Link<I> {
+impl<I: Inbox> PeerTask<I> {
     /// Runs until this node shuts down or the peer is removed.
     pub(crate) async fn run(mut self) {
-        let mut stay = self.stay.clone();
+        let mut run_state = self.run_state.clone();
         tokio::select! {
             biased;
-            _left = stay.wait_for(|stay| *stay != Stay::On) => {}
-            () = self.live() => {}
+            _left = run_state.wait_for(|run_state| *run_state != RunState::Running) => {}
+            () = self.reconnect_loop() => {}
         }
-        let removed = *stay.borrow() == Stay::Removed;
+        let removed = *run_state.borrow() == RunState::Removed;
         match self.session.take() {
             Some(session) if removed => session.stop().await,
             Some(session) => session.leave().await,
             None => {}
         }
         self.close_queues();
-        if removed && self.told_up {
-            self.tell_gone(Gone::Closed).await;
+        if removed && self.reported_up {
+            self.report_gone(Gone::Closed).await;
         }
     }
 
-    async fn live(&mut self) {
+    async fn reconnect_loop(&mut self) {
         loop {
             let connected = self.connect().await;
             let session = Session::new(
@@ -107,8 +107,8 @@ impl<I: Inbox> Link<I> {
                 self.counters.clone(),
                 self.inbox.clone(),
             );
-            let cause = self.attend(session).await;
-            self.lose(cause).await;
+            let cause = self.serve(session).await;
+            self.on_disconnect(cause).await;
         }
     }
 
@@ -119,12 +119,12 @@ impl<I: Inbox> Link<I> {
             if let Some(connected) = self.connection_until(pause, false).await {
                 return connected;
             }
-            if self.unsettled && self.is_dead().await {
+            if self.may_be_dead && self.is_dead().await {
                 continue;
             }
-            self.ask(Command::Dial(self.member.node)).await;
+            self.send_command(Command::Dial(self.member.node)).await;
             // The swarm answers within the handshake timeout; allow one more second for load.
-            let answer = Instant::now() + self.patience.handshake + Duration::from_secs(1);
+            let answer = Instant::now() + self.timeouts.handshake + Duration::from_secs(1);
             if let Some(connected) = self.connection_until(answer, true).await {
                 return connected;
             }
@@ -133,10 +133,10 @@ impl<I: Inbox> Link<I> {
 
     /// Probes a peer whose loss was inconclusive, and reports to the inbox if it is dead.
     async fn is_dead(&mut self) -> bool {
-        let dead = probe(self.member.address, self.patience.probe).await == Probe::Refused;
+        let dead = probe(self.member.address, self.timeouts.probe).await == Probe::Refused;
         if dead {
-            self.unsettled = false;
-            self.tell_gone(Gone::Refused).await;
+            self.may_be_dead = false;
+            self.report_gone(Gone::Refused).await;
         }
         dead
     }
@@ -154,87 +154,87 @@ impl<I: Inbox> Link<I> {
                 Err(_elapsed) => return None,
             };
             match event {
-                LinkEvent::Connected(connected) => return Some(connected),
-                LinkEvent::DialFailed(problem) => {
-                    self.board.change(self.member.node, |peer| peer.problem = Some(problem));
+                PeerEvent::Connected(connected) => return Some(connected),
+                PeerEvent::DialFailed(problem) => {
+                    self.statuses.change(self.member.node, |peer| peer.problem = Some(problem));
                     if while_dialling {
                         return None;
                     }
                 }
                 // A stale event from a closed connection.
-                LinkEvent::Lane { .. } => {}
+                PeerEvent::Lane { .. } => {}
             }
         }
     }
 
-    async fn ask(&self, command: Command) {
+    async fn send_command(&self, command: Command) {
         // The swarm task outlives this task.
         self.commands.send(command).await.ok();
     }
 
     /// Serves the connection until it ends, and returns why it did.
-    async fn attend(&mut self, session: Session<I>) -> Cause {
+    async fn serve(&mut self, session: Session<I>) -> CloseCause {
         let connection = session.connection;
-        let opened_by = session.since + self.patience.handshake;
+        let opened_by = session.since + self.timeouts.handshake;
         self.session = Some(session);
         loop {
             let Some(session) = self.session.as_mut() else {
-                return Cause::Broken("the node is shutting down".to_owned());
+                return CloseCause::Broken("the node is shutting down".to_owned());
             };
             let is_up = session.is_up();
             let fault = tokio::select! {
                 biased;
                 cause = &mut session.closed => {
-                    return cause.unwrap_or_else(|_lost| Cause::Broken("the swarm stopped".to_owned()));
+                    return cause.unwrap_or_else(|_lost| CloseCause::Broken("the swarm stopped".to_owned()));
                 }
                 event = self.events.recv() => match event {
-                    Some(LinkEvent::Lane { connection: of, change }) if of == connection => {
+                    Some(PeerEvent::Lane { connection: of, change }) if of == connection => {
                         on_lane(session, change)
                     }
-                    Some(LinkEvent::Lane { .. } | LinkEvent::DialFailed(_)) => None,
+                    Some(PeerEvent::Lane { .. } | PeerEvent::DialFailed(_)) => None,
                     // Unexpected: the swarm task closes the old one first, and that branch has
                     // priority.
-                    Some(LinkEvent::Connected(_)) | None => {
-                        Some(Cause::Unusable("unexpected second connection".to_owned()))
+                    Some(PeerEvent::Connected(_)) | None => {
+                        Some(CloseCause::Unusable("unexpected second connection".to_owned()))
                     }
                 },
                 Some(end) = session.ended.recv() => match end {
-                    End::Wrote(lane) => {
+                    LaneExit::Wrote(lane) => {
                         let node = self.member.node;
-                        self.ask(Command::Reopen { node, connection, lane }).await;
+                        self.send_command(Command::Reopen { node, connection, lane }).await;
                         None
                     }
-                    End::Read => None,
-                    End::Farewell => session.on_farewell().then_some(Cause::Left),
-                    End::Malformed(reason) => Some(Cause::Malformed(reason)),
+                    LaneExit::Read => None,
+                    LaneExit::CloseMarker => session.on_close_marker().then_some(CloseCause::Left),
+                    LaneExit::Malformed(reason) => Some(CloseCause::Malformed(reason)),
                 },
                 () = sleep_until(opened_by.into()), if !is_up => {
-                    Some(Cause::Unusable("not all lanes opened in time".to_owned()))
+                    Some(CloseCause::Unusable("not all lanes opened in time".to_owned()))
                 }
             };
             if let Some(cause) = fault {
-                self.ask(Command::Close { connection, cause: cause.clone() }).await;
+                self.send_command(Command::Close { connection, cause: cause.clone() }).await;
                 return cause;
             }
-            self.rise().await;
+            self.announce_up().await;
         }
     }
 
     /// Reports `PeerUp` once all lanes are open. Queues open first, so that the inbox can send at
     /// once; readers start afterwards, so that no frame precedes the event.
-    async fn rise(&mut self) {
+    async fn announce_up(&mut self) {
         let Some(session) = self.session.as_ref() else { return };
         if session.is_up() || !session.is_complete() {
             return;
         }
         self.counters.connections.add();
         self.queues.open();
-        self.board.change(self.member.node, |peer| {
+        self.statuses.change(self.member.node, |peer| {
             peer.state = PeerState::Up;
             peer.problem = None;
         });
         tracing::info!(node = %self.member.node, "peer up");
-        self.told_up = true;
+        self.reported_up = true;
         self.inbox.deliver(WireEvent::PeerUp(self.member.node)).await;
         if let Some(session) = self.session.as_ref() {
             session.set_up();
@@ -242,67 +242,68 @@ impl<I: Inbox> Link<I> {
     }
 
     /// Stops the session, classifies the loss and reports it to the inbox.
-    async fn lose(&mut self, cause: Cause) {
+    async fn on_disconnect(&mut self, cause: CloseCause) {
         self.close_queues();
         let Some(session) = self.session.take() else { return };
-        let (was_up, farewell) = (session.is_up(), session.is_leaving());
-        if session.since.elapsed() >= self.patience.steady {
+        let (was_up, close_marker) = (session.is_up(), session.is_leaving());
+        if session.since.elapsed() >= self.timeouts.steady {
             self.backoff.reset();
         }
         session.stop().await;
         self.count(&cause);
         if !was_up {
-            self.board.change(self.member.node, |peer| peer.problem = Some(explain(&cause)));
+            self.statuses.change(self.member.node, |peer| peer.problem = Some(explain(&cause)));
             return;
         }
-        let gone = if farewell { Gone::Closed } else { self.judge(&cause).await };
-        self.unsettled = gone != Gone::Refused;
-        self.board.change(self.member.node, |peer| peer.problem = Some(explain(&cause)));
-        self.tell_gone(gone).await;
+        let gone = if close_marker { Gone::Closed } else { self.classify_loss(&cause).await };
+        self.may_be_dead = gone != Gone::Refused;
+        self.statuses.change(self.member.node, |peer| peer.problem = Some(explain(&cause)));
+        self.report_gone(gone).await;
     }
 
-    fn count(&self, cause: &Cause) {
+    fn count(&self, cause: &CloseCause) {
         let (node, reason) = (self.member.node, explain(cause));
         match cause {
-            Cause::Malformed(_) => self.counters.malformed.add(),
-            Cause::Silent => self.counters.pings_failed.add(),
-            Cause::Broken(_) | Cause::Left | Cause::Replaced => {
+            CloseCause::Malformed(_) => self.counters.malformed.add(),
+            CloseCause::Silent => self.counters.pings_failed.add(),
+            CloseCause::Broken(_) | CloseCause::Left | CloseCause::Replaced => {
                 tracing::info!(%node, %reason, "connection lost");
                 return;
             }
-            Cause::Unusable(_) => {}
+            CloseCause::Unusable(_) => {}
         }
         tracing::warn!(%node, %reason, "connection abandoned");
     }
 
-    async fn judge(&self, cause: &Cause) -> Gone {
-        let (address, bound) = (self.member.address, self.patience.probe);
+    async fn classify_loss(&self, cause: &CloseCause) -> Gone {
+        let (address, bound) = (self.member.address, self.timeouts.probe);
         match cause {
-            Cause::Broken(_) => match settle(address, bound).await {
+            CloseCause::Broken(_) => match settle(address, bound).await {
                 Probe::Refused => Gone::Refused,
-                Probe::Silent => Gone::Timeout,
+                Probe::NoAnswer => Gone::Timeout,
                 // The process is alive or was replaced immediately.
-                Probe::Answers => Gone::Closed,
+                Probe::Listening => Gone::Closed,
             },
             // The operating system still accepts connections for a suspended process.
-            Cause::Silent => match probe(address, bound).await {
+            CloseCause::Silent => match probe(address, bound).await {
                 Probe::Refused => Gone::Refused,
-                Probe::Silent | Probe::Answers => Gone::Timeout,
+                Probe::NoAnswer | Probe::Listening => Gone::Timeout,
             },
-            Cause::Left | Cause::Replaced | Cause::Malformed(_) | Cause::Unusable(_) => {
-                Gone::Closed
-            }
+            CloseCause::Left
+            | CloseCause::Replaced
+            | CloseCause::Malformed(_)
+            | CloseCause::Unusable(_) => Gone::Closed,
         }
     }
 
-    async fn tell_gone(&mut self, gone: Gone) {
-        self.board.change(self.member.node, |peer| {
+    async fn report_gone(&mut self, gone: Gone) {
+        self.statuses.change(self.member.node, |peer| {
             peer.state = PeerState::Gone(gone);
             peer.round_trip = None;
         });
         tracing::info!(node = %self.member.node, ?gone, "peer gone");
         self.inbox.deliver(WireEvent::PeerGone(self.member.node, gone)).await;
-        self.told_up = false;
+        self.reported_up = false;
     }
 
     fn close_queues(&self) {
@@ -314,28 +315,28 @@ impl<I: Inbox> Link<I> {
 }
 
 /// Applies a lane change. Returns a cause if the connection must be closed.
-fn on_lane<I: Inbox>(session: &mut Session<I>, change: LaneChange) -> Option<Cause> {
+fn on_lane<I: Inbox>(session: &mut Session<I>, change: LaneChange) -> Option<CloseCause> {
     match change {
         LaneChange::Opened(lane, stream) => (!session.write(lane, stream))
-            .then(|| Cause::Unusable(format!("lane {lane:?} does not stay open"))),
+            .then(|| CloseCause::Unusable(format!("lane {lane:?} does not stay open"))),
         LaneChange::Accepted(lane, stream) => {
             session.read(lane, stream);
             None
         }
         LaneChange::Failed(lane, reason) => {
-            Some(Cause::Unusable(format!("lane {lane:?} did not open: {reason}")))
+            Some(CloseCause::Unusable(format!("lane {lane:?} did not open: {reason}")))
         }
-        LaneChange::Malformed(reason) => Some(Cause::Malformed(reason)),
+        LaneChange::Malformed(reason) => Some(CloseCause::Malformed(reason)),
     }
 }
 
-fn explain(cause: &Cause) -> String {
+fn explain(cause: &CloseCause) -> String {
     match cause {
-        Cause::Broken(reason) => format!("the connection broke: {reason}"),
-        Cause::Silent => "pings went unanswered".to_owned(),
-        Cause::Left => "the peer shut down".to_owned(),
-        Cause::Replaced => "replaced by a newer connection".to_owned(),
-        Cause::Malformed(reason) => format!("protocol violation by the peer: {reason}"),
-        Cause::Unusable(reason) => format!("unusable connection: {reason}"),
+        CloseCause::Broken(reason) => format!("the connection broke: {reason}"),
+        CloseCause::Silent => "pings went unanswered".to_owned(),
+        CloseCause::Left => "the peer shut down".to_owned(),
+        CloseCause::Replaced => "replaced by a newer connection".to_owned(),
+        CloseCause::Malformed(reason) => format!("protocol violation by the peer: {reason}"),
+        CloseCause::Unusable(reason) => format!("unusable connection: {reason}"),
     }
 }

@@ -23,12 +23,12 @@ use crate::members::{Member, Members, Table};
 use crate::options::{PeerAddress, StartError, TransportOptions};
 use crate::peer::backoff::Backoff;
 use crate::peer::queue::PeerQueues;
-use crate::peer::{Command, Link, Patience, Stay};
-use crate::status::{Board, PeerState, PeerStatus};
+use crate::peer::{Command, PeerTask, RunState, Timeouts};
+use crate::status::{PeerState, PeerStatus, StatusTable};
 use crate::swarm::{Behaviour, build_swarm};
 
 /// Capacity of a peer task's event queue: one connection, 14 lanes and as many reopens must fit.
-const LINK_EVENTS_MAX: usize = 64;
+const PEER_EVENTS_MAX: usize = 64;
 
 /// Capacity of the swarm task's command queue. Peer tasks wait while it is full.
 const COMMANDS_MAX: usize = 256;
@@ -57,7 +57,7 @@ pub(crate) struct Service {
     pub(crate) members: Arc<Members>,
     pub(crate) queues: Arc<ArcSwap<AllQueues>>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) board: Board,
+    pub(crate) statuses: StatusTable,
     pub(crate) listed: watch::Receiver<BTreeMap<NodeId, PeerAddress>>,
 }
 
@@ -113,34 +113,34 @@ impl Service {
             self.members.clone(),
             on_commands,
             self.counters.clone(),
-            self.board.clone(),
+            self.statuses.clone(),
             &self.options,
         );
         let mut listed = self.listed.clone();
         let rng = Rng::new(entropy());
-        let mut links = Links {
+        let mut tasks = PeerTasks {
             service: self,
             inbox: Arc::new(inbox),
             commands,
             rng,
             running: BTreeMap::new(),
         };
-        for member in links.service.members.now().iter() {
-            links.begin(&mut driver, *member);
+        for member in tasks.service.members.now().iter() {
+            tasks.start(&mut driver, *member);
         }
         let orderly = loop {
             tokio::select! {
-                asked = stop.recv() => break asked.is_some(),
+                requested = stop.recv() => break requested.is_some(),
                 Ok(()) = listed.changed() => {
-                    let table = links.service.members.read(&listed.borrow_and_update());
-                    links.follow(&mut driver, table).await;
+                    let table = tasks.service.members.read(&listed.borrow_and_update());
+                    tasks.follow(&mut driver, table).await;
                 }
                 () = driver.drive() => break false,
             }
         };
         if orderly {
             tokio::select! {
-                () = links.leave() => {}
+                () = tasks.leave() => {}
                 () = driver.drive() => {}
             }
             driver.close().await;
@@ -149,56 +149,56 @@ impl Service {
 }
 
 /// The running peer tasks, and the parts needed to start one.
-struct Links<I> {
+struct PeerTasks<I> {
     service: Service,
     inbox: Arc<I>,
     commands: mpsc::Sender<Command>,
     rng: Rng,
-    running: BTreeMap<NodeId, (watch::Sender<Stay>, JoinHandle<()>)>,
+    running: BTreeMap<NodeId, (watch::Sender<RunState>, JoinHandle<()>)>,
 }
 
-impl<I> Drop for Links<I> {
+impl<I> Drop for PeerTasks<I> {
     /// Aborts the peer tasks when the transport stops abruptly.
     fn drop(&mut self) {
-        self.running.values().for_each(|(_stay, running)| running.abort());
+        self.running.values().for_each(|(_run_state, running)| running.abort());
     }
 }
 
-impl<I: Inbox> Links<I> {
-    fn begin(&mut self, driver: &mut Driver, member: Member) {
-        let Service { options, queues, counters, board, .. } = &self.service;
+impl<I: Inbox> PeerTasks<I> {
+    fn start(&mut self, driver: &mut Driver, member: Member) {
+        let Service { options, queues, counters, statuses, .. } = &self.service;
         let own_queues = Arc::new(PeerQueues::new(options.queue));
         queues.rcu(|all| {
             let mut all = AllQueues::clone(all);
             all.insert(member.node, own_queues.clone());
             all
         });
-        board.add(first_status(&member));
-        let (link, events) = mpsc::channel(LINK_EVENTS_MAX);
-        driver.links.insert(member.node, link);
-        let at_once = options.node < member.node;
+        statuses.add(first_status(&member));
+        let (task, events) = mpsc::channel(PEER_EVENTS_MAX);
+        driver.tasks.insert(member.node, task);
+        let dials_first = options.node < member.node;
         let (first, max) = (options.redial_first, options.redial_max);
-        let (stay, on_stay) = watch::channel(Stay::On);
-        let link = Link {
+        let (run_state, run_state_rx) = watch::channel(RunState::Running);
+        let task = PeerTask {
             member,
             events,
             commands: self.commands.clone(),
             queues: own_queues,
             counters: counters.clone(),
             inbox: self.inbox.clone(),
-            board: board.clone(),
-            backoff: Backoff::new(first, max, at_once, self.rng.fork()),
-            patience: Patience {
+            statuses: statuses.clone(),
+            backoff: Backoff::new(first, max, dials_first, self.rng.fork()),
+            timeouts: Timeouts {
                 handshake: options.handshake_timeout,
                 probe: options.probe_timeout,
                 steady: max,
             },
-            stay: on_stay,
-            unsettled: false,
-            told_up: false,
+            run_state: run_state_rx,
+            may_be_dead: false,
+            reported_up: false,
             session: None,
         };
-        self.running.insert(member.node, (stay, tokio::spawn(link.run())));
+        self.running.insert(member.node, (run_state, tokio::spawn(task.run())));
     }
 
     /// Starts and stops peer tasks to match `table`. A changed address or key restarts the task.
@@ -215,7 +215,7 @@ impl<I: Inbox> Links<I> {
         }
         for member in table.iter().filter(|member| before.get(member.node) != Some(**member)) {
             tracing::info!(node = %member.node, address = %member.address, "peer added");
-            self.begin(driver, *member);
+            self.start(driver, *member);
         }
     }
 
@@ -226,22 +226,22 @@ impl<I: Inbox> Links<I> {
             all.remove(&node);
             all
         });
-        let Some((stay, running)) = self.running.remove(&node) else { return };
-        stay.send_replace(Stay::Removed);
+        let Some((run_state, running)) = self.running.remove(&node) else { return };
+        run_state.send_replace(RunState::Removed);
         tokio::select! {
             // A task that panicked has also ended.
             _ended = running => {}
             () = driver.drive() => {}
         }
-        self.service.board.remove(node);
+        self.service.statuses.remove(node);
     }
 
     async fn leave(&mut self) {
         let running = std::mem::take(&mut self.running);
-        for (stay, _running) in running.values() {
-            stay.send_replace(Stay::Leaving);
+        for (run_state, _running) in running.values() {
+            run_state.send_replace(RunState::Leaving);
         }
-        for (_stay, running) in running.into_values() {
+        for (_run_state, running) in running.into_values() {
             // A task that panicked has also ended.
             running.await.ok();
         }

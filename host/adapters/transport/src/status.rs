@@ -41,9 +41,9 @@ pub type Peers = BTreeMap<NodeId, PeerStatus>;
 
 /// The status of all peers, written by the peer tasks and watched by the transport's owner.
 #[derive(Clone)]
-pub(crate) struct Board(Arc<watch::Sender<Peers>>);
+pub(crate) struct StatusTable(Arc<watch::Sender<Peers>>);
 
-impl Board {
+impl StatusTable {
     pub(crate) fn new(peers: Peers) -> Self {
         Self(Arc::new(watch::Sender::new(peers)))
     }

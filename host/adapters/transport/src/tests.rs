@@ -19,21 +19,21 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::members::Members;
-use crate::peer::frame::{Arrival, FrameReader, FrameWriter};
+use crate::peer::frame::{FrameReader, FrameWriter, Incoming};
 use crate::swarm::behaviour::LaneEvent;
 use crate::swarm::handler::LaneChange;
 use crate::swarm::{Behaviour, BehaviourEvent, build_swarm};
 use crate::{PeerAddress, Transport, TransportOptions, peer_id_of};
 
 /// Timeout for expected events; reaching it fails the test.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 const HONEST: NodeId = NodeId(1);
 const ROGUE: NodeId = NodeId(2);
 
-struct Ear(mpsc::UnboundedSender<WireEvent>);
+struct ChannelInbox(mpsc::UnboundedSender<WireEvent>);
 
-impl Inbox for Ear {
+impl Inbox for ChannelInbox {
     async fn deliver(&self, event: WireEvent) {
         self.0.send(event).ok();
     }
@@ -104,7 +104,7 @@ impl Rogue {
                 }
             }
         };
-        timeout(SOON, done).await.expect("timed out")
+        timeout(TIMEOUT, done).await.expect("timed out")
     }
 
     async fn until(&mut self, what: impl Fn(&Self) -> bool) {
@@ -113,7 +113,7 @@ impl Rogue {
                 self.step().await;
             }
         };
-        timeout(SOON, done).await.expect("timed out");
+        timeout(TIMEOUT, done).await.expect("timed out");
     }
 }
 
@@ -128,7 +128,7 @@ async fn pair() -> Pair {
     let [honest, rogue] = options();
     let mut rogue = Rogue::start(&rogue);
     let (events, mut on_events) = mpsc::unbounded_channel();
-    let honest = Transport::start(honest, Ear(events)).unwrap();
+    let honest = Transport::start(honest, ChannelInbox(events)).unwrap();
     rogue.until(|rogue| rogue.opened.len() == 7 && rogue.accepted.len() == 7).await;
     let up = rogue.during(on_events.recv()).await;
     assert!(matches!(up, Some(WireEvent::PeerUp(ROGUE))), "{up:?}");
@@ -149,15 +149,15 @@ impl Pair {
 }
 
 #[tokio::test]
-async fn an_oversized_length_ends_the_connection_and_nothing_is_read_of_it() {
+async fn oversized_length_closes_connection() {
     for length in [u32::try_from(FRAME_BYTES_MAX).unwrap() + 1, u32::MAX - 1] {
         let mut pair = pair().await;
         let mut stream = pair.rogue.opened.remove(&Lane::Append).unwrap();
-        let said = async {
+        let write = async {
             stream.write_all(&length.to_be_bytes()).await.unwrap();
             stream.flush().await.unwrap();
         };
-        pair.rogue.during(said).await;
+        pair.rogue.during(write).await;
         let gone = pair.next().await;
         assert!(matches!(gone, WireEvent::PeerGone(ROGUE, Gone::Closed)), "{gone:?}");
         let counts = pair.honest.counts();
@@ -169,7 +169,7 @@ async fn an_oversized_length_ends_the_connection_and_nothing_is_read_of_it() {
 }
 
 #[tokio::test]
-async fn a_member_that_was_cut_off_may_come_back() {
+async fn disconnected_member_can_reconnect() {
     let mut pair = pair().await;
     let mut stream = pair.rogue.opened.remove(&Lane::Blob).unwrap();
     pair.rogue.during(stream.write_all(&[255, 255, 255, 0])).await.unwrap();
@@ -182,32 +182,32 @@ async fn a_member_that_was_cut_off_may_come_back() {
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_on_a_living_connection_is_opened_again() {
+async fn broken_stream_is_reopened_on_live_connection() {
     let mut pair = pair().await;
     drop(pair.rogue.accepted.remove(&Lane::Vote));
     // Frames are lost until the writer has noticed, and none after.
     let reopened = async {
-        let mut turn = 0_u64;
+        let mut sequence = 0_u64;
         while !pair.rogue.accepted.contains_key(&Lane::Vote) {
-            turn += 1;
-            pair.honest.send(ROGUE, Lane::Vote, turn.to_be_bytes().to_vec().into()).unwrap();
+            sequence += 1;
+            pair.honest.send(ROGUE, Lane::Vote, sequence.to_be_bytes().to_vec().into()).unwrap();
             pair.rogue.step().await;
         }
     };
-    timeout(SOON, reopened).await.expect("the lane opens again");
+    timeout(TIMEOUT, reopened).await.expect("the lane opens again");
     let mark = vec![9; 9];
     pair.honest.send(ROGUE, Lane::Vote, mark.clone().into()).unwrap();
     let mut reader = FrameReader::new(pair.rogue.accepted.remove(&Lane::Vote).unwrap());
     let mut last = 0;
     loop {
         match pair.rogue.during(reader.next()).await.unwrap() {
-            Arrival::Frame(frame) if frame == mark => break,
-            Arrival::Frame(frame) => {
-                let turn = u64::from_be_bytes(frame.as_ref().try_into().unwrap());
-                assert!(turn > last, "in order and once: {turn} after {last}");
-                last = turn;
+            Incoming::Frame(frame) if frame == mark => break,
+            Incoming::Frame(frame) => {
+                let sequence = u64::from_be_bytes(frame.as_ref().try_into().unwrap());
+                assert!(sequence > last, "in order and once: {sequence} after {last}");
+                last = sequence;
             }
-            Arrival::Farewell => panic!("unexpected close marker"),
+            Incoming::CloseMarker => panic!("unexpected close marker"),
         }
     }
     assert_eq!(pair.rogue.connections, 1, "the connection lived on");
@@ -215,7 +215,7 @@ async fn a_stream_that_breaks_on_a_living_connection_is_opened_again() {
 }
 
 #[tokio::test]
-async fn a_peer_that_breaks_its_streams_for_ever_is_cut_off() {
+async fn peer_that_keeps_breaking_streams_is_disconnected() {
     let mut pair = pair().await;
     let cut_off = async {
         loop {
@@ -228,14 +228,14 @@ async fn a_peer_that_breaks_its_streams_for_ever_is_cut_off() {
             }
         }
     };
-    let gone = timeout(SOON, cut_off).await.expect("the peer is cut off");
+    let gone = timeout(TIMEOUT, cut_off).await.expect("the peer is cut off");
     assert!(matches!(gone, Some(WireEvent::PeerGone(ROGUE, Gone::Closed))), "{gone:?}");
     let problem = pair.honest.peers()[&ROGUE].problem.clone().unwrap();
     assert!(problem.contains("does not stay open"), "{problem}");
 }
 
 #[tokio::test]
-async fn of_two_streams_for_one_lane_the_newest_is_read() {
+async fn newest_stream_of_a_lane_is_read() {
     let mut pair = pair().await;
     let mut older = FrameWriter::new(pair.rogue.opened.remove(&Lane::Call).unwrap());
     pair.rogue.during(older.write(&["first".into()])).await.unwrap();

@@ -15,7 +15,7 @@ use crate::counters::{Counters, Counts};
 use crate::members::{Members, keypair_of};
 use crate::options::{PeerAddress, StartError, TransportOptions};
 use crate::service::{AllQueues, Service, first_status};
-use crate::status::{Board, Peers};
+use crate::status::{Peers, StatusTable};
 
 struct Inner {
     queues: Arc<ArcSwap<AllQueues>>,
@@ -42,16 +42,16 @@ impl Transport {
     /// # Errors
     /// Fails if the options are invalid or the address cannot be bound.
     pub fn start<I: Inbox>(options: TransportOptions, inbox: I) -> Result<Self, StartError> {
-        let (service, ends) = parts(options)?;
+        let (service, wiring) = parts(options)?;
         let what = "the transport's thread";
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| StartError::Setup { what, source })?;
         let (report, started) = std::sync::mpsc::sync_channel(1);
-        let Ends { half, on_stop, on_stopped } = ends;
+        let Wiring { handle, on_stop, on_stopped } = wiring;
         let thread = std::thread::Builder::new()
             .name("quorate-transport".to_owned())
             .spawn(move || {
-                let report = move |word| drop(report.send(word));
+                let report = move |result| drop(report.send(result));
                 runtime.block_on(service.run(inbox, report, on_stop));
                 drop(runtime);
                 // There may be no receiver.
@@ -61,7 +61,7 @@ impl Transport {
         let local_addr = started
             .recv()
             .map_err(|gone| StartError::Setup { what, source: io::Error::other(gone) })??;
-        Ok(half.whole(local_addr, Some(thread)))
+        Ok(handle.finish(local_addr, Some(thread)))
     }
 
     /// Starts on the caller's runtime, which must be single-threaded. This saves two thread hops
@@ -69,22 +69,23 @@ impl Transport {
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).
+    // RENAME: start_on_current_runtime
     pub async fn start_here<I: Inbox>(
         options: TransportOptions,
         inbox: I,
     ) -> Result<Self, StartError> {
-        let (service, ends) = parts(options)?;
+        let (service, wiring) = parts(options)?;
         let (report, started) = oneshot::channel();
-        let Ends { half, on_stop, on_stopped } = ends;
+        let Wiring { handle, on_stop, on_stopped } = wiring;
         drop(tokio::spawn(async move {
-            service.run(inbox, |word| drop(report.send(word)), on_stop).await;
+            service.run(inbox, |result| drop(report.send(result)), on_stop).await;
             on_stopped.send(true).ok();
         }));
         let what = "the transport's task";
         let local_addr = started
             .await
             .map_err(|gone| StartError::Setup { what, source: io::Error::other(gone) })??;
-        Ok(half.whole(local_addr, None))
+        Ok(handle.finish(local_addr, None))
     }
 
     /// Replaces the member list, which may include this node, without waiting. Removed peers are
@@ -140,7 +141,7 @@ impl Transport {
 }
 
 /// A transport that does not listen yet.
-struct Half {
+struct PendingHandle {
     queues: Arc<ArcSwap<AllQueues>>,
     counters: Arc<Counters>,
     listed: watch::Sender<BTreeMap<NodeId, PeerAddress>>,
@@ -150,8 +151,8 @@ struct Half {
     stopped: watch::Receiver<bool>,
 }
 
-impl Half {
-    fn whole(self, local_addr: SocketAddr, thread: Option<JoinHandle<()>>) -> Transport {
+impl PendingHandle {
+    fn finish(self, local_addr: SocketAddr, thread: Option<JoinHandle<()>>) -> Transport {
         let Self { queues, counters, listed, peers, peer_id, stop, stopped } = self;
         let thread = Mutex::new(thread);
         Transport(Arc::new(Inner {
@@ -169,26 +170,26 @@ impl Half {
 }
 
 /// The handle, and the service's ends of the shutdown channels.
-struct Ends {
-    half: Half,
+struct Wiring {
+    handle: PendingHandle,
     on_stop: mpsc::Receiver<()>,
     on_stopped: watch::Sender<bool>,
 }
 
-fn parts(options: TransportOptions) -> Result<(Service, Ends), StartError> {
+fn parts(options: TransportOptions) -> Result<(Service, Wiring), StartError> {
     let members = Arc::new(Members::from_options(&options)?);
     refuse_taken_port(options.listen)?;
     let queues = Arc::new(ArcSwap::from_pointee(AllQueues::new()));
     let counters = Arc::new(Counters::default());
     let first: Peers =
         members.now().iter().map(|member| (member.node, first_status(member))).collect();
-    let board = Board::new(first);
+    let statuses = StatusTable::new(first);
     let (listed, on_listed) = watch::channel(options.peers.clone());
-    let peers = board.watch();
+    let peers = statuses.watch();
     let peer_id = keypair_of(&options.key).public().to_peer_id().to_string();
     let (stop, on_stop) = mpsc::channel(1);
     let (on_stopped, stopped) = watch::channel(false);
-    let half = Half {
+    let handle = PendingHandle {
         queues: queues.clone(),
         counters: counters.clone(),
         listed,
@@ -197,8 +198,8 @@ fn parts(options: TransportOptions) -> Result<(Service, Ends), StartError> {
         stop,
         stopped,
     };
-    let service = Service { options, members, queues, counters, board, listed: on_listed };
-    Ok((service, Ends { half, on_stop, on_stopped }))
+    let service = Service { options, members, queues, counters, statuses, listed: on_listed };
+    Ok((service, Wiring { handle, on_stop, on_stopped }))
 }
 
 impl Wire for Transport {

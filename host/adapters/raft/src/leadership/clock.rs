@@ -11,31 +11,31 @@ use std::time::Duration;
 use openraft_rt::{AsyncRuntime, Instant};
 use quorate_types::Disk;
 
-use crate::instance::{Instance, Slot, leads};
+use crate::instance::{Instance, InstanceSlot, leads};
 use crate::types::locked;
 
 /// Pauses a follower's ticker after each contact with the leader.
-pub(crate) struct Rest<RT: AsyncRuntime, D: Disk> {
+pub(crate) struct TickPause<RT: AsyncRuntime, D: Disk> {
     /// The instance may be replaced during a pause.
-    slot: Arc<Slot<RT, D>>,
+    slot: Arc<InstanceSlot<RT, D>>,
     /// Time after contact with the leader during which no timeout can be due.
-    span: Duration,
+    duration: Duration,
     /// Last contact with the leader; `None` while not paused.
-    heard: Mutex<Option<RT::Instant>>,
+    last_contact: Mutex<Option<RT::Instant>>,
 }
 
-impl<RT: AsyncRuntime, D: Disk> Rest<RT, D> {
-    pub(crate) fn new(slot: Arc<Slot<RT, D>>, span: Duration) -> Arc<Self> {
-        Arc::new(Self { slot, span, heard: Mutex::new(None) })
+impl<RT: AsyncRuntime, D: Disk> TickPause<RT, D> {
+    pub(crate) fn new(slot: Arc<InstanceSlot<RT, D>>, duration: Duration) -> Arc<Self> {
+        Arc::new(Self { slot, duration, last_contact: Mutex::new(None) })
     }
 
     /// Records contact with the leader at `at`, and pauses the ticker for `duration` from then.
-    pub(crate) fn begin(self: &Arc<Self>, at: RT::Instant) {
-        let mut heard = locked(&self.heard);
-        let rests = heard.is_some();
-        *heard = heard.max(Some(at));
+    pub(crate) fn start(self: &Arc<Self>, at: RT::Instant) {
+        let mut last_contact = locked(&self.last_contact);
+        let paused = last_contact.is_some();
+        *last_contact = last_contact.max(Some(at));
         self.tick(false);
-        if !rests {
+        if !paused {
             drop(RT::spawn(Arc::clone(self).end()));
         }
     }
@@ -48,32 +48,35 @@ impl<RT: AsyncRuntime, D: Disk> Rest<RT, D> {
 
     /// The end of the pause. Once that has passed, resumes the ticker and returns `None`.
     fn until(&self) -> Option<RT::Instant> {
-        let mut heard = locked(&self.heard);
-        let until = heard.map(|at| at + self.span);
+        let mut last_contact = locked(&self.last_contact);
+        let until = last_contact.map(|at| at + self.duration);
         let until = until.filter(|until| *until > <RT::Instant as Instant>::now());
         if until.is_none() {
-            *heard = None;
+            *last_contact = None;
             self.tick(true);
         }
         until
     }
 
     /// Without a running instance there is nothing to do: a new one starts with its ticker enabled.
-    fn tick(&self, runs: bool) {
+    fn tick(&self, enabled: bool) {
         if let Some(instance) = self.slot.current() {
-            instance.runtime_config().tick(runs);
+            instance.runtime_config().tick(enabled);
         }
     }
 }
 
 /// Sends a heartbeat at each `interval` for as long as this node leads.
-pub(crate) async fn beat<RT: AsyncRuntime, D: Disk>(instance: Instance<RT, D>, every: Duration) {
+pub(crate) async fn send_heartbeats<RT: AsyncRuntime, D: Disk>(
+    instance: Instance<RT, D>,
+    interval: Duration,
+) {
     while leads(&instance) {
         instance.runtime_config().tick(false);
         if instance.trigger().heartbeat().await.is_err() {
             return;
         }
-        RT::sleep(every).await;
+        RT::sleep(interval).await;
     }
     instance.runtime_config().tick(true);
 }

@@ -21,7 +21,7 @@ use openraft_rt::{AsyncRuntime, WatchReceiver};
 use quorate_types::quorum::majority;
 use quorate_types::{Disk, GroupId, Lane, NodeId};
 
-use crate::instance::{Instance, Slot, Standing};
+use crate::instance::{Instance, InstanceSlot, MemberConfig};
 use crate::rpc::message::{Ballot, Message, Transfer};
 use crate::rpc::outbox::Outbox;
 use crate::settings::Timing;
@@ -29,28 +29,28 @@ use crate::types::{LogId, Vote, leader_of};
 
 /// Starts failover if the current leader is dead. Call this whenever any peer disconnects, because
 /// the next voter may have died with the leader.
-pub(crate) fn after_death<RT: AsyncRuntime, D: Disk>(
+pub(crate) fn on_peer_gone<RT: AsyncRuntime, D: Disk>(
     own: NodeId,
     group: GroupId,
-    slot: &Slot<RT, D>,
+    slot: &InstanceSlot<RT, D>,
     outbox: &Arc<Outbox<RT>>,
     timing: Timing,
 ) {
     let Some(instance) = slot.current() else { return };
     let vote = instance.server_metrics().borrow_watched().vote;
     let Some(dead) = leader_of(&vote).filter(|leader| outbox.is_dead(*leader)) else { return };
-    let mut there = Standing::of(&instance).voters();
-    there.retain(|voter| *voter == own || outbox.is_up(*voter));
-    let Some(next) = next_after(dead, &there) else { return };
+    let mut connected = MemberConfig::of(&instance).voters();
+    connected.retain(|voter| *voter == own || outbox.is_up(*voter));
+    let Some(next) = next_after(dead, &connected) else { return };
     let outbox = Arc::clone(outbox);
-    let patience = timing.append_timeout();
+    let timeout = timing.append_timeout();
     drop(RT::spawn(async move {
         let mut to = next;
         if next == own {
-            let best = canvass(&instance, &outbox, (own, vote), &there, patience).await;
+            let best = poll_voters(&instance, &outbox, (own, vote), &connected, timeout).await;
             if let Some(best) = best.filter(|best| *best != own) {
                 let transfer = Transfer { from: vote, to: best.0, last: None };
-                outbox.tell(best, Lane::Vote, &Message::Transfer(transfer));
+                outbox.notify(best, Lane::Vote, &Message::Transfer(transfer));
             }
             // A transfer to the dead leader starts no campaign but still ends its lease.
             to = best.unwrap_or(dead);
@@ -67,30 +67,30 @@ pub(crate) fn after_death<RT: AsyncRuntime, D: Disk>(
 
 /// Polls the connected voters for their last log ids with a pre-vote, which has no side effects.
 /// Returns the node that would win an election, if any.
-async fn canvass<RT: AsyncRuntime, D: Disk>(
+async fn poll_voters<RT: AsyncRuntime, D: Disk>(
     instance: &Instance<RT, D>,
     outbox: &Arc<Outbox<RT>>,
     (own, followed): (NodeId, Vote),
-    there: &BTreeSet<NodeId>,
-    patience: Duration,
+    connected: &BTreeSet<NodeId>,
+    timeout: Duration,
 ) -> Option<NodeId> {
-    let sets = Standing::of(instance).sets;
+    let sets = MemberConfig::of(instance).sets;
     let last = || instance.data_metrics().borrow_watched().last_log;
     let vote = Vote::new(followed.leader_id.term + 1, own.0);
-    let question = &Message::PreVote(Ballot { vote, last: last(), transfer: false });
-    let ask = |peer: NodeId| async move {
-        (peer, outbox.ask_within(peer, Lane::Vote, question, patience).await)
+    let pre_vote = &Message::PreVote(Ballot { vote, last: last(), transfer: false });
+    let request = |peer: NodeId| async move {
+        (peer, outbox.request_with_timeout(peer, Lane::Vote, pre_vote, timeout).await)
     };
-    let peers = there.iter().copied().filter(|peer| *peer != own);
-    let mut answers: FuturesUnordered<_> = peers.map(ask).collect();
-    let mut ends = Ends::new();
+    let peers = connected.iter().copied().filter(|peer| *peer != own);
+    let mut answers: FuturesUnordered<_> = peers.map(request).collect();
+    let mut last_ids = LastLogIds::new();
     while let Some((peer, answer)) = answers.next().await {
         if let Ok(Message::Voted(voted)) = answer {
-            ends.insert(peer, voted.last);
+            last_ids.insert(peer, voted.last);
         }
         // This node may have accepted more appends from the dead leader meanwhile.
-        ends.insert(own, last());
-        if let Some(best) = best_of_a_quorum(own, &ends, &sets) {
+        last_ids.insert(own, last());
+        if let Some(best) = best_of_a_quorum(own, &last_ids, &sets) {
             return Some(best);
         }
     }
@@ -98,19 +98,24 @@ async fn canvass<RT: AsyncRuntime, D: Disk>(
 }
 
 /// The last log id of each voter that has replied.
-type Ends = BTreeMap<NodeId, Option<LogId>>;
+type LastLogIds = BTreeMap<NodeId, Option<LogId>>;
 
 /// The voter with the longest log, preferring `own` on a tie; `None` until a majority of each voter
 /// set has replied.
-fn best_of_a_quorum(own: NodeId, ends: &Ends, sets: &[BTreeSet<NodeId>]) -> Option<NodeId> {
-    let known = |set: &BTreeSet<NodeId>| ends.keys().filter(|voter| set.contains(voter)).count();
-    let (best, _end) = ends.iter().max_by_key(|(voter, end)| (**end, **voter == own))?;
+fn best_of_a_quorum(
+    own: NodeId,
+    last_ids: &LastLogIds,
+    sets: &[BTreeSet<NodeId>],
+) -> Option<NodeId> {
+    let known =
+        |set: &BTreeSet<NodeId>| last_ids.keys().filter(|voter| set.contains(voter)).count();
+    let (best, _end) = last_ids.iter().max_by_key(|(voter, end)| (**end, **voter == own))?;
     sets.iter().all(|set| known(set) >= majority(set.len())).then_some(*best)
 }
 
 /// The successor of `dead` in the ring of ids. Nodes with the same connected set agree on it.
-fn next_after(dead: NodeId, there: &BTreeSet<NodeId>) -> Option<NodeId> {
-    there.range(dead..).chain(there).next().copied()
+fn next_after(dead: NodeId, connected: &BTreeSet<NodeId>) -> Option<NodeId> {
+    connected.range(dead..).chain(connected).next().copied()
 }
 
 #[cfg(test)]
@@ -123,20 +128,21 @@ mod tests {
     }
 
     #[test]
-    fn the_next_voter_is_the_next_in_the_ring() {
+    fn successor_is_next_in_ring() {
         assert_eq!(next_after(NodeId(2), &set(&[1, 4, 5])), Some(NodeId(4)));
         assert_eq!(next_after(NodeId(3), &set(&[1, 2])), Some(NodeId(1)));
         assert_eq!(next_after(NodeId(2), &set(&[])), None);
     }
 
     #[test]
-    fn the_best_is_known_once_a_majority_of_each_set_has_answered() {
+    fn best_voter_needs_a_majority_of_each_set() {
         let end = |&(id, index): &(u64, u64)| {
             (NodeId(id), Some(LogId::new(CommittedLeaderId::new(6), index)))
         };
-        let best = |ends: &[(u64, u64)], sets: &[&[u64]]| {
+        let best = |last_ids: &[(u64, u64)], sets: &[&[u64]]| {
             let sets = Vec::from_iter(sets.iter().map(|ids| set(ids)));
-            best_of_a_quorum(NodeId(2), &ends.iter().map(end).collect(), &sets).map(|best| best.0)
+            best_of_a_quorum(NodeId(2), &last_ids.iter().map(end).collect(), &sets)
+                .map(|best| best.0)
         };
         assert_eq!(best(&[(2, 10), (3, 10)], &[&[1, 2, 3]]), Some(2), "itself among equals");
         assert_eq!(best(&[(2, 10), (3, 11)], &[&[1, 2, 3]]), Some(3));

@@ -43,7 +43,7 @@ pub(crate) fn after_tie<RT: AsyncRuntime, D: Disk>(
     };
     let last = instance.data_metrics().borrow_watched().last_log;
     let own = Voted { vote, granted: false, last };
-    if !goes_first((me, &own), (rival, voted)) {
+    if !wins_tie((me, &own), (rival, voted)) {
         return;
     }
     let instance = instance.clone();
@@ -56,10 +56,10 @@ pub(crate) fn after_tie<RT: AsyncRuntime, D: Disk>(
 }
 
 /// Whether both nodes campaign in the same term and the first wins: by log, then by lower id.
-fn goes_first((one, own): (NodeId, &Voted), (other, rivals): (NodeId, &Voted)) -> bool {
+fn wins_tie((one, own): (NodeId, &Voted), (other, rivals): (NodeId, &Voted)) -> bool {
     let campaigns = |id: NodeId, voted: &Voted| {
-        let stands = voted.vote.leader_id.voted_for == id.0;
-        stands && !voted.vote.committed && !voted.granted
+        let candidate = voted.vote.leader_id.voted_for == id.0;
+        candidate && !voted.vote.committed && !voted.granted
     };
     campaigns(one, own)
         && campaigns(other, rivals)
@@ -73,23 +73,24 @@ mod tests {
     use crate::types::{CommittedLeaderId, LogId, Vote};
 
     #[test]
-    fn of_two_candidates_one_goes_first() {
+    fn exactly_one_candidate_wins_a_tie() {
         let last = |term, index| Some(LogId::new(CommittedLeaderId::new(term), index));
-        let stands = |term, id, last| Voted { vote: Vote::new(term, id), granted: false, last };
-        let rival = stands(7, 2, last(6, 10));
-        let goes = |id, own: Voted| goes_first((NodeId(id), &own), (NodeId(2), &rival));
-        assert!(goes(1, stands(7, 1, last(6, 10))), "the lower id");
-        assert!(!goes(3, stands(7, 3, last(6, 10))));
-        assert!(goes(3, stands(7, 3, last(6, 11))), "more of the log");
-        assert!(!goes(1, stands(7, 1, last(5, 11))), "but of an older term");
-        assert!(!goes(1, stands(8, 1, last(6, 10))), "different terms");
-        assert!(!goes(1, stands(7, 3, last(6, 10))), "it votes for a third");
+        let candidate = |term, id, last| Voted { vote: Vote::new(term, id), granted: false, last };
+        let rival = candidate(7, 2, last(6, 10));
+        let goes = |id, own: Voted| wins_tie((NodeId(id), &own), (NodeId(2), &rival));
+        assert!(goes(1, candidate(7, 1, last(6, 10))), "the lower id");
+        assert!(!goes(3, candidate(7, 3, last(6, 10))));
+        assert!(goes(3, candidate(7, 3, last(6, 11))), "more of the log");
+        assert!(!goes(1, candidate(7, 1, last(5, 11))), "but of an older term");
+        assert!(!goes(1, candidate(8, 1, last(6, 10))), "different terms");
+        assert!(!goes(1, candidate(7, 3, last(6, 10))), "it votes for a third");
         assert!(!goes(1, Voted { vote: Vote::new_committed(7, 1), ..rival }), "it leads");
-        let other =
-            |rival: Voted| goes_first((NodeId(1), &stands(7, 1, last(6, 10))), (NodeId(2), &rival));
+        let other = |rival: Voted| {
+            wins_tie((NodeId(1), &candidate(7, 1, last(6, 10))), (NodeId(2), &rival))
+        };
         assert!(other(rival));
         assert!(!other(Voted { granted: true, ..rival }));
-        assert!(!other(stands(7, 3, last(6, 10))), "the other votes for a third");
+        assert!(!other(candidate(7, 3, last(6, 10))), "the other votes for a third");
         assert!(!other(Voted { vote: Vote::new_committed(7, 2), ..rival }), "the other leads");
     }
 }

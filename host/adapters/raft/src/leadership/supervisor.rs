@@ -14,14 +14,14 @@ use openraft_rt::{AsyncRuntime, Instant, Select3, WatchReceiver, WatchSender};
 use quorate_types::{Disk, GroupId, NodeId, Term};
 
 use crate::compaction;
-use crate::instance::{Instance, Opener, Slot, Standing, Turn, leads};
+use crate::instance::{BusyGuard, Instance, InstanceFactory, InstanceSlot, MemberConfig, leads};
 use crate::leadership::clock;
 use crate::leadership::successor::best_successor;
 use crate::observer::Observer;
 use crate::types::{OneshotRx, leader_of};
 
 /// Number of watchdog checks within its timeout.
-const LOOKS: u32 = 4;
+const CHECKS_PER_LIMIT: u32 = 4;
 
 type WatchTx<RT, T> = <<RT as AsyncRuntime>::Watch as openraft_rt::Watch>::Sender<T>;
 
@@ -35,57 +35,57 @@ pub(crate) struct Flags {
 }
 
 /// Why supervision of one instance ended.
-enum End {
+enum WatchExit {
     /// Shutdown was requested, or the last handle was dropped.
     Stopped,
     /// openraft stopped by itself.
     Failed(String),
     /// This node leads, but no quorum has replied for this long.
-    Unheard(Duration),
+    QuorumLost(Duration),
     /// A leadership transfer started and did not complete.
-    Stuck,
+    TransferStuck,
 }
 
 /// The state of the supervisor task.
 pub(crate) struct Supervisor<RT: AsyncRuntime, D: Disk> {
     group: GroupId,
-    opener: Opener<RT, D>,
-    slot: Arc<Slot<RT, D>>,
+    factory: InstanceFactory<RT, D>,
+    slot: Arc<InstanceSlot<RT, D>>,
     observer: Arc<dyn Observer>,
     /// The leader and term last reported to the observer.
-    told: (Option<NodeId>, Term),
-    told_members: Standing,
+    reported: (Option<NodeId>, Term),
+    reported_members: MemberConfig,
     flags: Flags,
     /// Time of the last leadership transfer caused by a stalled disk.
-    gave_way: Option<RT::Instant>,
+    last_stall_transfer: Option<RT::Instant>,
     /// The term that this node leads, and its start. The watchdog counts from here until the first
     /// quorum acknowledgement.
     leads_since: Option<(u64, RT::Instant)>,
     /// Whether the heartbeat task is running.
-    beats: Arc<AtomicBool>,
+    heartbeating: Arc<AtomicBool>,
 }
 
 impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
     pub(crate) fn new(
         group: GroupId,
-        opener: Opener<RT, D>,
-        slot: Arc<Slot<RT, D>>,
+        factory: InstanceFactory<RT, D>,
+        slot: Arc<InstanceSlot<RT, D>>,
         observer: Arc<dyn Observer>,
         flags: Flags,
     ) -> Self {
-        let (told, told_members) = ((None, Term(0)), Standing::default());
-        let (gave_way, leads_since, beats) = (None, None, Arc::default());
+        let (reported, reported_members) = ((None, Term(0)), MemberConfig::default());
+        let (last_stall_transfer, leads_since, heartbeating) = (None, None, Arc::default());
         Self {
             group,
-            opener,
+            factory,
             slot,
             observer,
-            told,
-            told_members,
+            reported,
+            reported_members,
             flags,
-            gave_way,
+            last_stall_transfer,
             leads_since,
-            beats,
+            heartbeating,
         }
     }
 
@@ -93,20 +93,20 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
     pub(crate) async fn run(mut self, mut stop: OneshotRx<RT, ()>, ended: WatchTx<RT, bool>) {
         while let Some(instance) = self.slot.current() {
             match self.watch(&instance, &mut stop).await {
-                End::Stopped => {
+                WatchExit::Stopped => {
                     self.slot.end();
                     self.finish(&instance).await;
                 }
-                End::Failed(reason) => {
+                WatchExit::Failed(reason) => {
                     self.slot.end();
                     self.finish(&instance).await;
                     self.fail(reason);
                 }
-                End::Unheard(age) => {
+                WatchExit::QuorumLost(age) => {
                     tracing::warn!(group = %self.group, ?age, "leader lost its quorum; restarting raft");
                     self.restart(&instance).await;
                 }
-                End::Stuck => {
+                WatchExit::TransferStuck => {
                     tracing::warn!(group = %self.group, "leadership transfer failed; restarting raft");
                     self.restart(&instance).await;
                 }
@@ -120,7 +120,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
     async fn restart(&mut self, instance: &Instance<RT, D>) {
         self.slot.pause();
         self.finish(instance).await;
-        match self.opener.reopen().await {
+        match self.factory.reopen().await {
             Ok(next) => self.slot.run(next),
             Err(error) => {
                 self.slot.end();
@@ -129,27 +129,31 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         }
     }
 
-    async fn watch(&mut self, instance: &Instance<RT, D>, stop: &mut OneshotRx<RT, ()>) -> End {
+    async fn watch(
+        &mut self,
+        instance: &Instance<RT, D>,
+        stop: &mut OneshotRx<RT, ()>,
+    ) -> WatchExit {
         let mut server = instance.server_metrics();
-        let limit = self.opener.timing.watchdog();
-        let look = limit.min(self.opener.timing.stall()) / LOOKS;
+        let limit = self.factory.timing.watchdog();
+        let interval = limit.min(self.factory.timing.stall()) / CHECKS_PER_LIMIT;
         loop {
-            self.keep_time(instance);
-            self.tell(instance);
+            self.start_heartbeats(instance);
+            self.notify(instance);
             if let Err(fatal) = &instance.metrics().borrow_watched().running_state {
                 return self.failed(fatal.to_string());
             }
-            if let Some(age) = self.unheard_for(instance).filter(|age| *age > limit) {
-                return End::Unheard(age);
+            if let Some(age) = self.time_without_quorum(instance).filter(|age| *age > limit) {
+                return WatchExit::QuorumLost(age);
             }
             if self.flags.restart.swap(false, Ordering::AcqRel) && leads(instance) {
-                return End::Stuck;
+                return WatchExit::TransferStuck;
             }
-            self.give_way(instance).await;
+            self.transfer_if_stalled(instance).await;
             self.finish_joint_step(instance);
-            compaction::see_to(&self.opener, instance).await;
-            match RT::select3(&mut *stop, server.changed(), RT::sleep(look)).await {
-                Select3::First(_stopped_or_dropped) => return End::Stopped,
+            compaction::check(&self.factory, instance).await;
+            match RT::select3(&mut *stop, server.changed(), RT::sleep(interval)).await {
+                Select3::First(_stopped_or_dropped) => return WatchExit::Stopped,
                 Select3::Second(Err(_gone)) => return self.failed("openraft ended".to_owned()),
                 Select3::Second(Ok(())) | Select3::Third(()) => {}
             }
@@ -157,21 +161,24 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
     }
 
     /// Starts the heartbeat task if this node leads and the task is not running.
-    fn keep_time(&self, instance: &Instance<RT, D>) {
-        let Some(turn) = Turn::take(&self.beats).filter(|_turn| leads(instance)) else { return };
-        let beating = clock::beat(instance.clone(), self.opener.timing.heartbeat());
+    fn start_heartbeats(&self, instance: &Instance<RT, D>) {
+        let Some(guard) = BusyGuard::take(&self.heartbeating).filter(|_guard| leads(instance))
+        else {
+            return;
+        };
+        let heartbeats = clock::send_heartbeats(instance.clone(), self.factory.timing.heartbeat());
         drop(RT::spawn(async move {
-            beating.await;
-            drop(turn);
+            heartbeats.await;
+            drop(guard);
         }));
     }
 
-    fn failed(&self, otherwise: String) -> End {
-        End::Failed(self.opener.machine.failure().unwrap_or(otherwise))
+    fn failed(&self, otherwise: String) -> WatchExit {
+        WatchExit::Failed(self.factory.applier.failure().unwrap_or(otherwise))
     }
 
     /// Time since the last quorum acknowledgement; `None` unless this node leads several voters.
-    fn unheard_for(&mut self, instance: &Instance<RT, D>) -> Option<Duration> {
+    fn time_without_quorum(&mut self, instance: &Instance<RT, D>) -> Option<Duration> {
         let metrics = instance.metrics();
         let metrics = metrics.borrow_watched();
         let alone = metrics.membership_config.voter_ids().count() <= 1;
@@ -190,16 +197,18 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
     /// Transfers leadership if the disk has stalled for too long. The followers can still commit
     /// this node's proposals, but it could not lead through the next fault, and with five voters a
     /// second stalled node would stop the group.
-    async fn give_way(&mut self, instance: &Instance<RT, D>) {
-        let limit = self.opener.timing.stall();
+    async fn transfer_if_stalled(&mut self, instance: &Instance<RT, D>) {
+        let limit = self.factory.timing.stall();
         let now = RT::Instant::now();
-        let waits = self.gave_way.is_some_and(|at| now.saturating_duration_since(at) < limit * 2);
-        let stalled = self.opener.log.unsynced_for().filter(|age| *age > limit);
-        let Some(age) = stalled.filter(|_| !waits && leads(instance)) else { return };
-        let Some(next) = best_successor(instance, self.opener.node, &self.opener.outbox) else {
+        let cooling_down = self
+            .last_stall_transfer
+            .is_some_and(|at| now.saturating_duration_since(at) < limit * 2);
+        let stalled = self.factory.log.unsynced_for().filter(|age| *age > limit);
+        let Some(age) = stalled.filter(|_| !cooling_down && leads(instance)) else { return };
+        let Some(next) = best_successor(instance, self.factory.node, &self.factory.outbox) else {
             return;
         };
-        self.gave_way = Some(now);
+        self.last_stall_transfer = Some(now);
         tracing::warn!(group = %self.group, ?age, %next, "disk stalled; transferring leadership");
         if let Err(error) = instance.trigger().transfer_leader(next.0).await {
             tracing::debug!(group = %self.group, %error, "transfer skipped: raft has stopped");
@@ -216,10 +225,10 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
 
     /// Completes a joint consensus left by an earlier leader, unless a local change is in progress.
     fn finish_joint_step(&self, instance: &Instance<RT, D>) {
-        if !leads(instance) || !Standing::of(instance).is_joint() {
+        if !leads(instance) || !MemberConfig::of(instance).is_joint() {
             return;
         }
-        let Some(turn) = Turn::take(&self.flags.changing) else { return };
+        let Some(guard) = BusyGuard::take(&self.flags.changing) else { return };
         let (group, instance) = (self.group, instance.clone());
         drop(RT::spawn(async move {
             let finish = ChangeMembers::AddVoterIds(std::collections::BTreeSet::new());
@@ -228,26 +237,26 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
                 // Not committed yet, or leadership was lost. The next check retries.
                 Err(error) => tracing::debug!(%group, %error, "joint consensus is still pending"),
             }
-            drop(turn);
+            drop(guard);
         }));
     }
 
-    fn tell(&mut self, instance: &Instance<RT, D>) {
+    fn notify(&mut self, instance: &Instance<RT, D>) {
         if let Some((leader, term)) = known_leader(instance) {
-            self.tell_leader(leader, term);
+            self.notify_leader(leader, term);
         }
-        let standing = Standing::of(instance);
-        if standing != self.told_members {
-            let voters: Vec<NodeId> = standing.voters().into_iter().collect();
-            let learners: Vec<NodeId> = standing.learners.iter().copied().collect();
+        let config = MemberConfig::of(instance);
+        if config != self.reported_members {
+            let voters: Vec<NodeId> = config.voters().into_iter().collect();
+            let learners: Vec<NodeId> = config.learners.iter().copied().collect();
             self.observer.membership(self.group, &voters, &learners);
-            self.told_members = standing;
+            self.reported_members = config;
         }
     }
 
-    fn tell_leader(&mut self, leader: Option<NodeId>, term: Term) {
-        if self.told != (leader, term) {
-            self.told = (leader, term);
+    fn notify_leader(&mut self, leader: Option<NodeId>, term: Term) {
+        if self.reported != (leader, term) {
+            self.reported = (leader, term);
             self.observer.leadership(self.group, leader, term);
         }
     }
@@ -255,7 +264,7 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
     /// Stops an instance and waits until it no longer accesses the log.
     async fn finish(&mut self, instance: &Instance<RT, D>) {
         self.leads_since = None;
-        self.tell_leader(None, self.told.1);
+        self.notify_leader(None, self.reported.1);
         if let Err(error) = instance.shutdown().await {
             tracing::warn!(group = %self.group, %error, "openraft did not shut down cleanly");
         }
@@ -282,13 +291,16 @@ fn known_leader<RT: AsyncRuntime, D: Disk>(
     };
     let metrics = instance.metrics();
     let metrics = metrics.borrow_watched();
-    of_one_term(server, (metrics.current_leader.map(NodeId), Term(metrics.current_term)))
+    consistent_pair(server, (metrics.current_leader.map(NodeId), Term(metrics.current_term)))
 }
 
-type Led = (Option<NodeId>, Term);
+type LeaderAndTerm = (Option<NodeId>, Term);
 
 /// Picks a leader and term that belong together, from the flushed vote or the latest metrics.
-fn of_one_term((leader, flushed): (Option<NodeId>, Led), last: Led) -> Option<Led> {
+fn consistent_pair(
+    (leader, flushed): (Option<NodeId>, LeaderAndTerm),
+    last: LeaderAndTerm,
+) -> Option<LeaderAndTerm> {
     if leader.is_none() || leader == flushed.0 {
         return Some((leader, flushed.1));
     }
@@ -300,15 +312,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_is_told_with_its_own_term_or_not_yet() {
+    fn leader_is_reported_only_with_matching_term() {
         let [one, two] = [1, 2].map(|id| Some(NodeId(id)));
-        let told = |leader, flushed, last| of_one_term((leader, flushed), last);
+        let reported = |leader, flushed, last| consistent_pair((leader, flushed), last);
         let (old, new) = (Term(4), Term(5));
-        assert_eq!(told(None, (one, old), (two, new)), Some((None, old)));
-        assert_eq!(told(one, (one, old), (two, new)), Some((one, old)));
-        assert_eq!(told(two, (one, old), (two, new)), Some((two, new)));
-        assert_eq!(told(two, (one, old), (two, old)), Some((two, old)));
-        assert_eq!(told(two, (one, new), (two, old)), None, "of a term before the vote");
-        assert_eq!(told(two, (one, old), (one, new)), None, "of another leader");
+        assert_eq!(reported(None, (one, old), (two, new)), Some((None, old)));
+        assert_eq!(reported(one, (one, old), (two, new)), Some((one, old)));
+        assert_eq!(reported(two, (one, old), (two, new)), Some((two, new)));
+        assert_eq!(reported(two, (one, old), (two, old)), Some((two, old)));
+        assert_eq!(reported(two, (one, new), (two, old)), None, "of a term before the vote");
+        assert_eq!(reported(two, (one, old), (one, new)), None, "of another leader");
     }
 }

@@ -240,11 +240,11 @@ fn read_as<T: for<'b> Decode<'b, ()>>(wanted: u8, record: &[u8]) -> Result<T, Re
 }
 
 fn read<T: for<'b> Decode<'b, ()>>(kind: u8, body: &[u8]) -> Result<T, RecordError> {
-    let damaged = |reason: String| RecordError::Body { kind, reason };
+    let corrupt = |reason: String| RecordError::Body { kind, reason };
     let mut decoder = minicbor::Decoder::new(body);
-    let value = decoder.decode().map_err(|error| damaged(error.to_string()))?;
+    let value = decoder.decode().map_err(|error| corrupt(error.to_string()))?;
     let rest = body.len() - decoder.position();
-    if rest == 0 { Ok(value) } else { Err(damaged(format!("{rest} trailing bytes"))) }
+    if rest == 0 { Ok(value) } else { Err(corrupt(format!("{rest} trailing bytes"))) }
 }
 
 #[cfg(test)]
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn every_payload_survives_the_log() {
+    fn every_payload_round_trips() {
         let command = EntryPayload::Normal(Framed::command(b"command"));
         for payload in [EntryPayload::Blank, command, EntryPayload::Membership(voters([1, 2, 3]))] {
             assert_eq!(decode_payload(encode_payload(&payload)), Ok(payload));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn votes_and_positions_survive_the_log() {
+    fn votes_and_log_ids_round_trip() {
         let vote = Vote::new_committed(7, 3);
         assert_eq!(decode_vote(&encode_vote(&vote)), Ok(vote));
         let id = LogId::new(CommittedLeaderId::new(7), 41);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_or_damaged_record_is_refused_by_name() {
+    fn newer_or_corrupt_records_are_rejected() {
         assert_eq!(decode_payload(Bytes::from_static(&[1])), Err(RecordError::Short(1)));
         let newer = Bytes::from_static(&[kind::BLANK, 2]);
         assert_eq!(

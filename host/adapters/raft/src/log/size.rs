@@ -7,14 +7,14 @@ use quorate_types::Index;
 
 /// The sizes of the entries in the log, in order.
 #[derive(Debug, Default)]
-pub(crate) struct Extent {
+pub(crate) struct EntrySizes {
     /// Index of the first entry; meaningless while the log is empty.
     first: u64,
     bytes_each: VecDeque<u32>,
     bytes: u64,
 }
 
-impl Extent {
+impl EntrySizes {
     /// Records an append, which replaces any entries at `index` or later.
     pub(crate) fn append(&mut self, index: Index, bytes: usize) {
         if self.bytes_each.is_empty() {
@@ -27,8 +27,8 @@ impl Extent {
     }
 
     pub(crate) fn truncate_after(&mut self, last: Index) {
-        let kept = (last.0 + 1).saturating_sub(self.first);
-        while u64::try_from(self.bytes_each.len()).is_ok_and(|count| count > kept) {
+        let retained = (last.0 + 1).saturating_sub(self.first);
+        while u64::try_from(self.bytes_each.len()).is_ok_and(|count| count > retained) {
             let Some(bytes) = self.bytes_each.pop_back() else { return };
             self.bytes -= u64::from(bytes);
         }
@@ -79,7 +79,7 @@ impl<T> Default for Unsynced<T> {
 
 impl<T: Copy> Unsynced<T> {
     /// Records a write submitted at `since` and returns its sequence number.
-    pub(crate) fn begin(&mut self, since: T) -> u64 {
+    pub(crate) fn start(&mut self, since: T) -> u64 {
         self.next += 1;
         self.waiting.push_back((self.next, since));
         self.next
@@ -104,37 +104,43 @@ mod tests {
 
     #[test]
     fn sizes_follow_the_log() {
-        let mut extent = Extent::default();
+        let mut entry_sizes = EntrySizes::default();
         for (index, bytes) in [(5, 10), (6, 20), (7, 30), (8, 40)] {
-            extent.append(Index(index), bytes);
+            entry_sizes.append(Index(index), bytes);
         }
-        let after = |extent: &Extent| [0, 4, 5, 6, 7, 8, 9].map(|at| extent.bytes_after(Index(at)));
-        assert_eq!(after(&extent), [100, 100, 90, 70, 40, 0, 0]);
-        let beyond =
-            |extent: &Extent| [100, 99, 90, 89, 40, 0].map(|kept| extent.last_beyond(kept));
+        let after = |entry_sizes: &EntrySizes| {
+            [0, 4, 5, 6, 7, 8, 9].map(|at| entry_sizes.bytes_after(Index(at)))
+        };
+        assert_eq!(after(&entry_sizes), [100, 100, 90, 70, 40, 0, 0]);
+        let beyond = |entry_sizes: &EntrySizes| {
+            [100, 99, 90, 89, 40, 0].map(|retained| entry_sizes.last_beyond(retained))
+        };
         let [none, five] = [None, Some(Index(5))];
         assert_eq!(
-            beyond(&extent),
+            beyond(&entry_sizes),
             [none, five, five, Some(Index(6)), Some(Index(7)), Some(Index(8))]
         );
-        extent.append(Index(7), 1);
-        assert_eq!(after(&extent), [31, 31, 21, 1, 0, 0, 0], "a conflict cuts the tail");
-        extent.truncate_after(Index(6));
-        extent.purge_upto(Index(5));
-        assert_eq!(after(&extent), [20, 20, 20, 0, 0, 0, 0]);
-        extent.purge_upto(Index(9));
-        extent.append(Index(12), 7);
-        assert_eq!((extent.bytes_after(Index(11)), extent.bytes_after(Index(12))), (7, 0));
+        entry_sizes.append(Index(7), 1);
+        assert_eq!(after(&entry_sizes), [31, 31, 21, 1, 0, 0, 0], "a conflict cuts the tail");
+        entry_sizes.truncate_after(Index(6));
+        entry_sizes.purge_upto(Index(5));
+        assert_eq!(after(&entry_sizes), [20, 20, 20, 0, 0, 0, 0]);
+        entry_sizes.purge_upto(Index(9));
+        entry_sizes.append(Index(12), 7);
+        assert_eq!(
+            (entry_sizes.bytes_after(Index(11)), entry_sizes.bytes_after(Index(12))),
+            (7, 0)
+        );
     }
 
     #[test]
-    fn the_oldest_write_is_told_until_it_ends() {
+    fn tracks_oldest_unsynced_write() {
         let mut unsynced = Unsynced::default();
-        let [first, second] = [10, 20].map(|since| unsynced.begin(since));
+        let [first, second] = [10, 20].map(|since| unsynced.start(since));
         assert_eq!(unsynced.oldest(), Some(10));
         unsynced.end(first);
         assert_eq!(unsynced.oldest(), Some(20));
-        let third = unsynced.begin(30);
+        let third = unsynced.start(30);
         unsynced.end(third);
         assert_eq!(unsynced.oldest(), None, "those before it ended with it");
         unsynced.end(second);

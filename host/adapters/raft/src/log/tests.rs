@@ -38,7 +38,7 @@ fn id(index: u64) -> LogId {
 }
 
 #[test]
-fn a_range_is_read_by_its_bounds() {
+fn reads_respect_range_bounds() {
     SimRuntime::with_seed(1).block_on(async {
         let mut store = store(&vec![EntryPayload::Blank; 5]).await;
         assert_eq!(indices(store.try_get_log_entries(..).await), [0, 1, 2, 3, 4]);
@@ -50,7 +50,7 @@ fn a_range_is_read_by_its_bounds() {
 }
 
 #[test]
-fn a_follower_is_read_as_much_as_fits_one_append_and_never_nothing() {
+fn limited_read_fits_one_append_and_is_never_empty() {
     SimRuntime::with_seed(1).block_on(async {
         let large = |bytes| EntryPayload::Normal(Framed::command(&vec![7; bytes]));
         let half = large(APPEND_BYTES_MAX / 2 - 100);
@@ -63,7 +63,7 @@ fn a_follower_is_read_as_much_as_fits_one_append_and_never_nothing() {
 }
 
 #[test]
-fn what_is_committed_is_known_again_and_never_more_than_there_is() {
+fn commit_index_is_clamped_to_log() {
     SimRuntime::with_seed(1).block_on(async {
         let mut store = store(&vec![EntryPayload::Blank; 3]).await;
         assert_eq!(store.read_committed().await.expect("read"), None);
@@ -75,7 +75,7 @@ fn what_is_committed_is_known_again_and_never_more_than_there_is() {
 }
 
 #[test]
-fn who_is_let_in_by_any_entry_is_known() {
+fn finds_admissions_in_unapplied_entries() {
     SimRuntime::with_seed(1).block_on(async {
         let [name, peer, address] = ["n4", "peer", "10.0.0.4:4000"].map(str::to_owned);
         let member = RosterMember { id: NEW, name, peer, address };
@@ -88,7 +88,7 @@ fn who_is_let_in_by_any_entry_is_known() {
 }
 
 #[test]
-fn only_what_contradicts_a_snapshot_makes_way_for_it() {
+fn preparing_for_snapshot_truncates_only_conflicts() {
     // Log terms 1, 1, 3, 3, voted in term 3. Cases: snapshot, resulting last index and term.
     let cases = [
         ((2, 1), 4, 3),

@@ -16,7 +16,7 @@ use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
 use quorate_types::quorum::{VotersError, check_voters, spare};
 use quorate_types::{Disk, NodeId};
 
-use crate::instance::{Instance, Standing, Turn};
+use crate::instance::{BusyGuard, Instance, MemberConfig};
 use crate::raft::Raft;
 use crate::raft::transfer::TransferError;
 use crate::types::Tc;
@@ -50,6 +50,7 @@ pub enum MembersError {
     Unknown(NodeId),
     /// The node does not respond. A quorum that needs it might never form, even to roll back.
     #[error("{0} does not answer and would block every write; start it, then set the voters again")]
+    // RENAME: Unresponsive
     Silent(NodeId),
     /// The node would delay every commit until it has caught up.
     #[error("{node} is {entries} entries behind; try again when it has caught up")]
@@ -64,6 +65,7 @@ pub enum MembersError {
     Voter(NodeId),
     /// Another membership change is in progress.
     #[error("another membership change is in progress; retry when it completes")]
+    // RENAME: InProgress
     UnderWay,
     /// The outcome is unknown: the change may still commit.
     #[error("no quorum has confirmed the change; check the voters before retrying")]
@@ -76,12 +78,12 @@ pub enum MembersError {
 impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// Adds a learner. Returns once the change is committed, even if the node has not responded.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), MembersError> {
-        let (instance, _turn) = self.members_turn()?;
+        let (instance, _guard) = self.lock_membership()?;
         if !self.inner.allow_list.admits(node) {
             return Err(MembersError::Unadmitted(node));
         }
-        let standing = Standing::of(&instance);
-        if standing.learners.contains(&node) || standing.voters().contains(&node) {
+        let config = MemberConfig::of(&instance);
+        if config.learners.contains(&node) || config.voters().contains(&node) {
             return Ok(());
         }
         let nodes = [(node.0, ())].into();
@@ -90,12 +92,12 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
 
     /// Removes a learner from the group.
     pub async fn remove_learner(&self, node: NodeId) -> Result<(), MembersError> {
-        let (instance, _turn) = self.members_turn()?;
-        let standing = Standing::of(&instance);
-        if standing.voters().contains(&node) {
+        let (instance, _guard) = self.lock_membership()?;
+        let config = MemberConfig::of(&instance);
+        if config.voters().contains(&node) {
             return Err(MembersError::Voter(node));
         }
-        if !standing.learners.contains(&node) {
+        if !config.learners.contains(&node) {
             return Ok(());
         }
         self.change(&instance, ChangeMembers::RemoveNodes([node.0].into())).await
@@ -108,25 +110,25 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// successor.
     pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembersError> {
         check_voters(voters.len())?;
-        let (instance, _turn) = self.members_turn()?;
-        let standing = Standing::of(&instance);
-        if standing.is_joint() {
+        let (instance, _guard) = self.lock_membership()?;
+        let config = MemberConfig::of(&instance);
+        if config.is_joint() {
             return Err(MembersError::UnderWay);
         }
-        let old = standing.voters();
+        let old = config.voters();
         if old == voters {
             return Ok(());
         }
-        let fresh: Vec<NodeId> = voters.difference(&old).copied().collect();
-        for node in &fresh {
+        let added: Vec<NodeId> = voters.difference(&old).copied().collect();
+        for node in &added {
             if !self.inner.allow_list.admits(*node) {
                 return Err(MembersError::Unadmitted(*node));
             }
-            if !standing.learners.contains(node) {
+            if !config.learners.contains(node) {
                 return Err(MembersError::Unknown(*node));
             }
         }
-        self.await_ready(&instance, &fresh, &voters).await?;
+        self.await_ready(&instance, &added, &voters).await?;
         if !voters.contains(&self.inner.node)
             && let Some(next) = self.best_of(&instance, old.intersection(&voters))
         {
@@ -146,7 +148,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         self.change(&instance, ChangeMembers::ReplaceAllVoters(ids)).await
     }
 
-    fn members_turn(&self) -> Result<(Instance<RT, D>, Turn), MembersError> {
+    fn lock_membership(&self) -> Result<(Instance<RT, D>, BusyGuard), MembersError> {
         let Some(instance) = self.inner.slot.current() else {
             return Err(if self.inner.slot.has_ended() {
                 MembersError::Stopped
@@ -158,8 +160,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         if !status.leads {
             return Err(MembersError::NotLeader { leader: status.leader });
         }
-        let turn = Turn::take(&self.inner.flags.changing).ok_or(MembersError::UnderWay)?;
-        Ok((instance, turn))
+        let guard = BusyGuard::take(&self.inner.flags.changing).ok_or(MembersError::UnderWay)?;
+        Ok((instance, guard))
     }
 
     async fn change(
@@ -179,17 +181,17 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     async fn await_ready(
         &self,
         instance: &Instance<RT, D>,
-        fresh: &[NodeId],
+        added: &[NodeId],
         voters: &BTreeSet<NodeId>,
     ) -> Result<(), MembersError> {
         let mut metrics = instance.metrics();
         let waiting = async {
-            while let Some(why) = self.unready(instance, fresh, voters) {
-                if matches!(why, MembersError::NotLeader { .. }) {
-                    return Err(why);
+            while let Some(error) = self.readiness_error(instance, added, voters) {
+                if matches!(error, MembersError::NotLeader { .. }) {
+                    return Err(error);
                 }
                 match RT::select2(metrics.changed(), RT::sleep(CATCH_UP / 100)).await {
-                    Select2::First(Err(_ended)) => return Err(why),
+                    Select2::First(Err(_ended)) => return Err(error),
                     Select2::First(Ok(())) | Select2::Second(()) => {}
                 }
             }
@@ -197,16 +199,16 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         };
         match RT::timeout(CATCH_UP, waiting).await {
             Ok(ready) => ready,
-            Err(_elapsed) => self.unready(instance, fresh, voters).map_or(Ok(()), Err),
+            Err(_elapsed) => self.readiness_error(instance, added, voters).map_or(Ok(()), Err),
         }
     }
 
     /// The reason why `voters` cannot take effect yet: lost leadership, an unresponsive added voter
     /// or quorum, or the added voter that lags most.
-    fn unready(
+    fn readiness_error(
         &self,
         instance: &Instance<RT, D>,
-        fresh: &[NodeId],
+        added: &[NodeId],
         voters: &BTreeSet<NodeId>,
     ) -> Option<MembersError> {
         let metrics = instance.metrics();
@@ -216,16 +218,16 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             let other = metrics.current_leader.filter(|leader| *leader != metrics.id);
             return Some(MembersError::NotLeader { leader: other.map(NodeId) });
         };
-        let patience = self.inner.profile.timing().election_max();
+        let timeout = self.inner.profile.timing().election_max();
         let (own, outbox) = (self.inner.node, &self.inner.outbox);
-        let is_silent = |node: &&NodeId| **node != own && !outbox.answers(**node, patience);
+        let is_silent = |node: &&NodeId| **node != own && !outbox.answers(**node, timeout);
         let missing = voters.iter().filter(is_silent).nth(spare(voters.len()));
-        if let Some(silent) = fresh.iter().find(is_silent).or(missing) {
+        if let Some(silent) = added.iter().find(is_silent).or(missing) {
             return Some(MembersError::Silent(*silent));
         }
         let matching = |node: &NodeId| replication.get(&node.0)?.map(|id| id.index);
         let lags = |node: &NodeId| lag(metrics.last_log_index, matching(node));
-        let nodes = fresh.iter().map(|node| (*node, lags(node)));
+        let nodes = added.iter().map(|node| (*node, lags(node)));
         let behind = nodes.filter(|(_node, lag)| *lag > LAG_ENTRIES_MAX);
         let furthest = behind.max_by_key(|(_node, lag)| *lag);
         furthest.map(|(node, entries)| MembersError::Behind { node, entries })
@@ -285,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_nothing_lacks_all_entries() {
+    fn lag_counts_missing_entries() {
         let lags = [(None, None), (Some(0), None), (Some(9), Some(4)), (Some(9), Some(9))];
         assert_eq!(lags.map(|(last, matching)| lag(last, matching)), [0, 1, 5, 0]);
     }
@@ -293,9 +295,9 @@ mod tests {
     #[test]
     fn one_change_at_a_time() {
         let busy = Arc::default();
-        let first = Turn::take(&busy);
-        assert!(first.is_some() && Turn::take(&busy).is_none());
+        let first = BusyGuard::take(&busy);
+        assert!(first.is_some() && BusyGuard::take(&busy).is_none());
         drop(first);
-        assert!(Turn::take(&busy).is_some());
+        assert!(BusyGuard::take(&busy).is_some());
     }
 }

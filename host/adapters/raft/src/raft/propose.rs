@@ -79,7 +79,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     pub async fn propose(&self, command: Bytes) -> Proposed {
         let framed = frame(&command)?;
         let instance = self.leading_instance()?;
-        let _places = Places::take(&self.inner.waiting, 1).map_err(ProposeError::Busy)?;
+        let _permits = Permits::take(&self.inner.waiting, 1).map_err(ProposeError::Busy)?;
         match instance.client_write(framed).await {
             Ok(response) => proposed(&response.log_id, response.data),
             Err(RaftError::APIError(error)) => Err(refused(error)),
@@ -91,8 +91,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     pub async fn propose_batch(&self, commands: &[Bytes]) -> Result<Vec<Proposed>, ProposeError> {
         let framed: Vec<Framed> = commands.iter().map(frame).collect::<Result<_, _>>()?;
         let instance = self.leading_instance()?;
-        let places = Places::take(&self.inner.waiting, commands.len());
-        let _places = places.map_err(ProposeError::Busy)?;
+        let permits = Permits::take(&self.inner.waiting, commands.len());
+        let _permits = permits.map_err(ProposeError::Busy)?;
         let mut answers = Vec::with_capacity(framed.len());
         if let Ok(mut written) = instance.client_write_many(framed).await {
             while let Some(Ok(answer)) = written.next().await {
@@ -112,7 +112,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// 6.4). Leases are not used, because a leadership transfer voids them. Concurrent reads share
     /// one confirmation.
     pub async fn read_barrier(&self) -> Result<Index, ReadError> {
-        let _places = Places::take(&self.inner.waiting, 1).map_err(ReadError::Busy)?;
+        let _permits = Permits::take(&self.inner.waiting, 1).map_err(ReadError::Busy)?;
         self.inner.reads.confirm().await
     }
 
@@ -159,20 +159,20 @@ fn leader<RT: AsyncRuntime>(to: &ForwardToLeader<Tc<RT>>) -> Option<NodeId> {
 }
 
 /// Permits for pending proposals and reads, released on drop.
-struct Places {
+struct Permits {
     taken: Arc<AtomicUsize>,
     count: usize,
 }
 
-impl Places {
+impl Permits {
     fn take(taken: &Arc<AtomicUsize>, count: usize) -> Result<Self, usize> {
         let before = taken.fetch_add(count, Ordering::Relaxed);
-        let places = Self { taken: Arc::clone(taken), count };
-        if before + count <= WAITING_MAX { Ok(places) } else { Err(before) }
+        let permits = Self { taken: Arc::clone(taken), count };
+        if before + count <= WAITING_MAX { Ok(permits) } else { Err(before) }
     }
 }
 
-impl Drop for Places {
+impl Drop for Permits {
     fn drop(&mut self) {
         self.taken.fetch_sub(self.count, Ordering::Relaxed);
     }
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_may_be_as_large_as_the_limit() {
+    fn command_size_limit_is_inclusive() {
         let sized = |bytes| frame(&Bytes::from(vec![0; bytes])).map(|_framed| ());
         assert_eq!(sized(COMMAND_BYTES_MAX), Ok(()));
         let (got, limit) = (COMMAND_BYTES_MAX + 1, COMMAND_BYTES_MAX);

@@ -13,20 +13,20 @@ use openraft_rt::{
 };
 use quorate_types::{Disk, Index, NodeId};
 
-use crate::instance::Slot;
+use crate::instance::InstanceSlot;
 use crate::raft::propose::{ReadError, WAITING_MAX};
 use crate::rpc::outbox::Outbox;
 use crate::types::{MpscRx, MpscTx, OneshotTx, index_of};
 
-type Answer = Result<Index, ReadError>;
+type ReadResult = Result<Index, ReadError>;
 
 /// The readers' handle. Dropping it ends the confirmation task.
-pub(crate) struct Reads<RT: AsyncRuntime>(MpscTx<RT, OneshotTx<RT, Answer>>);
+pub(crate) struct Reads<RT: AsyncRuntime>(MpscTx<RT, OneshotTx<RT, ReadResult>>);
 
 impl<RT: AsyncRuntime> Reads<RT> {
     /// Spawns the confirmation task. The injected bug `unconfirmed` skips the quorum check.
-    pub(crate) fn begin<D: Disk>(
-        slot: Arc<Slot<RT, D>>,
+    pub(crate) fn start<D: Disk>(
+        slot: Arc<InstanceSlot<RT, D>>,
         outbox: Arc<Outbox<RT>>,
         unconfirmed: bool,
     ) -> Self {
@@ -37,7 +37,7 @@ impl<RT: AsyncRuntime> Reads<RT> {
     }
 
     /// Waits for a confirmation that begins after this call.
-    pub(crate) async fn confirm(&self) -> Answer {
+    pub(crate) async fn confirm(&self) -> ReadResult {
         let (answer, answered) = RT::Oneshot::channel();
         self.0.send(answer).await.map_err(|_ended| ReadError::Stopped)?;
         answered.await.unwrap_or(Err(ReadError::Stopped))
@@ -45,9 +45,9 @@ impl<RT: AsyncRuntime> Reads<RT> {
 }
 
 async fn serve<RT: AsyncRuntime, D: Disk>(
-    slot: Arc<Slot<RT, D>>,
+    slot: Arc<InstanceSlot<RT, D>>,
     outbox: Arc<Outbox<RT>>,
-    mut queue: MpscRx<RT, OneshotTx<RT, Answer>>,
+    mut queue: MpscRx<RT, OneshotTx<RT, ReadResult>>,
     unconfirmed: bool,
 ) {
     let mut readers = Vec::new();
@@ -56,9 +56,9 @@ async fn serve<RT: AsyncRuntime, D: Disk>(
         while let Ok(next) = queue.try_recv() {
             readers.push(next);
         }
-        outbox.set_confirms(true);
-        let answer = if unconfirmed { believe(&slot) } else { confirm(&slot).await };
-        outbox.set_confirms(false);
+        outbox.set_read_pending(true);
+        let answer = if unconfirmed { unconfirmed_read(&slot) } else { confirm(&slot).await };
+        outbox.set_read_pending(false);
         for reader in readers.drain(..) {
             // The reader may have stopped waiting.
             drop(reader.send(answer.clone()));
@@ -67,7 +67,7 @@ async fn serve<RT: AsyncRuntime, D: Disk>(
 }
 
 /// Injected bug: a node that once led assumes that it still does.
-fn believe<RT: AsyncRuntime, D: Disk>(slot: &Slot<RT, D>) -> Answer {
+fn unconfirmed_read<RT: AsyncRuntime, D: Disk>(slot: &InstanceSlot<RT, D>) -> ReadResult {
     let instance = slot.current().ok_or(ReadError::Stopped)?;
     let metrics = instance.metrics();
     let metrics = metrics.borrow_watched();
@@ -78,7 +78,7 @@ fn believe<RT: AsyncRuntime, D: Disk>(slot: &Slot<RT, D>) -> Answer {
     }
 }
 
-async fn confirm<RT: AsyncRuntime, D: Disk>(slot: &Slot<RT, D>) -> Answer {
+async fn confirm<RT: AsyncRuntime, D: Disk>(slot: &InstanceSlot<RT, D>) -> ReadResult {
     let lost = || match slot.has_ended() {
         true => ReadError::Stopped,
         false => ReadError::NotLeader { leader: None },

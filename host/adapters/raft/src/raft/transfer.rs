@@ -29,12 +29,15 @@ pub enum TransferError {
         "{0} is not connected; name a voter that is up, or omit the target to choose the voter \
          with the longest log"
     )]
+    // RENAME: Disconnected
     Gone(NodeId),
     /// The target has not replied within an election timeout. No transfer was started.
     #[error("{0} does not answer; retry, or name another voter")]
+    // RENAME: Unresponsive
     Silent(NodeId),
     /// The target did not become leader in time.
     #[error("{0} did not take over in time")]
+    // RENAME: Timeout
     Late(NodeId),
     /// The group has stopped on this node.
     #[error("the group has stopped on this node")]
@@ -45,6 +48,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// Transfers leadership to `to` if it is ready, or by default to the voter with the longest
     /// log. Succeeds at once if `to` is this node, or if no target is named and no other voter is
     /// connected.
+    // RENAME: transfer_leadership
     pub async fn hand_over(&self, to: Option<NodeId>) -> Result<(), TransferError> {
         if !self.status().leads {
             return Err(TransferError::NotLeader);
@@ -65,6 +69,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
 
     /// Transfers leadership to `to` only if it is responsive and caught up. The check matters
     /// because a failed transfer blocks all proposals for two election timeouts.
+    // RENAME: transfer_if_ready
     pub async fn hand_over_if_ready(&self, to: NodeId) -> Result<(), TransferError> {
         let instance = self.inner.slot.current().ok_or(TransferError::Stopped)?;
         let is_ready = {
@@ -80,8 +85,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
                 return Err(TransferError::Gone(to));
             }
             let answered = metrics.heartbeat.as_ref().and_then(|answered| *answered.get(&to.0)?);
-            let patience = self.inner.profile.timing().election_max();
-            if answered.is_some_and(|at| at.into_inner().elapsed() > patience) {
+            let timeout = self.inner.profile.timing().election_max();
+            if answered.is_some_and(|at| at.into_inner().elapsed() > timeout) {
                 return Err(TransferError::Silent(to));
             }
             let matching = replication.get(&to.0).and_then(|id| id.as_ref().map(|id| id.index));
@@ -109,8 +114,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         instance.trigger().transfer_leader(to.0).await.map_err(|_ended| TransferError::Stopped)?;
         let moved = server.wait_until(|server| server.current_leader == Some(to.0));
         // Allow one election timeout for the voter to flush its log, and one for the election.
-        let patience = self.inner.profile.timing().election_max() * 2;
-        match RT::timeout(patience, moved).await {
+        let timeout = self.inner.profile.timing().election_max() * 2;
+        match RT::timeout(timeout, moved).await {
             Ok(Ok(_leads)) => Ok(()),
             Ok(Err(_ended)) => Err(TransferError::Stopped),
             Err(_late) => {

@@ -22,29 +22,29 @@ use quorate_types::{Lane, NodeId, SendError};
 use crate::rpc::message::{
     Ballot, Chunk, Message, Received, SnapshotHead, Transfer, Transferred, Voted,
 };
-use crate::rpc::outbox::{Lost, Outbox};
+use crate::rpc::outbox::{Outbox, RequestError};
 use crate::rpc::pipeline::Pipeline;
-use crate::settings::{BACKOFF, PIECE_RETRY, Timing};
+use crate::settings::{BACKOFF, CHUNK_RETRY, Timing};
 use crate::types::{LogId, Snapshot, Tc, Vote};
 
 /// Size of a snapshot chunk. Each chunk waits for the previous reply, so a transfer occupies one
 /// frame of its lane and this much buffer space on the peer.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
-pub(crate) struct Factory<RT: AsyncRuntime> {
+pub(crate) struct ClientFactory<RT: AsyncRuntime> {
     pub(crate) outbox: Arc<Outbox<RT>>,
     pub(crate) timing: Timing,
     pub(crate) snapshot_bytes_per_s: u64,
 }
 
-impl<RT: AsyncRuntime> Factory<RT> {
+impl<RT: AsyncRuntime> ClientFactory<RT> {
     fn client(&self, peer: u64, append_lane: Lane, append_timeout: Duration) -> Client<RT> {
         let (outbox, snapshot_bytes_per_s) = (Arc::clone(&self.outbox), self.snapshot_bytes_per_s);
         Client { outbox, peer: NodeId(peer), append_lane, append_timeout, snapshot_bytes_per_s }
     }
 }
 
-impl<RT: AsyncRuntime> RaftNetworkFactory<Tc<RT>> for Factory<RT> {
+impl<RT: AsyncRuntime> RaftNetworkFactory<Tc<RT>> for ClientFactory<RT> {
     type Network = Client<RT>;
 
     async fn new_client(&mut self, target: u64, _node: &()) -> Client<RT> {
@@ -66,56 +66,63 @@ pub(crate) struct Client<RT: AsyncRuntime> {
 }
 
 impl<RT: AsyncRuntime> Client<RT> {
-    async fn ask(
+    async fn request(
         &self,
         lane: Lane,
         message: Message,
         timeout: Duration,
     ) -> Result<Message, RPCError<Tc<RT>>> {
-        self.outbox.ask_within(self.peer, lane, &message, timeout).await.map_err(unreachable)
+        self.outbox
+            .request_with_timeout(self.peer, lane, &message, timeout)
+            .await
+            .map_err(unreachable)
     }
 
-    async fn ask_for_vote(
+    async fn request_vote(
         &self,
         message: Message,
         option: RPCOption,
     ) -> Result<VoteResponse<Tc<RT>>, RPCError<Tc<RT>>> {
-        let reply = self.ask(Lane::Vote, message, option.hard_ttl()).await?;
+        let reply = self.request(Lane::Vote, message, option.hard_ttl()).await?;
         let Message::Voted(Voted { vote, granted, last }) = reply else {
-            return Err(unreachable(Lost::Nonsense));
+            return Err(unreachable(RequestError::UnexpectedReply));
         };
         Ok(VoteResponse::new(vote, last, granted))
     }
 
     /// Resends a chunk until it is answered or `timeout` passes. The peer tolerates duplicates.
-    async fn send_piece(&self, piece: Chunk, timeout: Duration) -> Result<Message, Lost> {
+    async fn send_chunk(&self, chunk: Chunk, timeout: Duration) -> Result<Message, RequestError> {
         let deadline = RT::Instant::now() + timeout;
-        let message = Message::Chunk(piece);
+        let message = Message::Chunk(chunk);
         loop {
-            let asked = self.outbox.ask_within(self.peer, Lane::Snapshot, &message, PIECE_RETRY);
-            let lost = match asked.await {
-                Err(lost) if RT::Instant::now() < deadline => lost,
-                answered_or_too_late => return answered_or_too_late,
+            let pending =
+                self.outbox.request_with_timeout(self.peer, Lane::Snapshot, &message, CHUNK_RETRY);
+            let error = match pending.await {
+                Err(error) if RT::Instant::now() < deadline => error,
+                result => return result,
             };
-            match lost {
-                Lost::Late => {}
+            match error {
+                RequestError::Timeout => {}
                 // Other groups send snapshots on the same lane.
-                Lost::Unsent(SendError::Full) => {
-                    RT::sleep(pace(CHUNK_BYTES, self.snapshot_bytes_per_s)).await;
+                RequestError::NotSent(SendError::Full) => {
+                    RT::sleep(send_duration(CHUNK_BYTES, self.snapshot_bytes_per_s)).await;
                 }
-                Lost::Unsent(_) | Lost::Gone | Lost::Nonsense => return Err(lost),
+                RequestError::NotSent(_) | RequestError::Gone | RequestError::UnexpectedReply => {
+                    return Err(error);
+                }
             }
         }
     }
 
     /// Resends `header` until the peer is reachable. Waiting here avoids openraft's retries, each
     /// of which reads the snapshot from disk and blocks applies meanwhile.
-    async fn until_reached(&self, opening: Chunk) {
-        let message = Message::Chunk(opening);
+    async fn wait_until_reachable(&self, header: Chunk) {
+        let message = Message::Chunk(header);
         loop {
             RT::sleep(BACKOFF).await;
-            let asked = self.outbox.ask_within(self.peer, Lane::Snapshot, &message, PIECE_RETRY);
-            if !asked.await.is_err_and(Lost::is_absence) {
+            let pending =
+                self.outbox.request_with_timeout(self.peer, Lane::Snapshot, &message, CHUNK_RETRY);
+            if !pending.await.is_err_and(RequestError::is_disconnected) {
                 return;
             }
         }
@@ -130,23 +137,23 @@ impl<RT: AsyncRuntime> Client<RT> {
     ) -> Result<SnapshotResponse<Tc<RT>>, RPCError<Tc<RT>>> {
         let Snapshot { meta, snapshot: body } = snapshot;
         let (last, membership) = (meta.last_log_id, meta.last_membership);
-        let transfer = name_of(last.as_ref(), &body);
+        let transfer = snapshot_id(last.as_ref(), &body);
         let head = Some(Box::new(SnapshotHead { vote, last, membership }));
-        let (total, data) = (wide(body.len()), Bytes::new());
-        let opening = Chunk { transfer, offset: 0, total, head, data, sum: 0 };
-        let mut piece = opening.clone();
+        let (total, data) = (to_u64(body.len()), Bytes::new());
+        let header = Chunk { transfer, offset: 0, total, head, data, sum: 0 };
+        let mut chunk = header.clone();
         let mut may_send = RT::Instant::now();
         loop {
-            let sent = piece.offset + wide(piece.data.len());
-            let is_head = piece.head.is_some();
-            let reply = match self.send_piece(piece, timeout).await {
+            let sent = chunk.offset + to_u64(chunk.data.len());
+            let is_head = chunk.head.is_some();
+            let reply = match self.send_chunk(chunk, timeout).await {
                 Ok(reply) => reply,
-                Err(lost) => {
+                Err(error) => {
                     drop(body);
-                    if lost.is_absence() {
-                        self.until_reached(opening).await;
+                    if error.is_disconnected() {
+                        self.wait_until_reachable(header).await;
                     }
-                    return Err(unreachable(lost));
+                    return Err(unreachable(error));
                 }
             };
             let Message::Received(received) = reply else { break };
@@ -161,17 +168,17 @@ impl<RT: AsyncRuntime> Client<RT> {
                 // The chunk did not arrive intact. The next attempt resumes from this offset.
                 break;
             }
-            let (data, sum) = piece_at(&body, offset);
+            let (data, sum) = chunk_at(&body, offset);
             RT::sleep_until(may_send).await;
-            may_send = RT::Instant::now() + pace(data.len(), self.snapshot_bytes_per_s);
-            piece = Chunk { transfer, offset, total, head: None, data, sum };
+            may_send = RT::Instant::now() + send_duration(data.len(), self.snapshot_bytes_per_s);
+            chunk = Chunk { transfer, offset, total, head: None, data, sum };
         }
-        Err(unreachable(Lost::Nonsense))
+        Err(unreachable(RequestError::UnexpectedReply))
     }
 }
 
 /// The chunk of `body` at `offset`, and its checksum.
-fn piece_at(body: &Bytes, offset: u64) -> (Bytes, u32) {
+fn chunk_at(body: &Bytes, offset: u64) -> (Bytes, u32) {
     let from = usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
     let data = body.slice(from..body.len().min(from + CHUNK_BYTES));
     let sum = crc32fast::hash(&data);
@@ -179,26 +186,26 @@ fn piece_at(body: &Bytes, offset: u64) -> (Bytes, u32) {
 }
 
 /// The time that `bytes` take at the given rate.
-fn pace(bytes: usize, bytes_per_s: u64) -> Duration {
-    Duration::from_micros(wide(bytes).saturating_mul(1_000_000) / bytes_per_s)
+fn send_duration(bytes: usize, bytes_per_s: u64) -> Duration {
+    Duration::from_micros(to_u64(bytes).saturating_mul(1_000_000) / bytes_per_s)
 }
 
 /// Widens a length for the wire.
-pub(crate) fn wide(length: usize) -> u64 {
+pub(crate) fn to_u64(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
 }
 
 /// A snapshot's id: the body's CRC-32 in the high half, that of its position and length in the low.
-pub(crate) fn name_of(last: Option<&LogId>, body: &[u8]) -> u64 {
-    let mut place = Vec::with_capacity(24);
-    place.put_u64(last.map_or(0, |last| last.leader_id.term));
-    place.put_u64(last.map_or(u64::MAX, |last| last.index));
-    place.put_u64(wide(body.len()));
-    u64::from(crc32fast::hash(body)) << 32 | u64::from(crc32fast::hash(&place))
+pub(crate) fn snapshot_id(last: Option<&LogId>, body: &[u8]) -> u64 {
+    let mut position = Vec::with_capacity(24);
+    position.put_u64(last.map_or(0, |last| last.leader_id.term));
+    position.put_u64(last.map_or(u64::MAX, |last| last.index));
+    position.put_u64(to_u64(body.len()));
+    u64::from(crc32fast::hash(body)) << 32 | u64::from(crc32fast::hash(&position))
 }
 
-fn unreachable<RT: AsyncRuntime>(lost: Lost) -> RPCError<Tc<RT>> {
-    RPCError::Unreachable(Unreachable::from_string(lost))
+fn unreachable<RT: AsyncRuntime>(error: RequestError) -> RPCError<Tc<RT>> {
+    RPCError::Unreachable(Unreachable::from_string(error))
 }
 
 impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
@@ -210,7 +217,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
         _request: AppendEntriesRequest<Tc<RT>>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Tc<RT>>, RPCError<Tc<RT>>> {
-        Err(unreachable(Lost::Nonsense))
+        Err(unreachable(RequestError::UnexpectedReply))
     }
 
     fn stream_append<'s, S>(
@@ -237,7 +244,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
         request: VoteRequest<Tc<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Tc<RT>>, RPCError<Tc<RT>>> {
-        self.ask_for_vote(Message::Vote(ballot(request)), option).await
+        self.request_vote(Message::Vote(ballot(request)), option).await
     }
 
     async fn pre_vote(
@@ -245,7 +252,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
         request: VoteRequest<Tc<RT>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Tc<RT>>, RPCError<Tc<RT>>> {
-        self.ask_for_vote(Message::PreVote(ballot(request)), option).await
+        self.request_vote(Message::PreVote(ballot(request)), option).await
     }
 
     async fn full_snapshot(
@@ -273,9 +280,9 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
             last: request.last_log_id().copied(),
         };
         let message = Message::Transfer(transfer);
-        let reply = self.ask(Lane::Vote, message, option.hard_ttl()).await?;
+        let reply = self.request(Lane::Vote, message, option.hard_ttl()).await?;
         let Message::Transferred(transferred) = reply else {
-            return Err(unreachable(Lost::Nonsense));
+            return Err(unreachable(RequestError::UnexpectedReply));
         };
         Ok(outcome(transferred))
     }

@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_survives_the_wire_and_names_its_group() {
+    fn every_message_round_trips() {
         for message in every_message() {
             let frame = Frame { group: GroupId(7), id: u64::MAX, message };
             let bytes = frame.encode();
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_frame_is_refused_at_every_length() {
+    fn truncated_frames_are_rejected() {
         for message in every_message() {
             let bytes = Frame { group: GroupId(0), id: 1, message }.encode();
             for length in 0..bytes.len() {

@@ -22,25 +22,25 @@ use crate::types::{OneshotRx, OneshotTx, locked};
 type SendFrame = Box<dyn Fn(NodeId, Lane, Bytes) -> Result<(), SendError> + Send + Sync>;
 
 /// The id of a request that needs no reply. Older binaries reply anyway, which is ignored.
-const UNASKED: u64 = 0;
+const NO_REPLY_ID: u64 = 0;
 
 /// Why a request got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Lost {
+pub(crate) enum RequestError {
     #[error("not sent: {0}")]
-    Unsent(#[from] SendError),
+    NotSent(#[from] SendError),
     #[error("peer disconnected")]
     Gone,
     #[error("request timed out")]
-    Late,
+    Timeout,
     #[error("unexpected reply")]
-    Nonsense,
+    UnexpectedReply,
 }
 
-impl Lost {
+impl RequestError {
     /// Whether the peer is disconnected.
-    pub(crate) const fn is_absence(self) -> bool {
-        matches!(self, Self::Unsent(SendError::Unconnected) | Self::Gone)
+    pub(crate) const fn is_disconnected(self) -> bool {
+        matches!(self, Self::NotSent(SendError::Unconnected) | Self::Gone)
     }
 }
 
@@ -48,7 +48,7 @@ impl Lost {
 ///
 /// One lock covers both, so a reply that races with a disconnect either completes first or finds no
 /// request. Such a reply never marks the peer as alive after the disconnect.
-struct Peer<RT: AsyncRuntime> {
+struct PeerState<RT: AsyncRuntime> {
     /// By request id. Bounded by the clients: two replication windows, a snapshot and a vote.
     waiting: BTreeMap<u64, OneshotTx<RT, Message>>,
     /// The last connection event from the network.
@@ -56,12 +56,12 @@ struct Peer<RT: AsyncRuntime> {
     /// The peer disconnected and has not replied since, although it may have reconnected.
     gone: bool,
     /// Time of the last reply, including late ones.
-    heard: Option<RT::Instant>,
+    last_reply: Option<RT::Instant>,
 }
 
-impl<RT: AsyncRuntime> Default for Peer<RT> {
+impl<RT: AsyncRuntime> Default for PeerState<RT> {
     fn default() -> Self {
-        Self { waiting: BTreeMap::new(), connection: None, gone: false, heard: None }
+        Self { waiting: BTreeMap::new(), connection: None, gone: false, last_reply: None }
     }
 }
 
@@ -70,9 +70,9 @@ pub(crate) struct Outbox<RT: AsyncRuntime> {
     group: GroupId,
     send: SendFrame,
     next_id: AtomicU64,
-    peers: Mutex<BTreeMap<NodeId, Peer<RT>>>,
+    peers: Mutex<BTreeMap<NodeId, PeerState<RT>>>,
     /// Whether a read is waiting for replies to confirm leadership.
-    confirms: AtomicBool,
+    read_pending: AtomicBool,
 }
 
 impl<RT: AsyncRuntime> Outbox<RT> {
@@ -80,8 +80,8 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     pub(crate) fn new<W: Wire>(group: GroupId, wire: W, first_id: u64) -> Arc<Self> {
         let send = Box::new(move |to, lane, frame| wire.send(to, lane, frame));
         let next_id = AtomicU64::new(first_id);
-        let (peers, confirms) = (Mutex::default(), AtomicBool::new(false));
-        Arc::new(Self { group, send, next_id, peers, confirms })
+        let (peers, read_pending) = (Mutex::default(), AtomicBool::new(false));
+        Arc::new(Self { group, send, next_id, peers, read_pending })
     }
 
     pub(crate) const fn group(&self) -> GroupId {
@@ -89,56 +89,56 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     }
 
     /// An id that is unique within this incarnation of the node.
-    pub(crate) fn fresh_id(&self) -> u64 {
+    pub(crate) fn next_request_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Sends a request. Dropping the returned future cancels the wait.
-    pub(crate) fn ask(
+    pub(crate) fn request(
         self: &Arc<Self>,
         peer: NodeId,
         lane: Lane,
         message: &Message,
-    ) -> Result<Asked<RT>, SendError> {
-        let id = self.fresh_id();
+    ) -> Result<PendingReply<RT>, SendError> {
+        let id = self.next_request_id();
         let (reply, receiver) = RT::Oneshot::channel();
         self.with(peer, |peer| peer.waiting.insert(id, reply));
-        let asked = Asked { peer, id, receiver, outbox: Arc::clone(self) };
+        let pending = PendingReply { peer, id, receiver, outbox: Arc::clone(self) };
         self.send(peer, lane, id, message)?;
-        Ok(asked)
+        Ok(pending)
     }
 
     /// Sends a request and waits for its reply.
-    pub(crate) async fn ask_within(
+    pub(crate) async fn request_with_timeout(
         self: &Arc<Self>,
         peer: NodeId,
         lane: Lane,
         message: &Message,
         timeout: Duration,
-    ) -> Result<Message, Lost> {
-        let asked = self.ask(peer, lane, message)?;
-        RT::timeout(timeout, asked).await.unwrap_or(Err(Lost::Late))
+    ) -> Result<Message, RequestError> {
+        let pending = self.request(peer, lane, message)?;
+        RT::timeout(timeout, pending).await.unwrap_or(Err(RequestError::Timeout))
     }
 
     /// Sends a request that wants no reply, and may be lost.
-    pub(crate) fn tell(&self, peer: NodeId, lane: Lane, message: &Message) {
-        self.send_once(peer, lane, UNASKED, message);
+    pub(crate) fn notify(&self, peer: NodeId, lane: Lane, message: &Message) {
+        self.send_once(peer, lane, NO_REPLY_ID, message);
     }
 
     /// Sends a reply if one is wanted. There is no retry, because the requester has a deadline.
-    pub(crate) fn answer(&self, peer: NodeId, lane: Lane, id: u64, message: &Message) {
-        if id != UNASKED {
+    pub(crate) fn reply(&self, peer: NodeId, lane: Lane, id: u64, message: &Message) {
+        if id != NO_REPLY_ID {
             self.send_once(peer, lane, id, message);
         }
     }
 
     /// Records whether a read is waiting for replies. Only one confirmation runs at a time.
-    pub(crate) fn set_confirms(&self, confirms: bool) {
-        self.confirms.store(confirms, Ordering::SeqCst);
+    pub(crate) fn set_read_pending(&self, read_pending: bool) {
+        self.read_pending.store(read_pending, Ordering::SeqCst);
     }
 
-    pub(crate) fn confirms(&self) -> bool {
-        self.confirms.load(Ordering::SeqCst)
+    pub(crate) fn read_pending(&self) -> bool {
+        self.read_pending.load(Ordering::SeqCst)
     }
 
     fn send_once(&self, peer: NodeId, lane: Lane, id: u64, message: &Message) {
@@ -155,7 +155,7 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     pub(crate) fn complete(&self, from: NodeId, id: u64, message: Message) {
         let reply = self.with(from, |peer| {
             let reply = peer.waiting.remove(&id);
-            peer.heard = Some(RT::Instant::now());
+            peer.last_reply = Some(RT::Instant::now());
             peer.gone &= reply.is_none();
             reply
         });
@@ -178,13 +178,15 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     }
 
     /// Fails all pending requests to a connected peer, so that their senders start over.
-    pub(crate) fn give_up(&self, peer: NodeId) {
+    pub(crate) fn fail_pending(&self, peer: NodeId) {
         self.with(peer, |peer| peer.waiting.clear());
     }
 
     /// Whether the peer is connected and has replied within `max_age`.
-    pub(crate) fn answers(&self, peer: NodeId, within: Duration) -> bool {
-        self.with(peer, |peer| !peer.gone && peer.heard.is_some_and(|at| at.elapsed() <= within))
+    pub(crate) fn answers(&self, peer: NodeId, max_age: Duration) -> bool {
+        self.with(peer, |peer| {
+            !peer.gone && peer.last_reply.is_some_and(|at| at.elapsed() <= max_age)
+        })
     }
 
     /// Whether the peer disconnected and has not replied since.
@@ -202,30 +204,30 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         self.with(peer, |peer| peer.connection == Some(Err(Gone::Refused)))
     }
 
-    fn with<T>(&self, peer: NodeId, act: impl FnOnce(&mut Peer<RT>) -> T) -> T {
-        act(locked(&self.peers).entry(peer).or_default())
+    fn with<T>(&self, peer: NodeId, update: impl FnOnce(&mut PeerState<RT>) -> T) -> T {
+        update(locked(&self.peers).entry(peer).or_default())
     }
 }
 
 /// A request in flight, which resolves to its reply.
-pub(crate) struct Asked<RT: AsyncRuntime> {
+pub(crate) struct PendingReply<RT: AsyncRuntime> {
     peer: NodeId,
     id: u64,
     receiver: OneshotRx<RT, Message>,
     outbox: Arc<Outbox<RT>>,
 }
 
-impl<RT: AsyncRuntime> Future for Asked<RT> {
-    type Output = Result<Message, Lost>;
+impl<RT: AsyncRuntime> Future for PendingReply<RT> {
+    type Output = Result<Message, RequestError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.receiver)
             .poll(context)
-            .map(|reply| reply.map_err(|_sender_dropped| Lost::Gone))
+            .map(|reply| reply.map_err(|_sender_dropped| RequestError::Gone))
     }
 }
 
-impl<RT: AsyncRuntime> Drop for Asked<RT> {
+impl<RT: AsyncRuntime> Drop for PendingReply<RT> {
     fn drop(&mut self) {
         self.outbox.with(self.peer, |peer| peer.waiting.remove(&self.id));
     }
@@ -240,43 +242,48 @@ mod tests {
     use crate::rpc::message::Appended;
 
     #[derive(Clone)]
-    struct Nowhere;
+    struct NullWire;
 
-    impl Wire for Nowhere {
+    impl Wire for NullWire {
         fn send(&self, _to: NodeId, _lane: Lane, _frame: Bytes) -> Result<(), SendError> {
             Ok(())
         }
     }
 
     #[test]
-    fn who_is_there_and_silent_is_not_absent() {
-        let absent = [Lost::Unsent(SendError::Unconnected), Lost::Gone].map(Lost::is_absence);
-        let silent = [Lost::Late, Lost::Nonsense, Lost::Unsent(SendError::Full)];
-        assert_eq!((absent, silent.map(Lost::is_absence)), ([true; 2], [false; 3]));
+    fn timeout_is_not_a_disconnect() {
+        let absent = [RequestError::NotSent(SendError::Unconnected), RequestError::Gone]
+            .map(RequestError::is_disconnected);
+        let silent = [
+            RequestError::Timeout,
+            RequestError::UnexpectedReply,
+            RequestError::NotSent(SendError::Full),
+        ];
+        assert_eq!((absent, silent.map(RequestError::is_disconnected)), ([true; 2], [false; 3]));
     }
 
     #[test]
-    fn who_waits_no_more_is_forgotten() {
-        let outbox = Outbox::<SimRuntime>::new(GroupId(7), Nowhere, 1);
+    fn dropped_request_is_removed() {
+        let outbox = Outbox::<SimRuntime>::new(GroupId(7), NullWire, 1);
         assert_eq!(outbox.group(), GroupId(7));
         let message = Message::Appended(Appended::Whole);
-        let asked = outbox.ask(NodeId(2), Lane::Vote, &message).expect("sent");
+        let pending = outbox.request(NodeId(2), Lane::Vote, &message).expect("sent");
         let waiting = || outbox.with(NodeId(2), |peer| peer.waiting.len());
         assert_eq!(waiting(), 1);
-        drop(asked);
+        drop(pending);
         assert_eq!(waiting(), 0);
     }
 
     #[test]
-    fn a_reply_that_crosses_the_end_of_its_peer_is_no_sign_of_life() {
-        let outbox = Outbox::<TokioRuntime>::new(GroupId(7), Nowhere, 1);
+    fn reply_racing_disconnect_does_not_revive_peer() {
+        let outbox = Outbox::<TokioRuntime>::new(GroupId(7), NullWire, 1);
         let message = || Message::Appended(Appended::Whole);
         for peer in (0..50).map(NodeId) {
-            let ask = |_| outbox.ask(peer, Lane::Vote, &message()).expect("sent");
-            let asked: Vec<_> = (0..1_000).map(ask).collect();
+            let request = |_| outbox.request(peer, Lane::Vote, &message()).expect("sent");
+            let pending: Vec<_> = (0..1_000).map(request).collect();
             std::thread::scope(|scope| {
                 scope.spawn(|| outbox.peer_gone(peer, Gone::Refused));
-                asked.iter().for_each(|one| outbox.complete(peer, one.id, message()));
+                pending.iter().for_each(|one| outbox.complete(peer, one.id, message()));
             });
             assert!(outbox.is_gone(peer), "{peer}");
         }

@@ -29,7 +29,7 @@ use quorate_types::limits::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX, LANE_BYTES_MAX};
 use quorate_types::{Lane, NodeId, SendError};
 
 use crate::rpc::message::{Append, Appended, Message};
-use crate::rpc::outbox::{Asked, Lost, Outbox};
+use crate::rpc::outbox::{Outbox, PendingReply, RequestError};
 use crate::types::{LogId, Tc};
 
 /// Limits on the appends in flight to one follower, by count and by bytes. The byte limit can be
@@ -45,10 +45,10 @@ const _: () = assert!(WINDOW_BYTES + COMMAND_BYTES_MAX + (1 << 20) < LANE_BYTES_
 const FULL_RETRY: Duration = Duration::from_millis(2);
 
 type Timer<RT> = Pin<Box<<RT as AsyncRuntime>::Sleep>>;
-type Answer<RT> = Result<StreamAppendResult<Tc<RT>>, RPCError<Tc<RT>>>;
+type AppendResult<RT> = Result<StreamAppendResult<Tc<RT>>, RPCError<Tc<RT>>>;
 
-struct Sent<RT: AsyncRuntime> {
-    asked: Asked<RT>,
+struct InFlight<RT: AsyncRuntime> {
+    pending: PendingReply<RT>,
     deadline: RT::Instant,
     prev: Option<LogId>,
     last: Option<LogId>,
@@ -63,19 +63,19 @@ pub(crate) struct Pipeline<RT: AsyncRuntime, S> {
     timeout: Duration,
     /// `None` once the input has ended.
     input: Option<S>,
-    sent: VecDeque<Sent<RT>>,
+    sent: VecDeque<InFlight<RT>>,
     sent_bytes: usize,
     /// An append that found the lane full, with its size and retry timer.
-    held: Option<(Message, usize, Timer<RT>)>,
+    deferred: Option<(Message, usize, Timer<RT>)>,
     /// A send error, reported after the replies to earlier requests.
-    unsent: Option<Lost>,
+    unsent: Option<RequestError>,
     /// Set when the follower accepted only a prefix of a request. Later requests are then invalid,
     /// and openraft considers the rest sent, so the stream must restart.
-    cut: bool,
+    truncated: bool,
     /// The oldest request's deadline timer, created lazily.
     timer: Option<Timer<RT>>,
     /// Whether a request was taken from the input.
-    begun: bool,
+    started: bool,
     ended: bool,
 }
 
@@ -99,26 +99,26 @@ where
             input: Some(input),
             sent: VecDeque::with_capacity(WINDOW),
             sent_bytes: 0,
-            held: None,
+            deferred: None,
             unsent: None,
-            cut: false,
+            truncated: false,
             timer: None,
-            begun: false,
+            started: false,
             ended: false,
         }
     }
 
     /// Sends requests until the input is empty or the window is full.
     fn fill(&mut self, context: &mut Context<'_>) {
-        if let Some((.., again)) = &mut self.held {
-            if again.as_mut().poll(context).is_pending() {
+        if let Some((.., retry)) = &mut self.deferred {
+            if retry.as_mut().poll(context).is_pending() {
                 return;
             }
-            if let Some((append, bytes, _again)) = self.held.take() {
+            if let Some((append, bytes, _retry)) = self.deferred.take() {
                 self.send(append, bytes, context);
             }
         }
-        while self.has_room() {
+        while self.has_capacity() {
             let Some(input) = &mut self.input else { return };
             match Pin::new(input).poll_next(context) {
                 Poll::Pending => return,
@@ -137,11 +137,11 @@ where
     }
 
     fn take(&mut self, append: Append, context: &mut Context<'_>) {
-        let follows = std::mem::replace(&mut self.begun, true);
+        let follows = std::mem::replace(&mut self.started, true);
         let mut bytes = append.bytes();
         if follows && append.entries.is_empty() && self.lane == Lane::Append {
-            let Some(before) = self.sent.pop_back_if(|_before| self.outbox.confirms()) else {
-                return self.outbox.tell(self.peer, self.lane, &Message::Append(append));
+            let Some(before) = self.sent.pop_back_if(|_before| self.outbox.read_pending()) else {
+                return self.outbox.notify(self.peer, self.lane, &Message::Append(append));
             };
             self.sent_bytes -= before.bytes;
             bytes = before.bytes;
@@ -149,8 +149,8 @@ where
         self.send(Message::Append(append), bytes, context);
     }
 
-    fn has_room(&self) -> bool {
-        let free = self.unsent.is_none() && self.held.is_none() && !self.cut;
+    fn has_capacity(&self) -> bool {
+        let free = self.unsent.is_none() && self.deferred.is_none() && !self.truncated;
         free && self.sent.len() < WINDOW && self.sent_bytes < WINDOW_BYTES
     }
 
@@ -159,19 +159,19 @@ where
         let Message::Append(append) = &message else { return };
         let prev = append.prev;
         let last = append.entries.last().map(|entry| entry.log_id).or(prev);
-        match self.outbox.ask(self.peer, self.lane, &message) {
-            Ok(asked) => {
+        match self.outbox.request(self.peer, self.lane, &message) {
+            Ok(pending) => {
                 let deadline = RT::Instant::now() + self.timeout;
-                self.sent.push_back(Sent { asked, deadline, prev, last, bytes });
+                self.sent.push_back(InFlight { pending, deadline, prev, last, bytes });
                 self.sent_bytes += bytes;
             }
             Err(SendError::Full) => {
-                let mut again = Box::pin(RT::sleep(FULL_RETRY));
+                let mut retry = Box::pin(RT::sleep(FULL_RETRY));
                 // Poll the timer once to register the waker.
-                if again.as_mut().poll(context).is_ready() {
+                if retry.as_mut().poll(context).is_ready() {
                     context.waker().wake_by_ref();
                 }
-                self.held = Some((message, bytes, again));
+                self.deferred = Some((message, bytes, retry));
             }
             Err(error @ (SendError::Unconnected | SendError::TooLarge)) => {
                 self.unsent = Some(error.into());
@@ -180,9 +180,9 @@ where
     }
 
     /// Polls the oldest request for a reply, a loss or a timeout.
-    fn poll_oldest(&mut self, context: &mut Context<'_>) -> Poll<Answer<RT>> {
+    fn poll_oldest(&mut self, context: &mut Context<'_>) -> Poll<AppendResult<RT>> {
         let Some(oldest) = self.sent.front_mut() else { return Poll::Pending };
-        if let Poll::Ready(reply) = Pin::new(&mut oldest.asked).poll(context) {
+        if let Poll::Ready(reply) = Pin::new(&mut oldest.pending).poll(context) {
             let (prev, last) = (oldest.prev, oldest.last);
             self.sent_bytes -= oldest.bytes;
             self.sent.pop_front();
@@ -190,12 +190,12 @@ where
         }
         let deadline = oldest.deadline;
         if let Some(second) = self.sent.get_mut(1)
-            && let Poll::Ready(reply) = Pin::new(&mut second.asked).poll(context)
+            && let Poll::Ready(reply) = Pin::new(&mut second.pending).poll(context)
         {
             // The follower is reachable, so return an error that causes no backoff.
-            let overtaken = NetworkError::from_string("an append was lost");
+            let gap_error = NetworkError::from_string("an append was lost");
             return Poll::Ready(
-                reply.map_or_else(unreachable, |_later| Err(RPCError::Network(overtaken))),
+                reply.map_or_else(unreachable, |_later| Err(RPCError::Network(gap_error))),
             );
         }
         loop {
@@ -204,7 +204,7 @@ where
             // The timer may belong to an older request. Rearm it unless this deadline has passed.
             self.timer = None;
             if RT::Instant::now() >= deadline {
-                return Poll::Ready(unreachable(Lost::Late));
+                return Poll::Ready(unreachable(RequestError::Timeout));
             }
         }
     }
@@ -215,24 +215,27 @@ where
     RT: AsyncRuntime,
     S: Stream<Item = AppendEntriesRequest<Tc<RT>>> + Unpin,
 {
-    type Item = Answer<RT>;
+    type Item = AppendResult<RT>;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Answer<RT>>> {
+    fn poll_next(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<AppendResult<RT>>> {
         let this = self.get_mut();
         if this.ended {
             return Poll::Ready(None);
         }
         this.fill(context);
-        let answer = if this.cut {
+        let answer = if this.truncated {
             Err(RPCError::Network(NetworkError::from_string("an append was partly accepted")))
         } else if let Some(oldest) = this.sent.front() {
             let last = oldest.last;
             let answer = ready!(this.poll_oldest(context));
-            this.cut = matches!(&answer, Ok(Ok(upto)) if *upto < last);
+            this.truncated = matches!(&answer, Ok(Ok(upto)) if *upto < last);
             answer
-        } else if let Some(lost) = this.unsent.take() {
-            unreachable(lost)
-        } else if this.input.is_some() || this.held.is_some() {
+        } else if let Some(error) = this.unsent.take() {
+            unreachable(error)
+        } else if this.input.is_some() || this.deferred.is_some() {
             return Poll::Pending;
         } else {
             this.ended = true;
@@ -242,7 +245,7 @@ where
             this.ended = true;
             this.input = None;
             this.sent.clear();
-            this.held = None;
+            this.deferred = None;
         }
         Poll::Ready(Some(answer))
     }
@@ -252,22 +255,24 @@ impl<RT: AsyncRuntime, S> Unpin for Pipeline<RT, S> {}
 
 /// Reports a lost request as *unreachable* so that openraft backs off. A leader that receives no
 /// replies then stays silent long enough for the others to hold an election.
-fn unreachable<RT: AsyncRuntime>(lost: Lost) -> Answer<RT> {
-    Err(RPCError::Unreachable(Unreachable::from_string(lost)))
+fn unreachable<RT: AsyncRuntime>(error: RequestError) -> AppendResult<RT> {
+    Err(RPCError::Unreachable(Unreachable::from_string(error)))
 }
 
 fn accept<RT: AsyncRuntime>(
     reply: Message,
     prev: Option<LogId>,
     last: Option<LogId>,
-) -> Answer<RT> {
-    let Message::Appended(appended) = reply else { return unreachable(Lost::Nonsense) };
+) -> AppendResult<RT> {
+    let Message::Appended(appended) = reply else {
+        return unreachable(RequestError::UnexpectedReply);
+    };
     Ok(match (appended, prev) {
         (Appended::Whole, _) => Ok(last),
         (Appended::Upto(upto), _) => Ok(upto),
         (Appended::Conflict, Some(prev)) => Err(StreamAppendError::Conflict(prev)),
         // Nothing precedes the first entry, so nothing can conflict with it.
-        (Appended::Conflict, None) => return unreachable(Lost::Nonsense),
+        (Appended::Conflict, None) => return unreachable(RequestError::UnexpectedReply),
         (Appended::Higher(vote), _) => Err(StreamAppendError::HigherVote(vote)),
     })
 }
@@ -324,13 +329,13 @@ mod tests {
     }
 
     #[test]
-    fn a_notice_in_the_place_of_an_append_takes_as_much_of_the_window() {
+    fn notice_inherits_window_bytes_of_replaced_append() {
         TokioRuntime::run(async {
             let outbox = Outbox::<TokioRuntime>::new(GroupId(0), Sink(Arc::default()), 1);
-            outbox.set_confirms(true);
+            outbox.set_read_pending(true);
             let (requests, input) = futures::channel::mpsc::unbounded();
-            let within = Duration::from_secs(60);
-            let mut pipeline = Pipeline::new(outbox, NodeId(2), Lane::Append, within, input);
+            let timeout = Duration::from_secs(60);
+            let mut pipeline = Pipeline::new(outbox, NodeId(2), Lane::Append, timeout, input);
             let mut windows = Vec::new();
             for next in [request(None, vec![entry(0), entry(1)]), request(Some(id(1)), Vec::new())]
             {
@@ -343,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_follower_took_in_part_begins_anew_from_there() {
+    fn partial_append_restarts_stream() {
         TokioRuntime::run(part_taken());
     }
 
@@ -354,16 +359,16 @@ mod tests {
             [request(None, vec![entry(0), entry(1)]), request(Some(id(1)), vec![entry(2)])];
         // No further requests arrive, as in an idle group.
         let input = futures::stream::iter(requests).chain(futures::stream::pending());
-        let within = Duration::from_secs(60);
+        let timeout = Duration::from_secs(60);
         let (peer, lane) = (NodeId(2), Lane::Append);
-        let mut pipeline = Pipeline::new(Arc::clone(&outbox), peer, lane, within, Box::pin(input));
+        let mut pipeline = Pipeline::new(Arc::clone(&outbox), peer, lane, timeout, Box::pin(input));
 
         let first = {
             let mut answered = std::pin::pin!(pipeline.next());
             assert!(futures::poll!(answered.as_mut()).is_pending());
-            let asked = Frame::decode(&crate::types::locked(&frames)[0]).expect("whole").id;
+            let request_id = Frame::decode(&crate::types::locked(&frames)[0]).expect("whole").id;
             let taken = Appended::Upto(Some(id(0)));
-            outbox.complete(peer, asked, Message::Appended(taken));
+            outbox.complete(peer, request_id, Message::Appended(taken));
             answered.await
         };
         assert!(matches!(first, Some(Ok(Ok(Some(upto)))) if upto == id(0)), "{first:?}");

@@ -14,66 +14,66 @@ use crate::types::locked;
 
 /// One group's snapshot transfers. The atomics are independent, so relaxed ordering suffices.
 #[derive(Debug, Default)]
-pub(crate) struct Sendings {
-    under_way: AtomicUsize,
-    too_dear: AtomicBool,
+pub(crate) struct ActiveSends {
+    in_flight: AtomicUsize,
+    log_too_large: AtomicBool,
     /// Shared by all transfers that started since the last snapshot was written.
     newest: Mutex<Arc<()>>,
 }
 
 /// Counts as one transfer in flight until dropped.
 #[derive(Debug)]
-pub(crate) struct Sending {
-    all: Arc<Sendings>,
+pub(crate) struct SendGuard {
+    all: Arc<ActiveSends>,
     _snapshot: Arc<()>,
 }
 
-struct Held {
+struct GuardedBody {
     body: Bytes,
-    _sending: Sending,
+    _sending: SendGuard,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for GuardedBody {
     fn as_ref(&self) -> &[u8] {
         &self.body
     }
 }
 
-impl Sending {
+impl SendGuard {
     /// Wraps `body` so that the transfer stays in flight while any slice of it is alive.
     pub(crate) fn hold(self, body: Bytes) -> Bytes {
-        Bytes::from_owner(Held { body, _sending: self })
+        Bytes::from_owner(GuardedBody { body, _sending: self })
     }
 }
 
-impl Sendings {
+impl ActiveSends {
     /// Registers a transfer before its snapshot is read.
-    pub(crate) fn begin(self: &Arc<Self>) -> Sending {
-        self.under_way.fetch_add(1, Ordering::Relaxed);
-        Sending { all: Arc::clone(self), _snapshot: Arc::clone(&locked(&self.newest)) }
+    pub(crate) fn start(self: &Arc<Self>) -> SendGuard {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        SendGuard { all: Arc::clone(self), _snapshot: Arc::clone(&locked(&self.newest)) }
     }
 
     /// Records that a newer snapshot is on disk. The returned predicate is true while that snapshot
     /// must wait for an older transfer.
     pub(crate) fn supersede(&self) -> impl Fn() -> bool {
         let older = std::mem::take(&mut *locked(&self.newest));
-        move || Arc::strong_count(&older) > 1 && self.hold_others_back()
+        move || Arc::strong_count(&older) > 1 && self.blocks_new_snapshots()
     }
 
     /// Sets whether the log is too large to wait for transfers.
-    pub(crate) fn set_too_dear(&self, too_dear: bool) {
-        self.too_dear.store(too_dear, Ordering::Relaxed);
+    pub(crate) fn set_log_too_large(&self, log_too_large: bool) {
+        self.log_too_large.store(log_too_large, Ordering::Relaxed);
     }
 
     /// Whether a newer snapshot must wait.
-    pub(crate) fn hold_others_back(&self) -> bool {
-        self.under_way.load(Ordering::Relaxed) > 0 && !self.too_dear.load(Ordering::Relaxed)
+    pub(crate) fn blocks_new_snapshots(&self) -> bool {
+        self.in_flight.load(Ordering::Relaxed) > 0 && !self.log_too_large.load(Ordering::Relaxed)
     }
 }
 
-impl Drop for Sending {
+impl Drop for SendGuard {
     fn drop(&mut self) {
-        self.all.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.all.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -82,33 +82,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_wait_while_one_is_sent_and_the_log_is_not_too_large() {
-        let sendings = Arc::new(Sendings::default());
-        assert!(!sendings.hold_others_back());
-        let [one, other] = [sendings.begin(), sendings.begin()];
+    fn transfer_blocks_new_snapshots_unless_log_is_too_large() {
+        let sends = Arc::new(ActiveSends::default());
+        assert!(!sends.blocks_new_snapshots());
+        let [one, other] = [sends.start(), sends.start()];
         drop(one);
         let body = other.hold(Bytes::from_static(b"state"));
         let part = body.slice(1..3);
         drop(body);
         assert_eq!(&*part, b"ta");
-        assert!(sendings.hold_others_back());
-        sendings.set_too_dear(true);
-        assert!(!sendings.hold_others_back());
-        sendings.set_too_dear(false);
+        assert!(sends.blocks_new_snapshots());
+        sends.set_log_too_large(true);
+        assert!(!sends.blocks_new_snapshots());
+        sends.set_log_too_large(false);
         drop(part);
-        assert!(!sendings.hold_others_back());
+        assert!(!sends.blocks_new_snapshots());
     }
 
     #[test]
-    fn a_written_snapshot_waits_for_older_ones_and_not_for_itself() {
-        let sendings = Arc::new(Sendings::default());
-        let older = sendings.begin();
-        let must_wait = sendings.supersede();
-        let _itself = sendings.begin();
+    fn new_snapshot_waits_only_for_older_transfers() {
+        let sends = Arc::new(ActiveSends::default());
+        let older = sends.start();
+        let must_wait = sends.supersede();
+        let _itself = sends.start();
         assert!(must_wait());
-        sendings.set_too_dear(true);
+        sends.set_log_too_large(true);
         assert!(!must_wait());
-        sendings.set_too_dear(false);
+        sends.set_log_too_large(false);
         drop(older);
         assert!(!must_wait());
     }

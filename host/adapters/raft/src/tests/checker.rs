@@ -12,18 +12,18 @@ use crate::types::locked;
 
 /// Checks invariants across all nodes and incarnations.
 #[derive(Default)]
-pub(super) struct Judges {
-    complaints: Vec<String>,
+pub(super) struct Checker {
+    violations: Vec<String>,
     leaders: BTreeMap<Term, NodeId>,
     digests: BTreeMap<Index, Digest>,
 }
 
-impl Judges {
+impl Checker {
     /// Raft paper, figure 3: at most one leader per term.
     fn leader(&mut self, term: Term, leader: NodeId) {
         let first = *self.leaders.entry(term).or_insert(leader);
         if first != leader {
-            self.complaints.push(format!("{first} and {leader} both lead term {term}"));
+            self.violations.push(format!("{first} and {leader} both lead term {term}"));
         }
     }
 
@@ -32,22 +32,22 @@ impl Judges {
         let (index, digest) = (view.index(), view.digest());
         let first = *self.digests.entry(index).or_insert(digest);
         if first != digest {
-            self.complaints.push(format!("{node} has another state at {index}"));
+            self.violations.push(format!("{node} has another state at {index}"));
         }
     }
 
-    pub(super) fn complain(&mut self, what: String) {
-        self.complaints.push(what);
+    pub(super) fn report(&mut self, what: String) {
+        self.violations.push(what);
     }
 
-    pub(super) fn complaints(&self) -> &[String] {
-        &self.complaints
+    pub(super) fn violations(&self) -> &[String] {
+        &self.violations
     }
 }
 
 /// The events observed by one incarnation of a node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Told {
+pub(super) struct Observed {
     pub(super) applied: Index,
     pub(super) restored: Vec<Index>,
     pub(super) leadership: Vec<(Option<NodeId>, Term)>,
@@ -56,56 +56,56 @@ pub(super) struct Told {
 }
 
 /// The observer of one incarnation.
-pub(super) struct Witness<RT: AsyncRuntime> {
+pub(super) struct RecordingObserver<RT: AsyncRuntime> {
     pub(super) node: NodeId,
-    pub(super) told: Mutex<Told>,
-    pub(super) judges: Arc<Mutex<Judges>>,
+    pub(super) observed: Mutex<Observed>,
+    pub(super) checker: Arc<Mutex<Checker>>,
     /// Signalled at every event.
-    pub(super) bell: Mutex<<RT::Watch as Watch>::Sender<u64>>,
+    pub(super) notifier: Mutex<<RT::Watch as Watch>::Sender<u64>>,
 }
 
-impl<RT: AsyncRuntime> Witness<RT> {
-    fn ring(&self) {
-        locked(&self.bell).send_if_modified(|rung| {
-            *rung += 1;
+impl<RT: AsyncRuntime> RecordingObserver<RT> {
+    fn notify(&self) {
+        locked(&self.notifier).send_if_modified(|version| {
+            *version += 1;
             true
         });
     }
 }
 
-impl<RT: AsyncRuntime> Observer for Witness<RT> {
+impl<RT: AsyncRuntime> Observer for RecordingObserver<RT> {
     fn applied(&self, _group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
-        let mut told = locked(&self.told);
-        let mut judges = locked(&self.judges);
-        if index <= told.applied {
-            judges.complain(format!("{} observed {index} after {}", self.node, told.applied));
+        let mut observed = locked(&self.observed);
+        let mut checker = locked(&self.checker);
+        if index <= observed.applied {
+            checker.report(format!("{} observed {index} after {}", self.node, observed.applied));
         }
-        told.applied = index;
-        told.events += events.len();
-        judges.state(self.node, view);
-        drop((told, judges));
-        self.ring();
+        observed.applied = index;
+        observed.events += events.len();
+        checker.state(self.node, view);
+        drop((observed, checker));
+        self.notify();
     }
 
     fn restored(&self, _group: GroupId, index: Index, view: &Arc<Ledger>) {
-        let mut told = locked(&self.told);
-        told.applied = index;
-        told.restored.push(index);
-        locked(&self.judges).state(self.node, view);
-        drop(told);
-        self.ring();
+        let mut observed = locked(&self.observed);
+        observed.applied = index;
+        observed.restored.push(index);
+        locked(&self.checker).state(self.node, view);
+        drop(observed);
+        self.notify();
     }
 
     fn leadership(&self, _group: GroupId, leader: Option<NodeId>, term: Term) {
-        locked(&self.told).leadership.push((leader, term));
+        locked(&self.observed).leadership.push((leader, term));
         if let Some(leader) = leader {
-            locked(&self.judges).leader(term, leader);
+            locked(&self.checker).leader(term, leader);
         }
-        self.ring();
+        self.notify();
     }
 
     fn failed(&self, _group: GroupId, reason: String) {
-        locked(&self.told).failed.push(reason);
-        self.ring();
+        locked(&self.observed).failed.push(reason);
+        self.notify();
     }
 }

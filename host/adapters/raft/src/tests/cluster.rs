@@ -13,8 +13,8 @@ use quorate_types::{
     Faults, Gone, GroupId, Index, Lane, NodeId, Payload, Submission, TaskId, TaskSpec, Time,
 };
 
-use super::checker::{Judges, Told, Witness};
-use super::mesh::{Mesh, Weather};
+use super::checker::{Checker, Observed, RecordingObserver};
+use super::mesh::{Conditions, Mesh};
 use super::slow_disk::SlowDisk;
 use crate::raft::propose::ProposeError;
 use crate::raft::{GroupStatus, Raft, RaftOptions};
@@ -24,12 +24,12 @@ use crate::types::locked;
 pub(super) const GROUP: GroupId = GroupId(0);
 
 /// Timeout for every wait in a scenario; real time on tokio.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Node<RT: AsyncRuntime> {
     disk: SlowDisk<RT>,
     raft: Option<Raft<RT, SlowDisk<RT>>>,
-    witness: Option<Arc<Witness<RT>>>,
+    recorder: Option<Arc<RecordingObserver<RT>>>,
 }
 
 /// Options for all nodes.
@@ -45,11 +45,11 @@ pub(super) struct Settings {
 pub(super) struct Cluster<RT: AsyncRuntime> {
     mesh: Mesh<RT>,
     nodes: BTreeMap<NodeId, Node<RT>>,
-    founders: BTreeSet<NodeId>,
+    initial_voters: BTreeSet<NodeId>,
     settings: Settings,
-    judges: Arc<Mutex<Judges>>,
-    bell: <RT::Watch as Watch>::Sender<u64>,
-    ear: <RT::Watch as Watch>::Receiver<u64>,
+    checker: Arc<Mutex<Checker>>,
+    notifier: <RT::Watch as Watch>::Sender<u64>,
+    listener: <RT::Watch as Watch>::Receiver<u64>,
     submissions: u64,
     /// Input size of subsequently submitted tasks.
     pub(super) input_bytes: usize,
@@ -68,16 +68,16 @@ impl<RT: AsyncRuntime> Drop for Cluster<RT> {
 impl<RT: AsyncRuntime> Cluster<RT> {
     /// `count` nodes with empty disks, all started.
     pub(super) async fn start(count: u64, seed: u64, settings: Settings) -> Self {
-        let (bell, ear) = RT::Watch::channel(0);
-        let node = |id| Node { disk: SlowDisk::new(seed ^ id), raft: None, witness: None };
+        let (notifier, listener) = RT::Watch::channel(0);
+        let node = |id| Node { disk: SlowDisk::new(seed ^ id), raft: None, recorder: None };
         let mut cluster = Self {
             mesh: Mesh::new(seed),
             nodes: (1..=count).map(|id| (NodeId(id), node(id))).collect(),
-            founders: (1..=count).map(NodeId).collect(),
+            initial_voters: (1..=count).map(NodeId).collect(),
             settings,
-            judges: Arc::default(),
-            bell,
-            ear,
+            checker: Arc::default(),
+            notifier,
+            listener,
             submissions: 0,
             input_bytes: 0,
             acked: Vec::new(),
@@ -109,16 +109,16 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         &self.nodes[&id].disk
     }
 
-    pub(super) fn told(&self, id: NodeId) -> Told {
-        locked(&self.nodes[&id].witness.as_ref().unwrap().told).clone()
+    pub(super) fn observed(&self, id: NodeId) -> Observed {
+        locked(&self.nodes[&id].recorder.as_ref().unwrap().observed).clone()
     }
 
     pub(super) fn status(&self, id: NodeId) -> GroupStatus {
         self.handle(id).status()
     }
 
-    pub(super) fn weather(&self, weather: Weather) -> &Self {
-        self.mesh.weather(weather);
+    pub(super) fn set_conditions(&self, conditions: Conditions) -> &Self {
+        self.mesh.set_conditions(conditions);
         self
     }
 
@@ -130,11 +130,11 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         let (log, _recovered) =
             Log::<RT, _>::open(disk.clone(), LogOptions::new(directory), &faults).await.unwrap();
         let snapshots = Snapshots::open(disk).await.unwrap();
-        let witness = Arc::new(Witness {
+        let recorder = Arc::new(RecordingObserver {
             node: id,
-            told: Mutex::default(),
-            judges: Arc::clone(&self.judges),
-            bell: Mutex::new(self.bell.clone()),
+            observed: Mutex::default(),
+            checker: Arc::clone(&self.checker),
+            notifier: Mutex::new(self.notifier.clone()),
         });
         let options = RaftOptions {
             profile,
@@ -145,14 +145,14 @@ impl<RT: AsyncRuntime> Cluster<RT> {
                 .settings
                 .snapshot_bytes_per_s
                 .unwrap_or(SNAPSHOT_BYTES_PER_S),
-            ..RaftOptions::new(id, GROUP, self.founders.clone())
+            ..RaftOptions::new(id, GROUP, self.initial_voters.clone())
         };
-        let observer: Arc<Witness<RT>> = Arc::clone(&witness);
+        let observer: Arc<RecordingObserver<RT>> = Arc::clone(&recorder);
         let raft =
             Raft::start(options, log, snapshots, self.mesh.wire(id), observer).await.unwrap();
         self.mesh.attach(id, raft.clone());
         let node = self.nodes.get_mut(&id).unwrap();
-        (node.raft, node.witness) = (Some(raft), Some(witness));
+        (node.raft, node.recorder) = (Some(raft), Some(recorder));
         for other in self.live().into_iter().filter(|other| *other != id) {
             self.handle(id).peer_up(other);
             self.handle(other).peer_up(id);
@@ -172,14 +172,14 @@ impl<RT: AsyncRuntime> Cluster<RT> {
 
     /// Kills a follower; its peers see a timeout.
     pub(super) async fn lose_follower(&mut self) -> NodeId {
-        let away = self.follower().await;
-        self.kill(away, Some(Gone::Timeout));
-        away
+        let offline = self.follower().await;
+        self.kill(offline, Some(Gone::Timeout));
+        offline
     }
 
     /// Starts a node with an empty disk that is not in the group yet.
     pub(super) async fn join(&mut self, id: NodeId) {
-        let node = Node { disk: SlowDisk::new(id.0), raft: None, witness: None };
+        let node = Node { disk: SlowDisk::new(id.0), raft: None, recorder: None };
         self.nodes.insert(id, node);
         self.boot(id).await;
     }
@@ -204,14 +204,14 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     }
 
     /// Drops all frames to the node. Its own frames still arrive.
-    pub(super) fn deafen(&self, id: NodeId) {
+    pub(super) fn drop_inbound(&self, id: NodeId) {
         for other in self.ids() {
             self.mesh.cut(other, id);
         }
     }
 
     /// Breaks the connection between two nodes until `heal`.
-    pub(super) fn part(&self, one: NodeId, other: NodeId) {
+    pub(super) fn disconnect(&self, one: NodeId, other: NodeId) {
         self.mesh.cut(one, other);
         self.mesh.cut(other, one);
         self.handle(one).peer_gone(other, Gone::Timeout);
@@ -219,7 +219,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     }
 
     /// Drops all frames from the node. Frames to it still arrive.
-    pub(super) fn mute(&self, id: NodeId) {
+    pub(super) fn drop_outbound(&self, id: NodeId) {
         self.ids().into_iter().for_each(|other| self.mesh.cut(id, other));
     }
 
@@ -233,16 +233,16 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     }
 
     /// Polls `probe` and returns its first result, which a later call might not reproduce.
-    async fn found<T>(&self, what: &str, look: impl Fn(&Self) -> Option<T>) -> T {
-        let deadline = RT::Instant::now() + PATIENCE;
-        let mut ear = self.ear.clone();
+    async fn found<T>(&self, what: &str, probe: impl Fn(&Self) -> Option<T>) -> T {
+        let deadline = RT::Instant::now() + WAIT_TIMEOUT;
+        let mut listener = self.listener.clone();
         loop {
-            if let Some(found) = look(self) {
+            if let Some(found) = probe(self) {
                 return found;
             }
             assert!(RT::Instant::now() < deadline, "never {what}: {:#?}", self.statuses());
             // Log positions change without an observer event.
-            match RT::select2(ear.changed(), RT::sleep(Duration::from_millis(5))).await {
+            match RT::select2(listener.changed(), RT::sleep(Duration::from_millis(5))).await {
                 Select2::First(Err(_)) => panic!("the notifier was dropped"),
                 Select2::First(Ok(())) | Select2::Second(()) => {}
             }
@@ -284,7 +284,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     pub(super) async fn submit(&mut self, count: usize) {
         for _ in 0..count {
             let command = self.submission();
-            let deadline = RT::Instant::now() + PATIENCE;
+            let deadline = RT::Instant::now() + WAIT_TIMEOUT;
             loop {
                 assert!(
                     RT::Instant::now() < deadline,
@@ -318,11 +318,11 @@ impl<RT: AsyncRuntime> Cluster<RT> {
             statuses.iter().all(|status| Some(status.applied) == last && status.leader.is_some())
         })
         .await;
-        self.judge();
+        self.check();
     }
 
     /// Asserts that live nodes have all acknowledged tasks and equal states, with no violations.
-    pub(super) fn judge(&self) {
+    pub(super) fn check(&self) {
         let views: Vec<_> =
             self.live().into_iter().map(|id| (id, self.handle(id).view())).collect();
         for (id, view) in &views {
@@ -332,7 +332,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
             assert_eq!(view.digest(), views[0].1.digest(), "{id} and {}", views[0].0);
             assert_eq!(view.digest(), view.recompute_digest(), "{id}");
         }
-        assert_eq!(locked(&self.judges).complaints(), [] as [String; 0]);
+        assert_eq!(locked(&self.checker).violations(), [] as [String; 0]);
     }
 
     pub(super) fn applied(&self, id: NodeId) -> Index {

@@ -25,7 +25,7 @@ fn fill(cluster: &Cluster<SimRuntime>, id: NodeId) {
 }
 
 #[test]
-fn a_follower_with_a_full_disk_falls_behind_and_catches_up() {
+fn follower_with_full_disk_lags_then_catches_up() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster().await;
         let follower = cluster.follower().await;
@@ -33,14 +33,14 @@ fn a_follower_with_a_full_disk_falls_behind_and_catches_up() {
         cluster.submit(250).await;
         let (applied, others) = (cluster.applied(follower), cluster.leader().await);
         assert!(applied < cluster.applied(others), "the follower lags");
-        assert!(cluster.told(follower).failed.is_empty(), "and has not failed");
+        assert!(cluster.observed(follower).failed.is_empty(), "and has not failed");
         cluster.disk(follower).memory().free_up();
         cluster.settle().await;
     });
 }
 
 #[test]
-fn a_leader_with_a_full_disk_refuses_by_name_and_serves_again() {
+fn leader_with_full_disk_rejects_writes_then_recovers() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster().await;
         let leader = cluster.leader().await;
@@ -53,7 +53,7 @@ fn a_leader_with_a_full_disk_refuses_by_name_and_serves_again() {
         };
         assert_eq!(refused, ProposeError::DiskFull);
         SimRuntime::sleep(Duration::from_secs(10)).await;
-        assert!(cluster.told(leader).failed.is_empty(), "the leader has not failed");
+        assert!(cluster.observed(leader).failed.is_empty(), "the leader has not failed");
         assert_eq!(cluster.leader().await, leader);
         cluster.handle(leader).read_barrier().await.unwrap();
         cluster.disk(leader).memory().free_up();
@@ -64,7 +64,7 @@ fn a_leader_with_a_full_disk_refuses_by_name_and_serves_again() {
 }
 
 #[test]
-fn with_every_disk_full_leaders_are_still_elected() {
+fn elections_succeed_with_all_disks_full() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster().await;
         for id in cluster.ids() {

@@ -9,14 +9,14 @@ use openraft_rt_sim::SimRuntime;
 use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
 use quorate_types::{Faults, Submission, TaskSpec, Time};
 
-use super::Deaf;
+use super::NoopObserver;
 use super::cluster::{Cluster, Settings};
 use crate::allow_list::AllowList;
-use crate::apply::Machine;
+use crate::apply::Applier;
 use crate::types::{CommittedLeaderId, Entry, Framed, LogId, Membership, StoredMembership};
 
-fn machine(faults: Faults) -> Machine {
-    Machine::new(Ledger::new(&faults), faults, Arc::new(Deaf), AllowList::default())
+fn applier(faults: Faults) -> Applier {
+    Applier::new(Ledger::new(&faults), faults, Arc::new(NoopObserver), AllowList::default())
 }
 
 fn entry(index: u64, payload: crate::types::Payload) -> Entry {
@@ -24,7 +24,7 @@ fn entry(index: u64, payload: crate::types::Payload) -> Entry {
 }
 
 #[test]
-fn two_commands_may_change_places() {
+fn apply_swapped_reorders_commands() {
     // The first command is rejected and the second accepted.
     let submit = |priority| {
         let spec = TaskSpec { priority, ..TaskSpec::default() };
@@ -33,9 +33,9 @@ fn two_commands_may_change_places() {
         EntryPayload::Normal(Framed::command(&command))
     };
     let taken = |faults| {
-        let machine = machine(faults);
-        let generation = machine.next_generation();
-        let batch = machine.apply(generation, &[entry(0, submit(99)), entry(1, submit(1))]);
+        let applier = applier(faults);
+        let generation = applier.next_generation();
+        let batch = applier.apply(generation, &[entry(0, submit(99)), entry(1, submit(1))]);
         let outcomes = batch.outcomes.into_iter().flatten();
         let taken = outcomes.map(|outcome| {
             let Outcome::Submitted(answers) = outcome else { panic!("{outcome:?}") };
@@ -48,13 +48,13 @@ fn two_commands_may_change_places() {
 }
 
 #[test]
-fn a_snapshot_may_forget_its_members() {
+fn snapshot_forgets_members_drops_membership() {
     let voters = Membership::new_with_defaults(vec![[1, 2, 3].into()], []);
     let kept = |faults| {
-        let machine = machine(faults);
+        let applier = applier(faults);
         let entry = entry(0, EntryPayload::Membership(voters.clone()));
-        machine.apply(machine.next_generation(), &[entry]);
-        machine.freeze().meta.last_membership
+        applier.apply(applier.next_generation(), &[entry]);
+        applier.freeze().meta.last_membership
     };
     assert_eq!(kept(Faults::none()).membership(), &voters);
     let forgetful = Faults { snapshot_forgets_members: true, ..Faults::none() };
@@ -62,7 +62,7 @@ fn a_snapshot_may_forget_its_members() {
 }
 
 #[test]
-fn a_leader_cut_off_may_believe_that_it_still_leads() {
+fn read_unconfirmed_lets_partitioned_leader_read() {
     let read_alone = |read_unconfirmed| {
         SimRuntime::with_seed(7).block_on(async move {
             let faults = Faults { read_unconfirmed, ..Faults::none() };
@@ -81,7 +81,7 @@ fn a_leader_cut_off_may_believe_that_it_still_leads() {
 }
 
 #[test]
-fn commands_may_be_stamped_when_they_are_applied() {
+fn clock_in_apply_restamps_commands() {
     let time_of = |clock_in_apply| {
         SimRuntime::with_seed(7).block_on(async move {
             let faults = Faults { clock_in_apply, ..Faults::none() };

@@ -15,7 +15,7 @@ use crate::{
 };
 
 #[test]
-fn the_log_of_a_stopped_node_is_told_in_words() {
+fn decodes_log_of_stopped_node() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
         cluster.submit(2).await;
@@ -29,8 +29,10 @@ fn the_log_of_a_stopped_node_is_told_in_words() {
         let survey = LogSurvey::take(&disk, &LogOptions::new(directory)).await.unwrap();
         let entries: Vec<LogEntry> =
             survey.records(GROUP).into_iter().map(|one| log_entry(one.payload).unwrap()).collect();
-        let [founders, blanks_and_commands @ ..] = entries.as_slice() else { panic!("no entry") };
-        assert_eq!(*founders, LogEntry::Voters(vec![[1, 2, 3].map(NodeId).into()]));
+        let [initial_voters, blanks_and_commands @ ..] = entries.as_slice() else {
+            panic!("no entry")
+        };
+        assert_eq!(*initial_voters, LogEntry::Voters(vec![[1, 2, 3].map(NodeId).into()]));
         assert_eq!(blanks_and_commands.first(), Some(&LogEntry::Blank), "a leader's first");
         let commands = blanks_and_commands.iter().filter_map(|entry| match entry {
             LogEntry::Command(command) => Some(Command::decode(command).unwrap().0),
@@ -49,10 +51,10 @@ fn the_log_of_a_stopped_node_is_told_in_words() {
 }
 
 #[test]
-fn what_is_put_there_for_a_group_is_understood() {
+fn built_records_round_trip() {
     let voters: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
-    let founding = founding_membership(&voters, Index(9), Term(2));
-    assert_eq!(snapshot_voters(&founding), Ok(voters.into_iter().collect()));
+    let bootstrap = founding_membership(&voters, Index(9), Term(2));
+    assert_eq!(snapshot_voters(&bootstrap), Ok(voters.into_iter().collect()));
     assert_eq!(committed_mark(Index(0), Term(0)), None, "nothing is committed yet");
     let mark = committed_mark(Index(9), Term(2)).unwrap();
     assert_eq!(log_committed(&mark), Ok(Index(9)));

@@ -7,7 +7,7 @@ use openraft_rt_sim::{SimInstant, SimRuntime};
 use quorate_types::{Gone, NodeId};
 
 use super::cluster::{Cluster, task_of};
-use super::mesh::Weather;
+use super::mesh::Conditions;
 use crate::raft::transfer::TransferError;
 
 async fn cluster(count: u64) -> Cluster<SimRuntime> {
@@ -22,19 +22,19 @@ fn third(cluster: &Cluster<SimRuntime>, two: [NodeId; 2]) -> NodeId {
 }
 
 #[test]
-fn where_nobody_is_named_the_one_with_most_of_the_log_takes_over() {
+fn default_transfer_target_has_longest_log() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster(3).await;
-        let (leader, away) = (cluster.leader().await, cluster.follower().await);
-        let refused = cluster.handle(away).hand_over(None).await;
+        let (leader, offline) = (cluster.leader().await, cluster.follower().await);
+        let refused = cluster.handle(offline).hand_over(None).await;
         assert_eq!(refused, Err(TransferError::NotLeader));
         cluster.handle(leader).hand_over(Some(leader)).await.unwrap();
         assert_eq!(cluster.leader().await, leader, "transfer to self");
 
-        cluster.isolate(away);
+        cluster.isolate(offline);
         cluster.submit(5).await;
         cluster.handle(leader).hand_over(None).await.unwrap();
-        let next = third(&cluster, [leader, away]);
+        let next = third(&cluster, [leader, offline]);
         assert_eq!(cluster.leader().await, next);
         cluster.heal();
         cluster.settle().await;
@@ -49,12 +49,12 @@ fn where_nobody_is_named_the_one_with_most_of_the_log_takes_over() {
 }
 
 #[test]
-fn a_voter_that_is_behind_is_not_handed_what_it_could_not_take() {
+fn transfer_to_lagging_voter_is_rejected() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster(3).await;
-        let (leader, away) = (cluster.leader().await, cluster.follower().await);
+        let (leader, offline) = (cluster.leader().await, cluster.follower().await);
         let raft = cluster.handle(leader);
-        cluster.isolate(away);
+        cluster.isolate(offline);
         for _ in 0..11 {
             let commands: Vec<_> = (0..100).map(|_| cluster.submission()).collect();
             for answer in raft.propose_batch(&commands).await.unwrap() {
@@ -62,7 +62,7 @@ fn a_voter_that_is_behind_is_not_handed_what_it_could_not_take() {
             }
         }
         let before = cluster.status(leader).term;
-        assert_eq!(raft.hand_over_if_ready(away).await, Err(TransferError::Behind(away)));
+        assert_eq!(raft.hand_over_if_ready(offline).await, Err(TransferError::Behind(offline)));
         assert_eq!(
             raft.hand_over_if_ready(NodeId(9)).await,
             Err(TransferError::NotVoter(NodeId(9)))
@@ -71,7 +71,7 @@ fn a_voter_that_is_behind_is_not_handed_what_it_could_not_take() {
         let after = cluster.status(leader);
         assert_eq!((after.leads, after.term), (true, before), "no transfer started");
 
-        let next = third(&cluster, [leader, away]);
+        let next = third(&cluster, [leader, offline]);
         raft.hand_over_if_ready(next).await.unwrap();
         assert_eq!(cluster.leader().await, next);
         cluster.heal();
@@ -104,18 +104,18 @@ async fn successor(cluster: &mut Cluster<SimRuntime>, dead: &[NodeId]) -> NodeId
 }
 
 #[test]
-fn a_next_voter_that_lacks_entries_gives_way_to_one_that_has_them() {
+fn failover_prefers_voter_with_longer_log() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster(3).await;
         let ring = ring(&cluster).await;
-        cluster.deafen(ring[1]);
+        cluster.drop_inbound(ring[1]);
         cluster.submit(1).await;
         assert_eq!(successor(&mut cluster, &ring[..1]).await, ring[2]);
     });
 }
 
 #[test]
-fn a_next_voter_that_is_dead_too_is_passed_over() {
+fn failover_skips_dead_successor() {
     for order in [[0, 1], [1, 0]] {
         SimRuntime::with_seed(7).block_on(async {
             let mut cluster = cluster(5).await;
@@ -126,11 +126,11 @@ fn a_next_voter_that_is_dead_too_is_passed_over() {
 }
 
 #[test]
-fn one_of_five_that_has_more_than_the_others_spoils_no_election() {
+fn failover_succeeds_when_one_of_five_is_ahead() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster(5).await;
         let ring = ring(&cluster).await;
-        ring[1..4].iter().for_each(|id| cluster.deafen(*id));
+        ring[1..4].iter().for_each(|id| cluster.drop_inbound(*id));
         let (leader, command) = (cluster.handle(ring[0]), cluster.submission());
         let before = cluster.status(ring[4]).last_log;
         drop(SimRuntime::spawn(async move { leader.propose(command).await }));
@@ -140,11 +140,11 @@ fn one_of_five_that_has_more_than_the_others_spoils_no_election() {
 }
 
 #[test]
-fn a_survivor_that_answers_later_than_a_heartbeat_is_waited_for() {
+fn failover_waits_for_slow_survivor() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster(3).await;
         let ring = ring(&cluster).await;
-        cluster.weather(Weather { delay_us: (30_000, 30_000), ..Weather::FAIR });
+        cluster.set_conditions(Conditions { delay_us: (30_000, 30_000), ..Conditions::HEALTHY });
         let since = SimInstant::now();
         cluster.kill(ring[0], Some(Gone::Refused));
         assert_eq!(cluster.leader().await, ring[1]);
@@ -154,7 +154,7 @@ fn a_survivor_that_answers_later_than_a_heartbeat_is_waited_for() {
 
 /// Models a firewall that rejects connections.
 #[test]
-fn a_follower_that_takes_all_others_for_dead_unseats_nobody() {
+fn isolated_follower_does_not_depose_leader() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster(3).await;
         let ring = ring(&cluster).await;
@@ -172,7 +172,7 @@ fn a_follower_that_takes_all_others_for_dead_unseats_nobody() {
 }
 
 #[test]
-fn a_leader_that_may_live_is_left_alone() {
+fn timeout_does_not_trigger_failover() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster(3).await;
         let ring = ring(&cluster).await;
@@ -184,19 +184,19 @@ fn a_leader_that_may_live_is_left_alone() {
 }
 
 #[test]
-fn a_peer_that_is_back_is_sent_what_it_lacks_at_once() {
+fn reconnected_peer_is_replicated_to_without_backoff() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster(3).await;
-        let (leader, away) = (cluster.leader().await, cluster.follower().await);
+        let (leader, offline) = (cluster.leader().await, cluster.follower().await);
         let mut waited = Duration::ZERO;
         for _ in 0..8 {
-            cluster.part(leader, away);
+            cluster.disconnect(leader, offline);
             cluster.submit(1).await;
             SimRuntime::sleep(Duration::from_millis(30)).await;
             cluster.heal();
-            cluster.handle(leader).peer_up(away);
+            cluster.handle(leader).peer_up(offline);
             let (since, goal) = (SimInstant::now(), cluster.status(leader).last_log);
-            cluster.until("caught up", |c| c.status(away).last_log >= goal).await;
+            cluster.until("caught up", |c| c.status(offline).last_log >= goal).await;
             waited += SimInstant::now() - since;
         }
         assert!(waited < Duration::from_millis(8 * 50), "{waited:?}: a back-off has 200 ms");
@@ -205,7 +205,7 @@ fn a_peer_that_is_back_is_sent_what_it_lacks_at_once() {
 }
 
 #[test]
-fn an_image_is_the_state_at_the_last_entry() {
+fn image_matches_last_applied_entry() {
     SimRuntime::with_seed(7).block_on(async {
         let cluster = cluster(3).await;
         let leader = cluster.leader().await;

@@ -15,13 +15,13 @@ use crate::raft::transfer::TransferError;
 use crate::settings::{Compaction, LogSize, Profile};
 
 on_both_runtimes!(
-    a_slow_follower_never_slows_the_majority,
-    a_follower_far_behind_catches_up_while_others_go_on,
-    a_leader_whose_disk_stands_still_hands_over,
+    slow_follower_does_not_slow_majority,
+    lagging_follower_catches_up_under_load,
+    leader_with_stalled_disk_transfers_leadership,
     many_reads_share_a_confirmation,
-    a_hand_over_that_nobody_takes_does_not_stop_the_group,
-    a_snapshot_goes_on_where_the_connection_broke,
-    a_large_log_is_cut_by_its_size,
+    failed_transfer_does_not_stop_group,
+    snapshot_resumes_after_disconnect,
+    large_log_is_compacted_by_size,
 );
 
 /// The time taken to submit `count` tasks sequentially.
@@ -31,50 +31,50 @@ async fn time_of<RT: AsyncRuntime>(cluster: &mut Cluster<RT>, count: usize) -> D
     RT::Instant::now() - since
 }
 
-async fn a_slow_follower_never_slows_the_majority<RT: AsyncRuntime>() {
+async fn slow_follower_does_not_slow_majority<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(20).await;
     let slow = cluster.follower().await;
     let before = time_of(&mut cluster, 100).await;
     cluster.disk(slow).slow_down(Duration::from_millis(100));
     let while_slow = time_of(&mut cluster, 100).await;
-    cluster.disk(slow).stand_still(true);
+    cluster.disk(slow).set_stalled(true);
     let while_still = time_of(&mut cluster, 100).await;
     println!(
         "100 commits: {before:?}, {while_slow:?} beside a slow disk, {while_still:?} a still one"
     );
     // Waiting for the slow follower would cost 50 ms per commit, five seconds in total.
     assert_within::<RT>(while_slow.max(while_still), 2 * before + Duration::from_millis(200));
-    cluster.disk(slow).stand_still(false);
+    cluster.disk(slow).set_stalled(false);
     cluster.disk(slow).slow_down(Duration::ZERO);
     cluster.settle().await;
 }
 
-async fn a_follower_far_behind_catches_up_while_others_go_on<RT: AsyncRuntime>() {
+async fn lagging_follower_catches_up_under_load<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(1).await;
-    let away = cluster.lose_follower().await;
+    let offline = cluster.lose_follower().await;
     // 20 MiB of entries span several replication windows.
     cluster.submit_large(320).await;
-    cluster.boot(away).await;
+    cluster.boot(offline).await;
     let since = RT::Instant::now();
     let goal = cluster.status(cluster.leader().await).last_log;
-    while cluster.status(away).last_log < goal {
+    while cluster.status(offline).last_log < goal {
         cluster.submit(1).await;
     }
     let elapsed = RT::Instant::now() - since;
     println!("20 MiB behind, caught up in {elapsed:?}");
-    assert_eq!(cluster.told(away).restored, [] as [Index; 0], "caught up by appends");
+    assert_eq!(cluster.observed(offline).restored, [] as [Index; 0], "caught up by appends");
     // Overflowing the lane would cost a 200 ms backoff for each window.
     assert_within::<RT>(elapsed, Duration::from_secs(20));
     cluster.settle().await;
 }
 
-async fn a_leader_whose_disk_stands_still_hands_over<RT: AsyncRuntime>() {
+async fn leader_with_stalled_disk_transfers_leadership<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(10).await;
     let stalled = cluster.leader().await;
-    cluster.disk(stalled).stand_still(true);
+    cluster.disk(stalled).set_stalled(true);
     let since = RT::Instant::now();
     let (command, raft) = (cluster.submission(), cluster.handle(stalled));
     let proposal = RT::spawn(async move { raft.propose(command).await });
@@ -89,7 +89,7 @@ async fn a_leader_whose_disk_stands_still_hands_over<RT: AsyncRuntime>() {
     assert!(elapsed > stall, "{elapsed:?}");
     assert_within::<RT>(elapsed, stall * 4);
     cluster.submit(10).await;
-    cluster.disk(stalled).stand_still(false);
+    cluster.disk(stalled).set_stalled(false);
     drop(proposal.await);
     cluster.settle().await;
 }
@@ -111,13 +111,13 @@ async fn many_reads_share_a_confirmation<RT: AsyncRuntime>() {
     assert!(frames < 100 || !is_simulated::<RT>(), "{frames} heartbeats");
 }
 
-async fn a_hand_over_that_nobody_takes_does_not_stop_the_group<RT: AsyncRuntime>() {
+async fn failed_transfer_does_not_stop_group<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(5).await;
-    let (leader, away) = (cluster.leader().await, cluster.follower().await);
-    cluster.isolate(away);
-    let late = cluster.handle(leader).transfer_to(away).await;
-    assert_eq!(late, Err(TransferError::Late(away)));
+    let (leader, offline) = (cluster.leader().await, cluster.follower().await);
+    cluster.isolate(offline);
+    let late = cluster.handle(leader).transfer_to(offline).await;
+    assert_eq!(late, Err(TransferError::Late(offline)));
     let since = RT::Instant::now();
     cluster.submit(5).await;
     let elapsed = RT::Instant::now() - since;
@@ -126,38 +126,38 @@ async fn a_hand_over_that_nobody_takes_does_not_stop_the_group<RT: AsyncRuntime>
     cluster.settle().await;
 }
 
-async fn a_snapshot_goes_on_where_the_connection_broke<RT: AsyncRuntime>() {
-    const PIECES: usize = 8;
+async fn snapshot_resumes_after_disconnect<RT: AsyncRuntime>() {
+    const CHUNKS: usize = 8;
     let compaction = Compaction { entries_per_snapshot: 50, entries_kept: 10 };
     // At eight chunks per second, the disconnect happens mid-transfer.
     let snapshot_bytes_per_s = Some(8 << 20);
     let settings = Settings { compaction, snapshot_bytes_per_s, ..Settings::default() };
     let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
     cluster.submit(5).await;
-    let away = cluster.lose_follower().await;
-    cluster.submit_large(16 * PIECES).await;
+    let offline = cluster.lose_follower().await;
+    cluster.submit_large(16 * CHUNKS).await;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
     let cut = |c: &Cluster<RT>| c.status(leader).purged > Index(16 * 8);
     cluster.until("the log cut", cut).await;
     let since = RT::Instant::now();
-    cluster.boot(away).await;
+    cluster.boot(offline).await;
     let come =
-        |pieces: usize| move |c: &Cluster<RT>| c.carried(away, Lane::Snapshot).1 > pieces << 20;
-    cluster.until("half of it", come(PIECES / 2)).await;
-    cluster.part(leader, away);
+        |chunks: usize| move |c: &Cluster<RT>| c.carried(offline, Lane::Snapshot).1 > chunks << 20;
+    cluster.until("half of it", come(CHUNKS / 2)).await;
+    cluster.disconnect(leader, offline);
     RT::sleep(Duration::from_millis(500)).await;
     cluster.heal();
     cluster.settle().await;
     let elapsed = RT::Instant::now() - since;
-    let (frames, bytes) = cluster.carried(away, Lane::Snapshot);
+    let (frames, bytes) = cluster.carried(offline, Lane::Snapshot);
     println!("{frames} frames, {bytes} bytes, {elapsed:?}");
-    assert!(!cluster.told(away).restored.is_empty(), "caught up by snapshot");
-    assert!(bytes < (PIECES + 2) << 20, "{bytes} bytes: the transfer restarted");
+    assert!(!cluster.observed(offline).restored.is_empty(), "caught up by snapshot");
+    assert!(bytes < (CHUNKS + 2) << 20, "{bytes} bytes: the transfer restarted");
     assert!(elapsed > Duration::from_millis(900), "{elapsed:?}: above the rate limit");
 }
 
-async fn a_large_log_is_cut_by_its_size<RT: AsyncRuntime>() {
+async fn large_log_is_compacted_by_size<RT: AsyncRuntime>() {
     let log_size =
         LogSize { bytes_per_snapshot: 2 << 20, bytes_kept: 1 << 20, ..LogSize::default() };
     let settings = Settings { log_size, ..Settings::default() };
@@ -173,9 +173,9 @@ async fn a_large_log_is_cut_by_its_size<RT: AsyncRuntime>() {
         })
     };
     cluster.until("cut by size", cut).await;
-    let away = NodeId(1);
-    cluster.kill(away, None);
-    cluster.boot(away).await;
+    let offline = NodeId(1);
+    cluster.kill(offline, None);
+    cluster.boot(offline).await;
     cluster.input_bytes = 0;
     cluster.submit(3).await;
     cluster.settle().await;

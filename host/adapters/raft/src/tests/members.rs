@@ -19,14 +19,14 @@ use crate::types::{CommittedLeaderId, Entry, LogId, Membership, Vote};
 use crate::{Compaction, Profile};
 
 on_both_runtimes!(
-    a_group_grows_to_seven_and_shrinks_to_three_under_load,
-    a_group_is_not_left_to_voters_that_are_gone,
-    a_dead_member_is_replaced,
-    a_leader_that_leaves_hands_over_first,
-    a_joint_step_is_finished_by_whoever_leads_next,
-    what_a_group_may_not_become_is_refused_by_name,
-    a_voter_that_the_list_does_not_name_is_taken_by_nobody,
-    a_frame_of_another_group_is_dropped,
+    group_grows_to_seven_and_shrinks_to_three_under_load,
+    voter_set_without_live_quorum_is_rejected,
+    dead_member_is_replaced,
+    departing_leader_transfers_leadership_first,
+    next_leader_completes_joint_consensus,
+    invalid_membership_changes_return_specific_errors,
+    unlisted_voter_is_rejected_by_leader_and_follower,
+    frame_for_another_group_is_dropped,
 );
 
 fn set(ids: &[u64]) -> BTreeSet<NodeId> {
@@ -91,7 +91,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     }
 }
 
-async fn a_group_grows_to_seven_and_shrinks_to_three_under_load<RT: AsyncRuntime>() {
+async fn group_grows_to_seven_and_shrinks_to_three_under_load<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(20).await;
     for id in 4..=7 {
@@ -121,7 +121,7 @@ async fn a_group_grows_to_seven_and_shrinks_to_three_under_load<RT: AsyncRuntime
     assert_eq!(cluster.acked.len(), 20 + 20 + 20 + 20 + 20 + 20 + 20 + 10);
 }
 
-async fn a_dead_member_is_replaced<RT: AsyncRuntime>() {
+async fn dead_member_is_replaced<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(10).await;
     let dead = cluster.follower().await;
@@ -140,7 +140,7 @@ async fn a_dead_member_is_replaced<RT: AsyncRuntime>() {
     cluster.settle().await;
 }
 
-async fn a_leader_that_leaves_hands_over_first<RT: AsyncRuntime>() {
+async fn departing_leader_transfers_leadership_first<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(5, 1).await;
     cluster.submit(5).await;
     let leaving = cluster.leader().await;
@@ -157,7 +157,7 @@ async fn a_leader_that_leaves_hands_over_first<RT: AsyncRuntime>() {
     cluster.settle().await;
 }
 
-async fn a_joint_step_is_finished_by_whoever_leads_next<RT: AsyncRuntime>() {
+async fn next_leader_completes_joint_consensus<RT: AsyncRuntime>() {
     for round in 0..6_u64 {
         let mut cluster = Cluster::<RT>::raft(3, round).await;
         cluster.submit(3).await;
@@ -184,7 +184,7 @@ async fn a_joint_step_is_finished_by_whoever_leads_next<RT: AsyncRuntime>() {
     }
 }
 
-async fn a_group_is_not_left_to_voters_that_are_gone<RT: AsyncRuntime>() {
+async fn voter_set_without_live_quorum_is_rejected<RT: AsyncRuntime>() {
     // The leader must last through the ten seconds that a change waits, on a busy machine too.
     let settings = Settings { profile: Profile::Wan, ..Settings::default() };
     let mut cluster = Cluster::<RT>::start(5, 1, settings).await;
@@ -199,7 +199,7 @@ async fn a_group_is_not_left_to_voters_that_are_gone<RT: AsyncRuntime>() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_while_it_waits_blames_no_other() {
+fn partitioned_leader_reports_not_leader_for_voter_change() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
         cluster.add(4).await;
@@ -212,7 +212,7 @@ fn a_leader_that_is_cut_off_while_it_waits_blames_no_other() {
     });
 }
 
-async fn what_a_group_may_not_become_is_refused_by_name<RT: AsyncRuntime>() {
+async fn invalid_membership_changes_return_specific_errors<RT: AsyncRuntime>() {
     // A late joiner needs a snapshot, which takes minutes at this rate.
     let compaction = Compaction { entries_per_snapshot: 50, entries_kept: 10 };
     let snapshot_bytes_per_s = Some(1_000);
@@ -264,7 +264,7 @@ async fn what_a_group_may_not_become_is_refused_by_name<RT: AsyncRuntime>() {
     );
 }
 
-async fn a_voter_that_the_list_does_not_name_is_taken_by_nobody<RT: AsyncRuntime>() {
+async fn unlisted_voter_is_rejected_by_leader_and_follower<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(1).await;
     let leader = cluster.leader().await;
@@ -287,12 +287,12 @@ async fn a_voter_that_the_list_does_not_name_is_taken_by_nobody<RT: AsyncRuntime
     let status = cluster.status(follower);
     let prev = LogId::new(CommittedLeaderId::new(status.term.0), status.last_log.0 - 1);
     let next = LogId::new(CommittedLeaderId::new(status.term.0), status.last_log.0);
-    let strange = Membership::new_with_defaults(vec![BTreeSet::from([1, 2, 3, 4])], []);
+    let unknown = Membership::new_with_defaults(vec![BTreeSet::from([1, 2, 3, 4])], []);
     let append = Append {
         vote: Vote::new_committed(status.term.0, leader.0),
         prev: Some(prev),
         commit: None,
-        entries: vec![Entry { log_id: next, payload: EntryPayload::Membership(strange) }],
+        entries: vec![Entry { log_id: next, payload: EntryPayload::Membership(unknown) }],
     };
     let frame = encode(GROUP, 1, &Message::Append(append));
     cluster.handle(follower).deliver(leader, Lane::Append, frame).await;
@@ -308,7 +308,7 @@ async fn a_voter_that_the_list_does_not_name_is_taken_by_nobody<RT: AsyncRuntime
     cluster.settle().await;
 }
 
-async fn a_frame_of_another_group_is_dropped<RT: AsyncRuntime>() {
+async fn frame_for_another_group_is_dropped<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(3).await;
     cluster.settle().await;

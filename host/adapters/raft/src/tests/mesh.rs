@@ -14,42 +14,42 @@ use super::slow_disk::SlowDisk;
 use crate::raft::Raft;
 use crate::types::locked;
 
-type Bell<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Sender<u64>;
-type Ear<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Receiver<u64>;
+type Notifier<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Sender<u64>;
+type Listener<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Receiver<u64>;
 
 /// A lane's capacity in frames.
 const QUEUE_MAX: usize = 256;
 
 /// Loss and delay on the network.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Weather {
+pub(super) struct Conditions {
     pub(super) loss_ppm: u32,
     pub(super) delay_us: (u64, u64),
 }
 
-impl Weather {
-    pub(super) const FAIR: Self = Self { loss_ppm: 0, delay_us: (100, 300) };
+impl Conditions {
+    pub(super) const HEALTHY: Self = Self { loss_ppm: 0, delay_us: (100, 300) };
 }
 
-struct Letter<RT: AsyncRuntime> {
+struct Packet<RT: AsyncRuntime> {
     at: RT::Instant,
-    lives: (u64, u64),
+    incarnations: (u64, u64),
     frame: Bytes,
 }
 
 struct Link<RT: AsyncRuntime> {
-    queue: VecDeque<Letter<RT>>,
-    bell: Bell<RT>,
+    queue: VecDeque<Packet<RT>>,
+    notifier: Notifier<RT>,
 }
 
 struct Port<RT: AsyncRuntime> {
-    life: u64,
+    incarnation: u64,
     raft: Option<Raft<RT, SlowDisk<RT>>>,
 }
 
-struct State<RT: AsyncRuntime> {
+struct MeshState<RT: AsyncRuntime> {
     rng: Rng,
-    weather: Weather,
+    conditions: Conditions,
     ports: BTreeMap<NodeId, Port<RT>>,
     cuts: BTreeSet<(NodeId, NodeId)>,
     links: BTreeMap<(NodeId, NodeId, Lane), Link<RT>>,
@@ -57,7 +57,7 @@ struct State<RT: AsyncRuntime> {
 }
 
 /// All lanes between all nodes.
-pub(super) struct Mesh<RT: AsyncRuntime>(Arc<Mutex<State<RT>>>);
+pub(super) struct Mesh<RT: AsyncRuntime>(Arc<Mutex<MeshState<RT>>>);
 
 impl<RT: AsyncRuntime> Clone for Mesh<RT> {
     fn clone(&self) -> Self {
@@ -67,9 +67,9 @@ impl<RT: AsyncRuntime> Clone for Mesh<RT> {
 
 impl<RT: AsyncRuntime> Mesh<RT> {
     pub(super) fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(State {
+        Self(Arc::new(Mutex::new(MeshState {
             rng: Rng::new(seed),
-            weather: Weather::FAIR,
+            conditions: Conditions::HEALTHY,
             ports: BTreeMap::new(),
             cuts: BTreeSet::new(),
             links: BTreeMap::new(),
@@ -77,16 +77,16 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         })))
     }
 
-    pub(super) fn weather(&self, weather: Weather) {
-        locked(&self.0).weather = weather;
+    pub(super) fn set_conditions(&self, conditions: Conditions) {
+        locked(&self.0).conditions = conditions;
     }
 
     /// An endpoint for a new incarnation of `node`. Frames of earlier incarnations are lost.
     pub(super) fn wire(&self, node: NodeId) -> MeshWire<RT> {
         let mut state = locked(&self.0);
-        let port = state.ports.entry(node).or_insert(Port { life: 0, raft: None });
-        port.life += 1;
-        MeshWire { mesh: self.clone(), node, life: port.life }
+        let port = state.ports.entry(node).or_insert(Port { incarnation: 0, raft: None });
+        port.incarnation += 1;
+        MeshWire { mesh: self.clone(), node, incarnation: port.incarnation }
     }
 
     /// From now on `node` is reached through `raft`.
@@ -102,7 +102,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
             let mut state = locked(&self.0);
             let port = state.ports.get_mut(&node);
             port.and_then(|port| {
-                port.life += 1;
+                port.incarnation += 1;
                 port.raft.take()
             })
         };
@@ -130,13 +130,15 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         frame: Bytes,
     ) -> Result<(), SendError> {
         let mut state = locked(&self.0);
-        let life_of =
-            |node| state.ports.get(&node).filter(|port| port.raft.is_some()).map(|port| port.life);
-        let sender = state.ports.get(&from.node).map(|port| port.life);
-        let (Some(to_life), true) = (life_of(to), sender == Some(from.life)) else {
+        let incarnation_of = |node| {
+            state.ports.get(&node).filter(|port| port.raft.is_some()).map(|port| port.incarnation)
+        };
+        let sender = state.ports.get(&from.node).map(|port| port.incarnation);
+        let (Some(to_incarnation), true) = (incarnation_of(to), sender == Some(from.incarnation))
+        else {
             return Err(SendError::Unconnected);
         };
-        let Weather { loss_ppm, delay_us: (least, most) } = state.weather;
+        let Conditions { loss_ppm, delay_us: (least, most) } = state.conditions;
         if state.cuts.contains(&(from.node, to)) || state.rng.chance(loss_ppm) {
             return Ok(());
         }
@@ -144,39 +146,44 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         let at = RT::Instant::now() + Duration::from_micros(delay);
         let key = (from.node, to, lane);
         let link = state.links.entry(key).or_insert_with(|| {
-            let (bell, ear) = RT::Watch::channel(0);
-            drop(RT::spawn(self.clone().carry(key, ear)));
-            Link { queue: VecDeque::new(), bell }
+            let (notifier, listener) = RT::Watch::channel(0);
+            drop(RT::spawn(self.clone().carry(key, listener)));
+            Link { queue: VecDeque::new(), notifier }
         });
         if link.queue.len() >= QUEUE_MAX {
             return Err(SendError::Full);
         }
-        link.queue.push_back(Letter { at, lives: (from.life, to_life), frame });
-        let bell = link.bell.clone();
+        link.queue.push_back(Packet {
+            at,
+            incarnations: (from.incarnation, to_incarnation),
+            frame,
+        });
+        let notifier = link.notifier.clone();
         drop(state);
-        bell.send_if_modified(|rung| {
-            *rung += 1;
+        notifier.send_if_modified(|version| {
+            *version += 1;
             true
         });
         Ok(())
     }
 
     /// Delivers one lane's frames in order, indefinitely.
-    async fn carry(self, key: (NodeId, NodeId, Lane), mut ear: Ear<RT>) {
+    async fn carry(self, key: (NodeId, NodeId, Lane), mut listener: Listener<RT>) {
         let (from, to, lane) = key;
         loop {
             let next = locked(&self.0).links.get_mut(&key).and_then(|link| link.queue.pop_front());
-            let Some(letter) = next else {
-                if ear.changed().await.is_err() {
+            let Some(packet) = next else {
+                if listener.changed().await.is_err() {
                     return;
                 }
                 continue;
             };
-            RT::sleep_until(letter.at).await;
+            RT::sleep_until(packet.at).await;
             let raft = {
                 let state = locked(&self.0);
-                let life = |node| state.ports.get(&node).map_or(0, |port: &Port<RT>| port.life);
-                let current = letter.lives == (life(from), life(to));
+                let incarnation =
+                    |node| state.ports.get(&node).map_or(0, |port: &Port<RT>| port.incarnation);
+                let current = packet.incarnations == (incarnation(from), incarnation(to));
                 let open = current && !state.cuts.contains(&(from, to));
                 state.ports.get(&to).and_then(|port| port.raft.clone()).filter(|_| open)
             };
@@ -184,9 +191,9 @@ impl<RT: AsyncRuntime> Mesh<RT> {
                 {
                     let mut state = locked(&self.0);
                     let (frames, bytes) = state.carried.entry((to, lane)).or_default();
-                    (*frames, *bytes) = (*frames + 1, *bytes + letter.frame.len());
+                    (*frames, *bytes) = (*frames + 1, *bytes + packet.frame.len());
                 }
-                raft.deliver(from, lane, letter.frame).await;
+                raft.deliver(from, lane, packet.frame).await;
             }
         }
     }
@@ -196,12 +203,12 @@ impl<RT: AsyncRuntime> Mesh<RT> {
 pub(super) struct MeshWire<RT: AsyncRuntime> {
     mesh: Mesh<RT>,
     node: NodeId,
-    life: u64,
+    incarnation: u64,
 }
 
 impl<RT: AsyncRuntime> Clone for MeshWire<RT> {
     fn clone(&self) -> Self {
-        Self { mesh: self.mesh.clone(), node: self.node, life: self.life }
+        Self { mesh: self.mesh.clone(), node: self.node, incarnation: self.incarnation }
     }
 }
 

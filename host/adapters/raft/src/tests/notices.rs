@@ -7,22 +7,22 @@ use openraft_rt_sim::SimRuntime;
 use quorate_types::Lane;
 
 use super::cluster::Cluster;
-use super::mesh::Weather;
+use super::mesh::Conditions;
 
 /// The first reply commits an entry and triggers a notice to the other follower, whose reply to the
 /// entry arrives afterwards. Both followers may have elected another leader since replying.
 #[test]
-fn answers_that_were_given_before_a_read_do_not_confirm_it() {
+fn replies_sent_before_a_read_do_not_confirm_it() {
     SimRuntime::with_seed(1).block_on(async {
         let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
         cluster.submit(1).await;
         cluster.settle().await;
         let leader = cluster.leader().await;
-        cluster.weather(Weather { loss_ppm: 0, delay_us: (20_000, 24_000) });
+        cluster.set_conditions(Conditions { loss_ppm: 0, delay_us: (20_000, 24_000) });
         let (raft, command) = (cluster.handle(leader), cluster.submission());
         let read = async {
             SimRuntime::sleep(Duration::from_millis(35)).await;
-            cluster.mute(leader);
+            cluster.drop_outbound(leader);
             raft.read_barrier().await
         };
         let (written, read) = futures::join!(raft.propose(command), read);
@@ -32,7 +32,7 @@ fn answers_that_were_given_before_a_read_do_not_confirm_it() {
 }
 
 #[test]
-fn a_follower_is_told_what_is_committed_and_does_not_answer_that() {
+fn commit_notice_gets_no_reply() {
     SimRuntime::with_seed(1).block_on(async {
         let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
         cluster.submit(1).await;

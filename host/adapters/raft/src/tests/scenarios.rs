@@ -11,7 +11,7 @@ use quorate_types::limits::COMMAND_BYTES_MAX;
 use quorate_types::{Faults, Gone, NodeId};
 
 use super::cluster::{Cluster, Settings, task_of};
-use super::mesh::Weather;
+use super::mesh::Conditions;
 use crate::raft::propose::{ProposeError, ReadError, WAITING_MAX};
 use crate::raft::transfer::TransferError;
 use crate::settings::Profile;
@@ -26,7 +26,7 @@ macro_rules! on_both_runtimes {
                 super::TokioRuntime::new(2).block_on(super::$scenario::<super::TokioRuntime>());
             })+
         }
-        mod under_a_seed {
+        mod simulated {
             use openraft_rt::AsyncRuntime;
 
             $(#[test]
@@ -51,20 +51,20 @@ pub(super) fn assert_within<RT: AsyncRuntime>(elapsed: Duration, bound: Duration
 
 on_both_runtimes!(
     three_nodes_elect_commit_and_agree,
-    a_single_voter_commits_alone,
-    proposals_together_keep_their_order,
-    the_leaders_death_is_survived_by_hand_off,
-    the_leaders_death_is_survived_by_timers,
+    single_voter_commits_alone,
+    batched_proposals_keep_their_order,
+    leader_death_triggers_fast_failover,
+    leader_death_triggers_election_timeout,
     all_nodes_restart_from_their_disks,
-    a_leader_cut_off_refuses_and_steps_aside,
-    a_leader_that_hears_nobody_does_not_block_the_others,
+    partitioned_leader_rejects_writes_and_steps_down,
+    send_only_leader_does_not_block_elections,
     reads_are_confirmed_by_a_quorum_and_only_on_the_leader,
     leadership_moves_on_request,
-    who_does_not_answer_is_handed_nothing_and_writes_go_on,
-    a_leader_that_ends_in_order_hands_over,
-    an_unknown_command_stops_the_group_and_is_never_skipped,
-    a_disk_that_fails_stops_only_its_node,
-    what_may_not_be_proposed_is_refused_by_name,
+    transfer_to_unresponsive_voter_does_not_block_writes,
+    leader_transfers_leadership_on_shutdown,
+    unknown_command_stops_group_and_is_never_skipped,
+    disk_failure_stops_only_its_node,
+    invalid_proposals_return_specific_errors,
 );
 
 async fn three_nodes_elect_commit_and_agree<RT: AsyncRuntime>() {
@@ -76,26 +76,26 @@ async fn three_nodes_elect_commit_and_agree<RT: AsyncRuntime>() {
         let status = cluster.status(id);
         assert_eq!(status.voters, cluster.ids());
         assert_eq!((status.leader, status.leads), (Some(leader), id == leader));
-        let told = cluster.told(id);
-        assert_eq!(told.leadership.last(), Some(&(Some(leader), status.term)));
-        assert_eq!((told.applied, told.events), (status.applied, 20), "one event a task");
-        assert_eq!(told.failed, [] as [String; 0]);
+        let observed = cluster.observed(id);
+        assert_eq!(observed.leadership.last(), Some(&(Some(leader), status.term)));
+        assert_eq!((observed.applied, observed.events), (status.applied, 20), "one event a task");
+        assert_eq!(observed.failed, [] as [String; 0]);
     }
     assert_within::<RT>(cluster.status(leader).quorum_ack_age.unwrap(), Duration::from_secs(1));
 }
 
-async fn a_single_voter_commits_alone<RT: AsyncRuntime>() {
+async fn single_voter_commits_alone<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(1, 1).await;
     cluster.submit(3).await;
     // Longer than the watchdog timeout for a leader of several voters.
     RT::sleep(Profile::Default.timing().watchdog() * 2).await;
     cluster.submit(1).await;
     cluster.settle().await;
-    assert_eq!(cluster.told(NodeId(1)).leadership.len(), 1, "it led all the time");
+    assert_eq!(cluster.observed(NodeId(1)).leadership.len(), 1, "it led all the time");
     cluster.handle(NodeId(1)).read_barrier().await.unwrap();
 }
 
-async fn proposals_together_keep_their_order<RT: AsyncRuntime>() {
+async fn batched_proposals_keep_their_order<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(1).await;
     let leader = cluster.leader().await;
@@ -109,13 +109,13 @@ async fn proposals_together_keep_their_order<RT: AsyncRuntime>() {
     cluster.settle().await;
 }
 
-async fn the_leaders_death_is_survived_by_hand_off<RT: AsyncRuntime>() {
+async fn leader_death_triggers_fast_failover<RT: AsyncRuntime>() {
     let elapsed = time_without_leader::<RT>(Gone::Refused).await;
     // A timeout-driven election takes at least 450 ms: the lease plus the minimum timeout.
     assert_within::<RT>(elapsed, Duration::from_millis(300));
 }
 
-async fn the_leaders_death_is_survived_by_timers<RT: AsyncRuntime>() {
+async fn leader_death_triggers_election_timeout<RT: AsyncRuntime>() {
     let elapsed = time_without_leader::<RT>(Gone::Timeout).await;
     assert_within::<RT>(elapsed, Duration::from_secs(10));
 }
@@ -156,10 +156,10 @@ async fn all_nodes_restart_from_their_disks<RT: AsyncRuntime>() {
     let after = cluster.status(leader);
     assert!(after.term > before.term, "nobody came back as leader of its old term");
     assert!(after.last_log > before.last_log, "the log survived the restart");
-    assert_eq!(cluster.told(leader).events, 31, "what was committed was applied once more");
+    assert_eq!(cluster.observed(leader).events, 31, "what was committed was applied once more");
 }
 
-async fn a_leader_cut_off_refuses_and_steps_aside<RT: AsyncRuntime>() {
+async fn partitioned_leader_rejects_writes_and_steps_down<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(5).await;
     let old = cluster.leader().await;
@@ -172,8 +172,9 @@ async fn a_leader_cut_off_refuses_and_steps_aside<RT: AsyncRuntime>() {
     assert_within::<RT>(since.elapsed(), Duration::from_secs(10));
     assert_eq!(taken, Err(ProposeError::Unknown));
     let restarted = |c: &Cluster<RT>| {
-        let told = c.told(old).leadership;
-        told.contains(&(Some(old), term)) && told.last().is_some_and(|(leader, _)| leader.is_none())
+        let observed = c.observed(old).leadership;
+        observed.contains(&(Some(old), term))
+            && observed.last().is_some_and(|(leader, _)| leader.is_none())
     };
     cluster.until("its restart", restarted).await;
     let command = cluster.submission();
@@ -185,13 +186,13 @@ async fn a_leader_cut_off_refuses_and_steps_aside<RT: AsyncRuntime>() {
     assert!(cluster.status(old).term > term);
 }
 
-async fn a_leader_that_hears_nobody_does_not_block_the_others<RT: AsyncRuntime>() {
+async fn send_only_leader_does_not_block_elections<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(5).await;
     let deaf = cluster.leader().await;
     let since = RT::Instant::now();
     // The leader's heartbeats continue and renew the followers' leases.
-    cluster.deafen(deaf);
+    cluster.drop_inbound(deaf);
     cluster
         .until("another leader", |c| c.ids().into_iter().any(|id| id != deaf && c.status(id).leads))
         .await;
@@ -235,7 +236,7 @@ async fn leadership_moves_on_request<RT: AsyncRuntime>() {
     cluster.settle().await;
 }
 
-async fn who_does_not_answer_is_handed_nothing_and_writes_go_on<RT: AsyncRuntime>() {
+async fn transfer_to_unresponsive_voter_does_not_block_writes<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(5, 1).await;
     cluster.submit(5).await;
     cluster.settle().await;
@@ -266,7 +267,7 @@ async fn who_does_not_answer_is_handed_nothing_and_writes_go_on<RT: AsyncRuntime
     cluster.settle().await;
 }
 
-async fn a_leader_that_ends_in_order_hands_over<RT: AsyncRuntime>() {
+async fn leader_transfers_leadership_on_shutdown<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(5).await;
     let old = cluster.leader().await;
@@ -289,7 +290,7 @@ async fn a_leader_that_ends_in_order_hands_over<RT: AsyncRuntime>() {
     cluster.settle().await;
 }
 
-async fn an_unknown_command_stops_the_group_and_is_never_skipped<RT: AsyncRuntime>() {
+async fn unknown_command_stops_group_and_is_never_skipped<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(5).await;
     cluster.settle().await;
@@ -298,28 +299,28 @@ async fn an_unknown_command_stops_the_group_and_is_never_skipped<RT: AsyncRuntim
     let nonsense = Bytes::from_static(b"a command of kind 0x6120, unknown");
     assert_eq!(raft.propose(nonsense).await, Err(ProposeError::Unknown));
     let stopped = |c: &Cluster<RT>| -> Vec<NodeId> {
-        c.ids().into_iter().filter(|id| !c.told(*id).failed.is_empty()).collect()
+        c.ids().into_iter().filter(|id| !c.observed(*id).failed.is_empty()).collect()
     };
     // The last node may never learn that the entry is committed.
     cluster.until("a quorum stopped", |c| stopped(c).len() >= 2).await;
     for id in stopped(&cluster) {
-        let told = cluster.told(id);
-        assert!(told.failed[0].contains("cannot be applied"), "{}", told.failed[0]);
+        let observed = cluster.observed(id);
+        assert!(observed.failed[0].contains("cannot be applied"), "{}", observed.failed[0]);
         assert_eq!(cluster.handle(id).propose(Bytes::new()).await, Err(ProposeError::Stopped));
     }
     for id in cluster.ids() {
-        assert_eq!((cluster.applied(id), cluster.told(id).applied), (before, before), "{id}");
+        assert_eq!((cluster.applied(id), cluster.observed(id).applied), (before, before), "{id}");
     }
-    cluster.judge();
+    cluster.check();
 }
 
-async fn a_disk_that_fails_stops_only_its_node<RT: AsyncRuntime>() {
+async fn disk_failure_stops_only_its_node<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(5).await;
     let broken = cluster.follower().await;
     cluster.disk(broken).memory().fail_syncs_after(0);
     cluster.submit(5).await;
-    cluster.until("its failure", |c| !c.told(broken).failed.is_empty()).await;
+    cluster.until("its failure", |c| !c.observed(broken).failed.is_empty()).await;
     cluster.kill(broken, Some(Gone::Closed));
     cluster.submit(5).await;
     cluster.settle().await;
@@ -327,7 +328,7 @@ async fn a_disk_that_fails_stops_only_its_node<RT: AsyncRuntime>() {
     cluster.settle().await;
 }
 
-async fn what_may_not_be_proposed_is_refused_by_name<RT: AsyncRuntime>() {
+async fn invalid_proposals_return_specific_errors<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(1).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
@@ -345,7 +346,7 @@ async fn what_may_not_be_proposed_is_refused_by_name<RT: AsyncRuntime>() {
 }
 
 #[test]
-fn proposals_in_flight_hold_their_places_until_they_end() {
+fn pending_proposals_hold_permits_until_dropped() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
         cluster.submit(1).await;
@@ -366,12 +367,12 @@ fn proposals_in_flight_hold_their_places_until_they_end() {
 
 /// Sites 100 ms apart elect a leader and keep it while frames take 75 to 125 ms.
 #[test]
-fn sites_far_from_each_other_keep_their_leader() {
+fn wan_profile_keeps_leader_under_high_latency() {
     for seed in 1..=3 {
         SimRuntime::with_seed(seed).block_on(async {
             let settings = Settings { profile: Profile::Wan, ..Settings::default() };
             let mut cluster = Cluster::<SimRuntime>::start(3, seed, settings).await;
-            cluster.weather(Weather { loss_ppm: 0, delay_us: (75_000, 125_000) });
+            cluster.set_conditions(Conditions { loss_ppm: 0, delay_us: (75_000, 125_000) });
             cluster.submit(5).await;
             let leader = cluster.leader().await;
             let term = cluster.status(leader).term;
@@ -394,7 +395,7 @@ fn sites_far_from_each_other_keep_their_leader() {
 
 /// The injected bug must reach openraft, so that the simulator can enable it.
 #[test]
-fn a_restored_leader_can_be_planted() {
+fn injected_leader_restore_resumes_old_term() {
     SimRuntime::with_seed(3).block_on(async {
         let faults = Faults { leader_restore: true, ..Faults::none() };
         let settings = Settings { faults, ..Settings::default() };

@@ -8,18 +8,18 @@ use quorate_types::rng::Rng;
 use quorate_types::{Digest, Gone, Index, NodeId};
 
 use super::cluster::{Cluster, Settings, task_of};
-use super::mesh::Weather;
+use super::mesh::Conditions;
 use crate::settings::Compaction;
 
 const SEEDS: u64 = 30;
 const FAULTS: usize = 20;
 /// Maximum sync latency, long enough to batch several appends.
 const SYNC_MS: u64 = 6;
-const FOUL: Weather = Weather { loss_ppm: 10_000, delay_us: (500, 3_000) };
+const LOSSY: Conditions = Conditions { loss_ppm: 10_000, delay_us: (500, 3_000) };
 
 /// The final state of a run, which is equal for equal seeds.
 #[derive(Debug, PartialEq, Eq)]
-struct End {
+struct RunResult {
     at: Duration,
     applied: Index,
     digest: Digest,
@@ -39,7 +39,7 @@ fn nothing_acknowledged_is_lost_under_any_seed() {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn same_seed_gives_same_run() {
     for seed in [1, 11, 21] {
         let [first, second] = [(); 2].map(|()| {
             let mut runtime = SimRuntime::with_seed(seed);
@@ -51,14 +51,14 @@ fn the_same_seed_is_the_same_run() {
     }
 }
 
-fn run(runtime: &mut SimRuntime, seed: u64) -> End {
+fn run(runtime: &mut SimRuntime, seed: u64) -> RunResult {
     runtime.block_on(async move {
         let mut rng = Rng::new(seed);
         let voters = if seed.is_multiple_of(3) { 5 } else { 3 };
         let compaction = Compaction { entries_per_snapshot: 40, entries_kept: 10 };
         let settings = Settings { compaction, ..Settings::default() };
         let mut cluster = Cluster::<SimRuntime>::start(voters, seed, settings).await;
-        cluster.weather(FOUL);
+        cluster.set_conditions(LOSSY);
         for id in cluster.ids() {
             cluster.disk(id).slow_down(Duration::from_millis(SYNC_MS));
         }
@@ -69,7 +69,7 @@ fn run(runtime: &mut SimRuntime, seed: u64) -> End {
             }
             fault(&mut cluster, &mut rng, voters).await;
         }
-        cluster.weather(Weather::FAIR).heal();
+        cluster.set_conditions(Conditions::HEALTHY).heal();
         for id in cluster.ids() {
             if !cluster.live().contains(&id) {
                 cluster.boot(id).await;
@@ -80,7 +80,7 @@ fn run(runtime: &mut SimRuntime, seed: u64) -> End {
         let at = SimInstant::now().elapsed_since_start();
         let applied = cluster.applied(NodeId(1));
         let digest = cluster.handle(NodeId(1)).view().digest();
-        End { at, applied, digest, acked: cluster.acked.len() }
+        RunResult { at, applied, digest, acked: cluster.acked.len() }
     })
 }
 
@@ -91,8 +91,8 @@ async fn try_submit(cluster: &mut Cluster<SimRuntime>, rng: &mut Rng) {
     let Some(at) = pick(&live, rng) else { return };
     let command = cluster.submission();
     let raft = cluster.handle(at);
-    let patience = Duration::from_millis(200);
-    if let Ok(Ok((_index, outcome))) = SimRuntime::timeout(patience, raft.propose(command)).await {
+    let timeout = Duration::from_millis(200);
+    if let Ok(Ok((_index, outcome))) = SimRuntime::timeout(timeout, raft.propose(command)).await {
         cluster.acked.push(task_of(&outcome));
     }
 }
@@ -121,7 +121,7 @@ async fn fault(cluster: &mut Cluster<SimRuntime>, rng: &mut Rng, voters: u64) {
         }
         4 => {
             if let Some(id) = pick(&live, rng) {
-                cluster.deafen(id);
+                cluster.drop_inbound(id);
             }
         }
         _ => cluster.heal(),

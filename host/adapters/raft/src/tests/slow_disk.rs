@@ -15,45 +15,49 @@ use quorate_types::{Disk, DiskFile, Open};
 use crate::types::locked;
 
 /// Generates random sync latencies.
-struct Pace {
+struct SyncLatency {
     rng: Rng,
     longest_us: u64,
-    still: bool,
+    stalled: bool,
 }
 
 pub(super) struct SlowDisk<RT> {
     disk: MemoryDisk,
-    pace: Arc<Mutex<Pace>>,
+    latency: Arc<Mutex<SyncLatency>>,
     runtime: PhantomData<fn() -> RT>,
 }
 
 impl<RT> Clone for SlowDisk<RT> {
     fn clone(&self) -> Self {
-        let (disk, pace) = (self.disk.clone(), Arc::clone(&self.pace));
-        Self { disk, pace, runtime: PhantomData }
+        let (disk, latency) = (self.disk.clone(), Arc::clone(&self.latency));
+        Self { disk, latency, runtime: PhantomData }
     }
 }
 
 pub(super) struct SlowFile<RT> {
     file: MemoryFile,
-    pace: Arc<Mutex<Pace>>,
+    latency: Arc<Mutex<SyncLatency>>,
     runtime: PhantomData<fn() -> RT>,
 }
 
 impl<RT> SlowDisk<RT> {
     /// Syncs are instantaneous by default.
     pub(super) fn new(seed: u64) -> Self {
-        let pace = Arc::new(Mutex::new(Pace { rng: Rng::new(seed), longest_us: 0, still: false }));
-        Self { disk: MemoryDisk::new(), pace, runtime: PhantomData }
+        let latency = Arc::new(Mutex::new(SyncLatency {
+            rng: Rng::new(seed),
+            longest_us: 0,
+            stalled: false,
+        }));
+        Self { disk: MemoryDisk::new(), latency, runtime: PhantomData }
     }
 
     pub(super) fn slow_down(&self, longest: Duration) {
-        locked(&self.pace).longest_us = u64::try_from(longest.as_micros()).unwrap();
+        locked(&self.latency).longest_us = u64::try_from(longest.as_micros()).unwrap();
     }
 
     /// While `stalled`, new syncs block.
-    pub(super) fn stand_still(&self, still: bool) {
-        locked(&self.pace).still = still;
+    pub(super) fn set_stalled(&self, stalled: bool) {
+        locked(&self.latency).stalled = stalled;
     }
 
     pub(super) fn memory(&self) -> &MemoryDisk {
@@ -62,24 +66,24 @@ impl<RT> SlowDisk<RT> {
 
     /// Simulates power loss, keeping each unsynced sector with probability one half.
     pub(super) fn crash(&self) -> Self {
-        let disk = self.disk.crash_keeping(|| locked(&self.pace).rng.chance(500_000));
+        let disk = self.disk.crash_keeping(|| locked(&self.latency).rng.chance(500_000));
         Self { disk, ..self.clone() }
     }
 }
 
-async fn take_time<RT: AsyncRuntime>(pace: &Mutex<Pace>) {
-    while locked(pace).still {
+async fn take_time<RT: AsyncRuntime>(latency: &Mutex<SyncLatency>) {
+    while locked(latency).stalled {
         RT::sleep(Duration::from_millis(5)).await;
     }
-    let span = {
-        let mut pace = locked(pace);
-        let longest = pace.longest_us;
+    let duration = {
+        let mut latency = locked(latency);
+        let longest = latency.longest_us;
         if longest == 0 {
             return;
         }
-        Duration::from_micros(pace.rng.below(longest))
+        Duration::from_micros(latency.rng.below(longest))
     };
-    RT::sleep(span).await;
+    RT::sleep(duration).await;
 }
 
 impl<RT: AsyncRuntime> Disk for SlowDisk<RT> {
@@ -87,7 +91,7 @@ impl<RT: AsyncRuntime> Disk for SlowDisk<RT> {
 
     async fn open(&self, path: &str, how: Open) -> io::Result<SlowFile<RT>> {
         let file = self.disk.open(path, how).await?;
-        Ok(SlowFile { file, pace: Arc::clone(&self.pace), runtime: PhantomData })
+        Ok(SlowFile { file, latency: Arc::clone(&self.latency), runtime: PhantomData })
     }
 
     async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -107,7 +111,7 @@ impl<RT: AsyncRuntime> Disk for SlowDisk<RT> {
     }
 
     async fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        take_time::<RT>(&self.pace).await;
+        take_time::<RT>(&self.latency).await;
         self.disk.sync_dir(dir).await
     }
 }
@@ -122,7 +126,7 @@ impl<RT: AsyncRuntime> DiskFile for SlowFile<RT> {
     }
 
     async fn sync(&self) -> io::Result<()> {
-        take_time::<RT>(&self.pace).await;
+        take_time::<RT>(&self.latency).await;
         self.file.sync().await
     }
 

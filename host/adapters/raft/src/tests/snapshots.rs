@@ -12,29 +12,29 @@ use super::scenarios::{is_simulated, on_both_runtimes};
 use crate::settings::Compaction;
 
 on_both_runtimes!(
-    a_follower_far_behind_is_sent_a_snapshot,
-    a_follower_catches_up_by_snapshot_while_the_log_grows,
+    lagging_follower_receives_snapshot,
+    follower_catches_up_by_snapshot_while_log_grows,
 );
 
-async fn a_follower_far_behind_is_sent_a_snapshot<RT: AsyncRuntime>() {
+async fn lagging_follower_receives_snapshot<RT: AsyncRuntime>() {
     let compaction = Compaction { entries_per_snapshot: 50, entries_kept: 10 };
     let settings = Settings { compaction, ..Settings::default() };
     let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
     cluster.submit(5).await;
-    let away = cluster.lose_follower().await;
+    let offline = cluster.lose_follower().await;
     cluster.submit(60).await;
     // 3.75 MiB: the snapshot comes in four pieces.
     cluster.submit_large(60).await;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
     cluster.until("the log cut", |c| c.status(leader).purged > Index(120)).await;
-    cluster.boot(away).await;
+    cluster.boot(offline).await;
     cluster.settle().await;
-    assert!(!cluster.told(away).restored.is_empty(), "caught up by snapshot");
+    assert!(!cluster.observed(offline).restored.is_empty(), "caught up by snapshot");
     // A restarted node restores its own snapshot.
-    cluster.kill(away, Some(Gone::Timeout));
-    cluster.boot(away).await;
-    assert!(cluster.told(away).restored[0] > Index(120));
+    cluster.kill(offline, Some(Gone::Timeout));
+    cluster.boot(offline).await;
+    assert!(cluster.observed(offline).restored[0] > Index(120));
     cluster.submit(1).await;
     cluster.settle().await;
 }
@@ -51,61 +51,61 @@ async fn left_behind<RT: AsyncRuntime>() -> (Cluster<RT>, NodeId, NodeId) {
     };
     let mut cluster = Cluster::<RT>::start(3, 1, settings).await;
     cluster.submit(5).await;
-    let away = cluster.lose_follower().await;
+    let offline = cluster.lose_follower().await;
     cluster.submit_large(60).await;
     cluster.submit(100).await;
     let leader = cluster.leader().await;
     cluster.until("the log cut", |c| c.status(leader).purged > Index(100)).await;
-    (cluster, leader, away)
+    (cluster, leader, offline)
 }
 
 #[test]
-fn a_snapshot_that_was_put_off_is_taken_though_nothing_more_is_written() {
+fn deferred_snapshot_is_taken_without_further_writes() {
     SimRuntime::with_seed(7).block_on(async {
-        let (mut cluster, leader, away) = left_behind::<SimRuntime>().await;
-        cluster.boot(away).await;
+        let (mut cluster, leader, offline) = left_behind::<SimRuntime>().await;
+        cluster.boot(offline).await;
         SimRuntime::sleep(Duration::from_millis(400)).await;
         let sent = cluster.status(leader).snapshot;
         cluster.submit(60).await;
-        assert!(cluster.told(away).restored.is_empty(), "a transfer is in flight");
+        assert!(cluster.observed(offline).restored.is_empty(), "a transfer is in flight");
         assert_eq!(cluster.status(leader).snapshot, sent, "the next is deferred");
         cluster.until("the next is taken", |c| c.status(leader).snapshot > sent).await;
     });
 }
 
 #[test]
-fn a_snapshot_that_was_begun_before_does_not_overtake_the_one_that_is_sent() {
+fn earlier_snapshot_build_waits_for_transfer() {
     SimRuntime::with_seed(7).block_on(async {
-        let (mut cluster, leader, away) = left_behind::<SimRuntime>().await;
+        let (mut cluster, leader, offline) = left_behind::<SimRuntime>().await;
         let sent = cluster.status(leader).snapshot;
-        cluster.disk(leader).stand_still(true);
+        cluster.disk(leader).set_stalled(true);
         cluster.handle(leader).snapshot_upto(cluster.applied(leader));
-        cluster.boot(away).await;
-        cluster.until("transfer started", |c| c.carried(away, Lane::Snapshot).1 > 1 << 20).await;
-        cluster.disk(leader).stand_still(false);
+        cluster.boot(offline).await;
+        cluster.until("transfer started", |c| c.carried(offline, Lane::Snapshot).1 > 1 << 20).await;
+        cluster.disk(leader).set_stalled(false);
         cluster.settle().await;
-        assert_eq!(cluster.told(away).restored, [sent]);
+        assert_eq!(cluster.observed(offline).restored, [sent]);
         cluster.until("the log cut by the next", |c| c.status(leader).purged > sent).await;
     });
 }
 
-async fn a_follower_catches_up_by_snapshot_while_the_log_grows<RT: AsyncRuntime>() {
-    let (mut cluster, leader, away) = left_behind::<RT>().await;
-    cluster.boot(away).await;
+async fn follower_catches_up_by_snapshot_while_log_grows<RT: AsyncRuntime>() {
+    let (mut cluster, leader, offline) = left_behind::<RT>().await;
+    cluster.boot(offline).await;
     // Enough entries for several snapshots are written during the transfer.
     let mut rounds = 0;
-    while cluster.status(away).applied.0 + ENTRIES < cluster.status(leader).applied.0 {
+    while cluster.status(offline).applied.0 + ENTRIES < cluster.status(leader).applied.0 {
         rounds += 1;
-        assert!(rounds < 500, "never caught up: {:?}", cluster.status(away));
+        assert!(rounds < 500, "never caught up: {:?}", cluster.status(offline));
         cluster.submit(10).await;
     }
     assert!(rounds > 5 || !is_simulated::<RT>(), "the follower caught up before the log grew");
-    assert_eq!(cluster.told(away).restored.len(), 1, "one snapshot suffices");
+    assert_eq!(cluster.observed(offline).restored.len(), 1, "one snapshot suffices");
     cluster.settle().await;
 }
 
 #[test]
-fn a_snapshot_is_taken_for_whoever_needs_more_than_the_newest_has() {
+fn snapshot_upto_triggers_only_when_needed() {
     SimRuntime::with_seed(1).block_on(async {
         let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
         let node = cluster.follower().await;

@@ -11,18 +11,18 @@ use quorate_ledger::Ledger;
 use quorate_storage::{DirectoryId, Log, LogOptions, MemoryDisk, Snapshots};
 use quorate_types::Faults;
 
-use super::Deaf;
+use super::NoopObserver;
 use super::cluster::GROUP;
 use crate::allow_list::AllowList;
-use crate::apply::Machine;
+use crate::apply::Applier;
 use crate::log::LogStore;
-use crate::state_machine::{Shelf, StateMachine};
+use crate::state_machine::{SnapshotStore, StateMachine};
 use crate::types::Tc;
 
-struct Fresh;
+struct EmptyStores;
 
 impl<RT: AsyncRuntime> StoreBuilder<Tc<RT>, LogStore<RT, MemoryDisk>, StateMachine<RT, MemoryDisk>>
-    for Fresh
+    for EmptyStores
 {
     async fn build(
         &self,
@@ -32,15 +32,15 @@ impl<RT: AsyncRuntime> StoreBuilder<Tc<RT>, LogStore<RT, MemoryDisk>, StateMachi
         let options = LogOptions::new(DirectoryId([1; 16]));
         let (log, _recovered) = Log::open(disk.clone(), options, &faults).await.unwrap();
         let snapshots = Snapshots::open(disk).await.unwrap();
-        let (hears, admits) = (Arc::new(Deaf), AllowList::default());
-        let machine = Arc::new(Machine::new(Ledger::new(&faults), faults, hears, admits));
-        let shelf = Arc::new(Shelf::new(GROUP, snapshots));
-        Ok(((), LogStore::new(log, GROUP), StateMachine::new(machine, shelf)))
+        let (observer, admits) = (Arc::new(NoopObserver), AllowList::default());
+        let applier = Arc::new(Applier::new(Ledger::new(&faults), faults, observer, admits));
+        let store = Arc::new(SnapshotStore::new(GROUP, snapshots));
+        Ok(((), LogStore::new(log, GROUP), StateMachine::new(applier, store)))
     }
 }
 
 async fn conforms<RT: AsyncRuntime>() {
-    Suite::<Tc<RT>, _, _, _, _>::test_all(Fresh).await.unwrap();
+    Suite::<Tc<RT>, _, _, _, _>::test_all(EmptyStores).await.unwrap();
 }
 
 #[test]
@@ -49,6 +49,6 @@ fn log_and_state_machine_conform_on_tokio() {
 }
 
 #[test]
-fn log_and_state_machine_conform_under_a_seed() {
+fn log_and_state_machine_conform_in_simulation() {
     SimRuntime::with_seed(1).block_on(conforms::<SimRuntime>());
 }

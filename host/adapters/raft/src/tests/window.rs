@@ -20,20 +20,20 @@ use crate::rpc::pipeline::Pipeline;
 use crate::types::{CommittedLeaderId, Entry, Framed, LogId, Tc, Vote, locked};
 
 const FOLLOWER: NodeId = NodeId(2);
-const WITHIN: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 type Request = AppendEntriesRequest<Tc<SimRuntime>>;
 
 /// Records every frame, except for those with a scripted send error.
 #[derive(Clone, Default)]
-struct Port {
+struct RecordingWire {
     frames: Arc<Mutex<Vec<Bytes>>>,
-    refusals: Arc<Mutex<VecDeque<Option<SendError>>>>,
+    send_errors: Arc<Mutex<VecDeque<Option<SendError>>>>,
 }
 
-impl Wire for Port {
+impl Wire for RecordingWire {
     fn send(&self, _to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        if let Some(error) = locked(&self.refusals).pop_front().flatten() {
+        if let Some(error) = locked(&self.send_errors).pop_front().flatten() {
             return Err(error);
         }
         locked(&self.frames).push(frame);
@@ -42,15 +42,15 @@ impl Wire for Port {
 }
 
 /// Both ends of the lane to a follower.
-struct Lines {
-    port: Port,
+struct Fixture {
+    port: RecordingWire,
     outbox: Arc<Outbox<SimRuntime>>,
 }
 
-impl Lines {
-    fn refusing(refusals: impl IntoIterator<Item = Option<SendError>>) -> Self {
-        let port = Port::default();
-        locked(&port.refusals).extend(refusals);
+impl Fixture {
+    fn refusing(send_errors: impl IntoIterator<Item = Option<SendError>>) -> Self {
+        let port = RecordingWire::default();
+        locked(&port.send_errors).extend(send_errors);
         let outbox = Outbox::new(GroupId(0), port.clone(), 1);
         Self { port, outbox }
     }
@@ -60,7 +60,7 @@ impl Lines {
     }
 
     fn pipeline<S: Stream<Item = Request> + Unpin>(&self, input: S) -> Pipeline<SimRuntime, S> {
-        Pipeline::new(Arc::clone(&self.outbox), FOLLOWER, Lane::Append, WITHIN, input)
+        Pipeline::new(Arc::clone(&self.outbox), FOLLOWER, Lane::Append, TIMEOUT, input)
     }
 
     fn sent(&self) -> usize {
@@ -95,41 +95,41 @@ fn appends(indices: Range<u64>, bytes: usize) -> impl Stream<Item = Request> + U
 }
 
 /// Polls the pipeline so that it sends, and asserts that no reply is ready.
-async fn go_on<S: Stream<Item = Request> + Unpin>(pipeline: &mut Pipeline<SimRuntime, S>) {
+async fn poll_once<S: Stream<Item = Request> + Unpin>(pipeline: &mut Pipeline<SimRuntime, S>) {
     assert!(futures::poll!(pipeline.next()).is_pending());
 }
 
 #[test]
-fn a_window_bounds_what_is_under_way_by_number_and_by_size() {
+fn window_limits_appends_by_count_and_size() {
     SimRuntime::with_seed(1).block_on(async {
-        let small = Lines::new();
+        let small = Fixture::new();
         let mut pipeline = small.pipeline(appends(0..100, 10));
-        go_on(&mut pipeline).await;
+        poll_once(&mut pipeline).await;
         assert_eq!(small.sent(), 32);
         small.take(0);
         assert!(matches!(pipeline.next().await, Some(Ok(Ok(Some(upto)))) if upto == id(0)));
-        go_on(&mut pipeline).await;
+        poll_once(&mut pipeline).await;
         assert_eq!(small.sent(), 33, "one more for each that was answered");
 
-        let large = Lines::new();
+        let large = Fixture::new();
         let mut pipeline = large.pipeline(appends(0..100, 1 << 20));
-        go_on(&mut pipeline).await;
+        poll_once(&mut pipeline).await;
         assert_eq!(large.sent(), 4, "4 MiB");
         large.take(0);
         assert!(matches!(pipeline.next().await, Some(Ok(Ok(Some(_))))));
-        go_on(&mut pipeline).await;
+        poll_once(&mut pipeline).await;
         assert_eq!(large.sent(), 5);
     });
 }
 
 #[test]
-fn when_all_is_answered_the_stream_ends() {
+fn stream_ends_after_last_reply() {
     SimRuntime::with_seed(1).block_on(async {
-        let lines = Lines::new();
-        let mut pipeline = lines.pipeline(appends(0..3, 10));
-        go_on(&mut pipeline).await;
+        let fixture = Fixture::new();
+        let mut pipeline = fixture.pipeline(appends(0..3, 10));
+        poll_once(&mut pipeline).await;
         for nth in 0..3 {
-            lines.take(nth);
+            fixture.take(nth);
         }
         let answers: Vec<_> = pipeline.collect().await;
         assert!(answers.iter().all(|answer| matches!(answer, Ok(Ok(Some(_))))), "{answers:?}");
@@ -138,53 +138,53 @@ fn when_all_is_answered_the_stream_ends() {
 }
 
 #[test]
-fn a_lost_append_is_known_by_the_answer_to_the_next_or_by_its_time() {
+fn lost_append_is_detected_by_next_reply_or_timeout() {
     SimRuntime::with_seed(1).block_on(async {
-        let lines = Lines::new();
-        let mut pipeline = lines.pipeline(appends(0..3, 10));
-        go_on(&mut pipeline).await;
+        let fixture = Fixture::new();
+        let mut pipeline = fixture.pipeline(appends(0..3, 10));
+        poll_once(&mut pipeline).await;
         let since = SimInstant::now();
-        lines.take(1);
+        fixture.take(1);
         let overtaken = pipeline.next().await;
         assert!(matches!(overtaken, Some(Err(RPCError::Network(_)))), "{overtaken:?}");
         assert_eq!(SimInstant::now(), since, "long before its deadline");
         assert!(pipeline.next().await.is_none());
 
-        let lines = Lines::new();
-        let mut pipeline = lines.pipeline(appends(0..3, 10).chain(stream::pending()));
-        go_on(&mut pipeline).await;
-        SimRuntime::sleep(WITHIN / 2).await;
-        lines.take(0);
+        let fixture = Fixture::new();
+        let mut pipeline = fixture.pipeline(appends(0..3, 10).chain(stream::pending()));
+        poll_once(&mut pipeline).await;
+        SimRuntime::sleep(TIMEOUT / 2).await;
+        fixture.take(0);
         assert!(matches!(pipeline.next().await, Some(Ok(Ok(_)))));
         let late = pipeline.next().await;
         assert!(matches!(late, Some(Err(RPCError::Unreachable(_)))), "{late:?}");
-        assert_eq!(SimInstant::now() - since, WITHIN, "by its own deadline");
+        assert_eq!(SimInstant::now() - since, TIMEOUT, "by its own deadline");
     });
 }
 
 #[test]
-fn a_full_lane_is_tried_again_and_a_lost_connection_is_told_after_what_was_answered() {
+fn full_lane_is_retried_and_disconnect_follows_replies() {
     SimRuntime::with_seed(1).block_on(async {
-        let full = Lines::refusing([None, Some(SendError::Full)]);
+        let full = Fixture::refusing([None, Some(SendError::Full)]);
         let mut pipeline = full.pipeline(appends(0..3, 10));
-        go_on(&mut pipeline).await;
+        poll_once(&mut pipeline).await;
         assert_eq!(full.sent(), 1, "the order is kept");
         SimRuntime::sleep(Duration::from_millis(3)).await;
-        go_on(&mut pipeline).await;
+        poll_once(&mut pipeline).await;
         assert_eq!(full.sent(), 3);
 
-        let cut = Lines::refusing([None, Some(SendError::Unconnected)]);
+        let cut = Fixture::refusing([None, Some(SendError::Unconnected)]);
         let mut pipeline = cut.pipeline(appends(0..3, 10));
-        go_on(&mut pipeline).await;
+        poll_once(&mut pipeline).await;
         cut.take(0);
         assert!(matches!(pipeline.next().await, Some(Ok(Ok(_)))));
         let lost = pipeline.next().await;
         assert!(matches!(lost, Some(Err(RPCError::Unreachable(_)))), "{lost:?}");
         assert_eq!(cut.sent(), 1);
 
-        let gone = Lines::new();
+        let gone = Fixture::new();
         let mut pipeline = gone.pipeline(appends(0..3, 10));
-        go_on(&mut pipeline).await;
+        poll_once(&mut pipeline).await;
         gone.outbox.peer_gone(FOLLOWER, Gone::Timeout);
         let lost = pipeline.next().await;
         assert!(matches!(lost, Some(Err(RPCError::Unreachable(_)))), "{lost:?}");
@@ -192,13 +192,13 @@ fn a_full_lane_is_tried_again_and_a_lost_connection_is_told_after_what_was_answe
 }
 
 #[test]
-fn a_refusal_is_handed_on_and_nonsense_is_a_lost_answer() {
+fn rejections_propagate_and_unexpected_replies_are_unreachable() {
     SimRuntime::with_seed(1).block_on(async {
         let refused = |from: u64, message: Message| async move {
-            let lines = Lines::new();
-            let mut pipeline = lines.pipeline(appends(from..from + 2, 10));
-            go_on(&mut pipeline).await;
-            lines.answer(0, message);
+            let fixture = Fixture::new();
+            let mut pipeline = fixture.pipeline(appends(from..from + 2, 10));
+            poll_once(&mut pipeline).await;
+            fixture.answer(0, message);
             let answer = pipeline.next().await.unwrap();
             assert!(pipeline.next().await.is_none(), "openraft begins another stream");
             answer
@@ -209,14 +209,15 @@ fn a_refusal_is_handed_on_and_nonsense_is_a_lost_answer() {
         let vote = Vote::new_committed(9, 3);
         let answer = refused(5, Message::Appended(Appended::Higher(vote))).await;
         assert!(matches!(answer, Ok(Err(StreamAppendError::HigherVote(higher))) if higher == vote));
-        for nonsense in [refused(0, conflict()), refused(5, Message::Received(Received::Refused))] {
-            assert!(matches!(nonsense.await, Err(RPCError::Unreachable(_))));
+        for unexpected in [refused(0, conflict()), refused(5, Message::Received(Received::Refused))]
+        {
+            assert!(matches!(unexpected.await, Err(RPCError::Unreachable(_))));
         }
     });
 }
 
 #[test]
-fn a_reply_that_says_what_none_says_is_no_frame() {
+fn reply_with_invalid_result_fails_to_decode() {
     use crate::rpc::message::Transferred;
     let replies = [
         (Message::Appended(Appended::Whole), [3, 9, 9]),

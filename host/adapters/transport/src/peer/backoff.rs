@@ -10,23 +10,23 @@ pub(crate) struct Backoff {
     max: Duration,
     /// The lower node of a pair dials at once and the higher after one delay, so dials rarely
     /// cross.
-    at_once: bool,
+    dials_first: bool,
     failures: u32,
     rng: Rng,
 }
 
 impl Backoff {
-    pub(crate) fn new(first: Duration, max: Duration, at_once: bool, rng: Rng) -> Self {
-        Self { first, max, at_once, failures: 0, rng }
+    pub(crate) fn new(first: Duration, max: Duration, dials_first: bool, rng: Rng) -> Self {
+        Self { first, max, dials_first, failures: 0, rng }
     }
 
     pub(crate) fn next_wait(&mut self) -> Duration {
-        let turn = self.failures;
+        let attempt = self.failures;
         self.failures = self.failures.saturating_add(1);
-        let doublings = match (turn, self.at_once) {
+        let doublings = match (attempt, self.dials_first) {
             (0, true) => return Duration::ZERO,
-            (turn, true) => turn - 1,
-            (turn, false) => turn,
+            (attempt, true) => attempt - 1,
+            (attempt, false) => attempt,
         };
         // A factor of 2^20 exceeds any cap in use without overflowing.
         let wait = self.first.saturating_mul(1 << doublings.min(20)).min(self.max);
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lower_node_dials_at_once_and_two_seeds_differ() {
+    fn lower_node_dials_first_and_jitter_depends_on_seed() {
         let mut one = Backoff::new(FIRST, MAX, true, Rng::new(1));
         let mut two = Backoff::new(FIRST, MAX, true, Rng::new(2));
         assert_eq!(one.next_wait(), Duration::ZERO);

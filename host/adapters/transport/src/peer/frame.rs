@@ -10,12 +10,12 @@ use quorate_types::limits::FRAME_BYTES_MAX;
 use crate::peer::queue::BATCH_BYTES;
 
 /// A reserved length: the sender is shutting down gracefully and writes nothing more.
-const FAREWELL: u32 = u32::MAX;
+const CLOSE_MARKER: u32 = u32::MAX;
 
 /// The size into which the multiplexer splits writes. Larger bodies are written directly, because
 /// copying them costs more than the saved write. Each reader buffers this much, so a peer's seven
 /// idle lanes cost 112 KiB.
-const PIECE_BYTES: usize = 16 << 10;
+const SEGMENT_BYTES: usize = 16 << 10;
 
 /// Why a stream yields no more frames.
 #[derive(Debug, thiserror::Error)]
@@ -27,26 +27,26 @@ pub(crate) enum FrameError {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Arrival {
+pub(crate) enum Incoming {
     Frame(Bytes),
-    Farewell,
+    CloseMarker,
 }
 
 pub(crate) struct FrameReader<S>(BufReader<S>);
 
 impl<S: AsyncRead + Unpin> FrameReader<S> {
     pub(crate) fn new(stream: S) -> Self {
-        Self(BufReader::with_capacity(PIECE_BYTES, stream))
+        Self(BufReader::with_capacity(SEGMENT_BYTES, stream))
     }
 
     /// Reads the next frame into its own allocation, so that retaining it does not pin the read
     /// buffer. A slow peer can hold at most one frame of [`FRAME_BYTES_MAX`] per lane.
-    pub(crate) async fn next(&mut self) -> Result<Arrival, FrameError> {
+    pub(crate) async fn next(&mut self) -> Result<Incoming, FrameError> {
         let mut head = [0; 4];
         self.0.read_exact(&mut head).await?;
         let announced = u32::from_be_bytes(head);
-        if announced == FAREWELL {
-            return Ok(Arrival::Farewell);
+        if announced == CLOSE_MARKER {
+            return Ok(Incoming::CloseMarker);
         }
         let bytes = usize::try_from(announced)
             .ok()
@@ -54,7 +54,7 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             .ok_or(FrameError::TooLarge { bytes: announced })?;
         let mut body = vec![0; bytes];
         self.0.read_exact(&mut body).await?;
-        Ok(Arrival::Frame(Bytes::from(body)))
+        Ok(Incoming::Frame(Bytes::from(body)))
     }
 }
 
@@ -74,7 +74,7 @@ impl<S: AsyncWrite + Unpin> FrameWriter<S> {
             // The queue rejects frames above `FRAME_BYTES_MAX`, so the length fits.
             let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
             self.joined.extend_from_slice(&length.to_be_bytes());
-            if frame.len() <= PIECE_BYTES {
+            if frame.len() <= SEGMENT_BYTES {
                 self.joined.extend_from_slice(frame);
                 if self.joined.len() >= BATCH_BYTES {
                     self.write_joined().await?;
@@ -98,8 +98,8 @@ impl<S: AsyncWrite + Unpin> FrameWriter<S> {
     }
 
     /// Writes the close marker and closes the stream.
-    pub(crate) async fn farewell(mut self) -> io::Result<()> {
-        self.stream.write_all(&FAREWELL.to_be_bytes()).await?;
+    pub(crate) async fn close(mut self) -> io::Result<()> {
+        self.stream.write_all(&CLOSE_MARKER.to_be_bytes()).await?;
         self.stream.close().await
     }
 }
@@ -113,25 +113,25 @@ mod tests {
     use futures::io::Cursor;
 
     #[test]
-    fn frames_of_every_size_come_back_in_order_and_then_the_farewell() {
-        let sizes = [0, 1, 100, PIECE_BYTES, PIECE_BYTES + 1, BATCH_BYTES, FRAME_BYTES_MAX];
+    fn frames_round_trip_in_order_before_close_marker() {
+        let sizes = [0, 1, 100, SEGMENT_BYTES, SEGMENT_BYTES + 1, BATCH_BYTES, FRAME_BYTES_MAX];
         let frames: Vec<Bytes> = sizes.iter().map(|size| Bytes::from(vec![5; *size])).collect();
         let mut wire = Vec::new();
         block_on(async {
             let mut writer = FrameWriter::new(Cursor::new(&mut wire));
             writer.write(&frames).await.unwrap();
-            writer.farewell().await.unwrap();
+            writer.close().await.unwrap();
             let mut reader = FrameReader::new(Cursor::new(&wire));
             for frame in frames {
-                assert_eq!(reader.next().await.unwrap(), Arrival::Frame(frame));
+                assert_eq!(reader.next().await.unwrap(), Incoming::Frame(frame));
             }
-            assert_eq!(reader.next().await.unwrap(), Arrival::Farewell);
+            assert_eq!(reader.next().await.unwrap(), Incoming::CloseMarker);
             assert!(matches!(reader.next().await, Err(FrameError::Ended(_))));
         });
     }
 
     #[test]
-    fn a_length_above_the_limit_is_refused_and_a_torn_frame_is_an_end() {
+    fn oversized_length_is_rejected_and_torn_frame_ends_stream() {
         let over = u32::try_from(FRAME_BYTES_MAX + 1).unwrap().to_be_bytes();
         let mut reader = FrameReader::new(Cursor::new(over));
         let refused = block_on(reader.next());

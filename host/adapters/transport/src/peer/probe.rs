@@ -15,19 +15,19 @@ const SETTLE_WAITS_MS: [u64; 5] = [1, 2, 4, 8, 16];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
     /// The connection was accepted, at least by the operating system.
-    Answers,
+    Listening,
     /// No process listens at the address.
     Refused,
     /// The probe timed out, or the address is unreachable.
-    Silent,
+    NoAnswer,
 }
 
 /// Probes once.
-pub(crate) async fn probe(address: SocketAddr, bound: Duration) -> Probe {
-    match timeout(bound, TcpStream::connect(address)).await {
+pub(crate) async fn probe(address: SocketAddr, limit: Duration) -> Probe {
+    match timeout(limit, TcpStream::connect(address)).await {
         Ok(Ok(stream)) => from_stream(&stream),
         Ok(Err(error)) => from_error(&error),
-        Err(_elapsed) => Probe::Silent,
+        Err(_elapsed) => Probe::NoAnswer,
     }
 }
 
@@ -36,7 +36,7 @@ pub(crate) async fn probe(address: SocketAddr, bound: Duration) -> Probe {
 fn from_stream(stream: &TcpStream) -> Probe {
     match (stream.local_addr(), stream.peer_addr()) {
         (Ok(ours), Ok(theirs)) if ours == theirs => Probe::Refused,
-        _ => Probe::Answers,
+        _ => Probe::Listening,
     }
 }
 
@@ -45,21 +45,21 @@ fn from_error(error: &io::Error) -> Probe {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => Probe::Refused,
         // A dying listener resets the connections in its backlog.
-        io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted => Probe::Answers,
-        _ => Probe::Silent,
+        io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted => Probe::Listening,
+        _ => Probe::NoAnswer,
     }
 }
 
 /// Repeats the probe while it finds a listener. A killed process's sockets close one by one, so its
 /// listener may accept briefly after its connection broke.
-pub(crate) async fn settle(address: SocketAddr, bound: Duration) -> Probe {
+pub(crate) async fn settle(address: SocketAddr, limit: Duration) -> Probe {
     for wait in SETTLE_WAITS_MS {
-        match probe(address, bound).await {
-            Probe::Answers => sleep(Duration::from_millis(wait)).await,
-            plain @ (Probe::Refused | Probe::Silent) => return plain,
+        match probe(address, limit).await {
+            Probe::Listening => sleep(Duration::from_millis(wait)).await,
+            conclusive @ (Probe::Refused | Probe::NoAnswer) => return conclusive,
         }
     }
-    probe(address, bound).await
+    probe(address, limit).await
 }
 
 #[cfg(test)]
@@ -70,17 +70,17 @@ mod tests {
     const BOUND: Duration = Duration::from_secs(60);
 
     #[tokio::test]
-    async fn a_listener_answers_and_a_closed_port_refuses() {
+    async fn distinguishes_listener_from_closed_port() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        assert_eq!(probe(address, BOUND).await, Probe::Answers);
-        assert_eq!(settle(address, BOUND).await, Probe::Answers);
+        assert_eq!(probe(address, BOUND).await, Probe::Listening);
+        assert_eq!(settle(address, BOUND).await, Probe::Listening);
         drop(listener);
         assert_eq!(settle(address, BOUND).await, Probe::Refused);
     }
 
     #[tokio::test]
-    async fn a_listener_that_closes_while_we_ask_is_seen_to_refuse() {
+    async fn listener_closing_during_probe_is_refused() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let closing = async move {
@@ -92,24 +92,24 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn an_address_that_drops_what_we_send_is_silent() {
+    async fn unanswered_connect_times_out() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(0).unwrap();
         let address = listener.local_addr().unwrap();
         // Linux leaves a connect unanswered while the backlog is full.
         let mut waiting = Vec::new();
-        let mut last = Probe::Answers;
-        while last == Probe::Answers && waiting.len() < 8 {
-            let bound = Duration::from_millis(300);
-            last = probe(address, bound).await;
-            waiting.push(timeout(bound, TcpStream::connect(address)).await);
+        let mut last = Probe::Listening;
+        while last == Probe::Listening && waiting.len() < 8 {
+            let limit = Duration::from_millis(300);
+            last = probe(address, limit).await;
+            waiting.push(timeout(limit, TcpStream::connect(address)).await);
         }
-        assert_eq!(last, Probe::Silent);
+        assert_eq!(last, Probe::NoAnswer);
     }
 
     #[tokio::test]
-    async fn a_socket_connected_to_itself_is_nobody() {
+    async fn self_connect_counts_as_refused() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let own = socket.local_addr().unwrap();

@@ -17,7 +17,7 @@ use crate::options::QueueBound;
 pub(crate) const BATCH_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Gate {
+enum QueueMode {
     Closed,
     Open,
     /// The node is shutting down; queued frames are still sent.
@@ -36,7 +36,7 @@ pub(crate) enum Next {
 }
 
 struct State {
-    gate: Gate,
+    mode: QueueMode,
     frames: VecDeque<Bytes>,
     bytes: usize,
 }
@@ -49,7 +49,7 @@ pub(crate) struct LaneQueue {
 
 impl LaneQueue {
     pub(crate) fn new(bound: QueueBound) -> Self {
-        let state = State { gate: Gate::Closed, frames: VecDeque::new(), bytes: 0 };
+        let state = State { mode: QueueMode::Closed, frames: VecDeque::new(), bytes: 0 };
         Self { state: Mutex::new(state), ready: Notify::new(), bound }
     }
 
@@ -63,7 +63,7 @@ impl LaneQueue {
             return Err(SendError::TooLarge);
         }
         let mut state = self.state();
-        if state.gate != Gate::Open {
+        if state.mode != QueueMode::Open {
             return Err(SendError::Unconnected);
         }
         let idle = state.frames.is_empty();
@@ -92,10 +92,10 @@ impl LaneQueue {
             batch.push(frame);
         }
         state.bytes -= bytes;
-        match (batch.is_empty(), state.gate) {
+        match (batch.is_empty(), state.mode) {
             (false, _) => Next::Write,
-            (true, Gate::Draining) => Next::Leave,
-            (true, Gate::Open | Gate::Closed) => Next::Wait,
+            (true, QueueMode::Draining) => Next::Leave,
+            (true, QueueMode::Open | QueueMode::Closed) => Next::Wait,
         }
     }
 
@@ -105,18 +105,18 @@ impl LaneQueue {
     }
 
     pub(crate) fn open(&self) {
-        self.state().gate = Gate::Open;
+        self.state().mode = QueueMode::Open;
     }
 
     pub(crate) fn drain(&self) {
-        self.state().gate = Gate::Draining;
+        self.state().mode = QueueMode::Draining;
         self.ready.notify_one();
     }
 
     /// Rejects further frames, and returns the number of queued frames that were dropped.
     pub(crate) fn close(&self) -> usize {
         let mut state = self.state();
-        state.gate = Gate::Closed;
+        state.mode = QueueMode::Closed;
         state.bytes = 0;
         std::mem::take(&mut state.frames).len()
     }
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn it_takes_nothing_before_the_peer_is_there_or_after_it_is_gone() {
+    fn rejects_frames_while_disconnected() {
         let queue = LaneQueue::new(QueueBound::default());
         assert_eq!(queue.push(frame(1)), Err(SendError::Unconnected));
         queue.open();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn both_bounds_hold_and_taking_makes_room() {
+    fn enforces_count_and_byte_limits() {
         let by_count = queue(2, 1_000);
         assert_eq!(by_count.push(frame(1)), Ok(()));
         assert_eq!(by_count.push(frame(1)), Ok(()));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_queue_takes_any_legal_frame_and_no_illegal_one() {
+    fn empty_queue_accepts_any_legal_frame() {
         let queue = queue(4, 10);
         assert_eq!(queue.push(frame(FRAME_BYTES_MAX + 1)), Err(SendError::TooLarge));
         assert_eq!(
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_stops_at_its_size_and_keeps_the_order() {
+    fn batch_is_bounded_and_ordered() {
         let queue = queue(100, 1 << 20);
         for byte in 0..4_u8 {
             queue.push(Bytes::from(vec![byte; BATCH_BYTES / 2])).unwrap();
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leaving_node_sends_what_waits_and_takes_no_more() {
+    fn draining_queue_sends_backlog_and_rejects_new_frames() {
         let queue = queue(4, 100);
         queue.push(frame(1)).unwrap();
         queue.drain();

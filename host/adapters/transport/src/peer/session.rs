@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::counters::Counters;
-use crate::peer::frame::{Arrival, FrameError, FrameReader, FrameWriter};
+use crate::peer::frame::{FrameError, FrameReader, FrameWriter, Incoming};
 use crate::peer::queue::{Next, PeerQueues};
 
 /// Maximum stream reopens per connection. Streams do not break spontaneously, so a peer that keeps
@@ -30,7 +30,7 @@ const LANES: usize = Lane::ALL.len();
 
 /// Why a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Cause {
+pub(crate) enum CloseCause {
     /// The connection broke, or the peer closed it.
     Broken(String),
     /// Pings went unanswered and no frame came.
@@ -46,12 +46,12 @@ pub(crate) enum Cause {
 }
 
 /// The time of the last frame from a peer, shared with the ping check.
-pub(crate) struct Heard {
+pub(crate) struct LastReceived {
     start: Instant,
     millis: AtomicU64,
 }
 
-impl Heard {
+impl LastReceived {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self { start: Instant::now(), millis: AtomicU64::new(0) })
     }
@@ -63,27 +63,27 @@ impl Heard {
 
     /// How long the peer has been silent on all lanes.
     pub(crate) fn silence(&self) -> Duration {
-        let heard = Duration::from_millis(self.millis.load(Ordering::Relaxed));
-        self.start.elapsed().saturating_sub(heard)
+        let last_received = Duration::from_millis(self.millis.load(Ordering::Relaxed));
+        self.start.elapsed().saturating_sub(last_received)
     }
 }
 
 /// A connection that the swarm established.
 pub(crate) struct Connected {
     pub(crate) connection: ConnectionId,
-    pub(crate) closed: oneshot::Receiver<Cause>,
-    pub(crate) heard: Arc<Heard>,
+    pub(crate) closed: oneshot::Receiver<CloseCause>,
+    pub(crate) last_received: Arc<LastReceived>,
 }
 
 /// Why a lane's task ended.
 #[derive(Debug)]
-pub(crate) enum End {
+pub(crate) enum LaneExit {
     /// The outbound stream broke and must be reopened.
     Wrote(Lane),
     /// The inbound stream broke; the peer may reopen it.
     Read,
     /// The peer is shutting down gracefully.
-    Farewell,
+    CloseMarker,
     /// The peer broke the framing.
     Malformed(String),
 }
@@ -94,23 +94,23 @@ struct Shared<I> {
     queues: Arc<PeerQueues>,
     counters: Arc<Counters>,
     inbox: Arc<I>,
-    heard: Arc<Heard>,
+    last_received: Arc<LastReceived>,
 }
 
 pub(crate) struct Session<I> {
     pub(crate) connection: ConnectionId,
-    pub(crate) closed: oneshot::Receiver<Cause>,
+    pub(crate) closed: oneshot::Receiver<CloseCause>,
     pub(crate) since: Instant,
     /// Number of lanes that received the close marker, which follows the last frame.
-    farewells: usize,
+    close_markers: usize,
     shared: Arc<Shared<I>>,
     writers: [Option<JoinHandle<()>>; LANES],
     readers: [Option<JoinHandle<()>>; LANES],
     reopens: u32,
     up: watch::Sender<bool>,
-    ends: mpsc::Sender<End>,
+    ends: mpsc::Sender<LaneExit>,
     /// Tasks that ended by themselves.
-    pub(crate) ended: mpsc::Receiver<End>,
+    pub(crate) ended: mpsc::Receiver<LaneExit>,
 }
 
 impl<I: Inbox> Session<I> {
@@ -121,16 +121,16 @@ impl<I: Inbox> Session<I> {
         counters: Arc<Counters>,
         inbox: Arc<I>,
     ) -> Self {
-        let heard = connected.heard;
-        heard.now();
+        let last_received = connected.last_received;
+        last_received.now();
         // Two tasks per lane send one message each, and blocking a finished task is harmless.
         let (ends, ended) = mpsc::channel(2 * LANES);
         Self {
             connection: connected.connection,
             closed: connected.closed,
             since: Instant::now(),
-            farewells: 0,
-            shared: Arc::new(Shared { node, queues, counters, inbox, heard }),
+            close_markers: 0,
+            shared: Arc::new(Shared { node, queues, counters, inbox, last_received }),
             writers: [const { None }; LANES],
             readers: [const { None }; LANES],
             reopens: 0,
@@ -151,13 +151,13 @@ impl<I: Inbox> Session<I> {
 
     /// Whether the peer is shutting down.
     pub(crate) fn is_leaving(&self) -> bool {
-        self.farewells > 0
+        self.close_markers > 0
     }
 
     /// Counts a close marker. Returns true once all lanes have received one.
-    pub(crate) fn on_farewell(&mut self) -> bool {
-        self.farewells += 1;
-        self.farewells >= LANES
+    pub(crate) fn on_close_marker(&mut self) -> bool {
+        self.close_markers += 1;
+        self.close_markers >= LANES
     }
 
     /// Starts the readers.
@@ -179,7 +179,7 @@ impl<I: Inbox> Session<I> {
             stop(previous).await;
             if write_lane(&shared, lane, stream).await.is_err() {
                 // A send error means that the session has ended.
-                ends.send(End::Wrote(lane)).await.ok();
+                ends.send(LaneExit::Wrote(lane)).await.ok();
             }
         }));
         self.reopens <= REOPENS_MAX
@@ -226,8 +226,8 @@ impl<I: Inbox> Session<I> {
                 tokio::select! {
                     _cause = &mut self.closed => return,
                     Some(end) = self.ended.recv() => {
-                        self.farewells += usize::from(matches!(end, End::Farewell));
-                        if self.farewells >= LANES {
+                        self.close_markers += usize::from(matches!(end, LaneExit::CloseMarker));
+                        if self.close_markers >= LANES {
                             return;
                         }
                     }
@@ -269,26 +269,26 @@ async fn write_lane<I>(shared: &Shared<I>, lane: Lane, stream: Stream) -> std::i
                 writer.flush().await?;
                 queue.ready().await;
             }
-            Next::Leave => return writer.farewell().await,
+            Next::Leave => return writer.close().await,
         }
     }
 }
 
-async fn read_lane<I: Inbox>(shared: &Shared<I>, lane: Lane, stream: Stream) -> End {
+async fn read_lane<I: Inbox>(shared: &Shared<I>, lane: Lane, stream: Stream) -> LaneExit {
     let counters = shared.counters.lane(lane);
     let mut reader = FrameReader::new(stream);
     loop {
         match reader.next().await {
-            Ok(Arrival::Frame(frame)) => {
-                shared.heard.now();
+            Ok(Incoming::Frame(frame)) => {
+                shared.last_received.now();
                 counters.received(frame.len());
                 let event = WireEvent::Frame { from: shared.node, lane, frame };
                 shared.inbox.deliver(event).await;
             }
-            Ok(Arrival::Farewell) => return End::Farewell,
-            Err(FrameError::Ended(_)) => return End::Read,
+            Ok(Incoming::CloseMarker) => return LaneExit::CloseMarker,
+            Err(FrameError::Ended(_)) => return LaneExit::Read,
             Err(error @ FrameError::TooLarge { .. }) => {
-                return End::Malformed(format!("lane {lane:?}: {error}"));
+                return LaneExit::Malformed(format!("lane {lane:?}: {error}"));
             }
         }
     }

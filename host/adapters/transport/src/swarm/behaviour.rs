@@ -27,9 +27,9 @@ use crate::swarm::handler::{LaneChange, LaneHandler, Reopen};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denial {
     #[error("the peer id is not on the list of members")]
-    Stranger,
+    UnknownPeer,
     #[error("duplicate of a recent connection")]
-    Doubled,
+    Duplicate,
 }
 
 /// A lane change, with its peer and connection.
@@ -40,7 +40,7 @@ pub(crate) struct LaneEvent {
     pub(crate) change: LaneChange,
 }
 
-struct Held {
+struct Chosen {
     connection: ConnectionId,
     since: Instant,
 }
@@ -49,14 +49,14 @@ pub(crate) struct Lanes {
     members: Arc<Members>,
     handshake_timeout: Duration,
     /// The chosen connection to each peer for which this node decides.
-    held: BTreeMap<NodeId, Held>,
+    chosen: BTreeMap<NodeId, Chosen>,
     /// The swarm drains this queue before it delivers more input.
     events: VecDeque<ToSwarm<LaneEvent, Reopen>>,
 }
 
 impl Lanes {
     pub(crate) fn new(members: Arc<Members>, handshake_timeout: Duration) -> Self {
-        Self { members, handshake_timeout, held: BTreeMap::new(), events: VecDeque::new() }
+        Self { members, handshake_timeout, chosen: BTreeMap::new(), events: VecDeque::new() }
     }
 
     /// Reopens a lane on a connection.
@@ -70,7 +70,7 @@ impl Lanes {
 
     /// Forgets an abandoned connection, so that a slow close does not block its replacement.
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
-        self.held.retain(|_, held| held.connection != connection);
+        self.chosen.retain(|_, chosen| chosen.connection != connection);
     }
 
     fn admit(
@@ -79,16 +79,16 @@ impl Lanes {
         peer: &PeerId,
     ) -> Result<LaneHandler, ConnectionDenied> {
         let node =
-            self.members.node_of(peer).ok_or_else(|| ConnectionDenied::new(Denial::Stranger))?;
+            self.members.node_of(peer).ok_or_else(|| ConnectionDenied::new(Denial::UnknownPeer))?;
         if !self.members.decides(node) {
             return Ok(LaneHandler::following(self.handshake_timeout));
         }
         // A dial that crossed the chosen connection completes within the handshake timeout.
-        let young = |held: &Held| held.since.elapsed() < self.handshake_timeout;
-        if self.held.get(&node).is_some_and(young) {
-            return Err(ConnectionDenied::new(Denial::Doubled));
+        let is_recent = |chosen: &Chosen| chosen.since.elapsed() < self.handshake_timeout;
+        if self.chosen.get(&node).is_some_and(is_recent) {
+            return Err(ConnectionDenied::new(Denial::Duplicate));
         }
-        self.held.insert(node, Held { connection, since: Instant::now() });
+        self.chosen.insert(node, Chosen { connection, since: Instant::now() });
         Ok(LaneHandler::leading(self.handshake_timeout))
     }
 }

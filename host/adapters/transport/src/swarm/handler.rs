@@ -20,7 +20,7 @@ use libp2p::swarm::{
 };
 use quorate_types::Lane;
 
-use crate::swarm::lane_handshake::{AcceptLane, OpenLane, OpeningError};
+use crate::swarm::lane_handshake::{AcceptLane, HandshakeError, OpenLane};
 
 /// A change in a lane's state.
 #[derive(Debug)]
@@ -121,8 +121,8 @@ impl ConnectionHandler for LaneHandler {
             ConnectionEvent::ListenUpgradeError(ListenUpgradeError { info: (), error }) => {
                 match error {
                     // The peer reopens the lane if it still needs it.
-                    OpeningError::Broken(_) => return,
-                    OpeningError::UnknownLane { .. } | OpeningError::WrongEcho { .. } => {
+                    HandshakeError::Broken(_) => return,
+                    HandshakeError::UnknownLane { .. } | HandshakeError::WrongEcho { .. } => {
                         LaneChange::Malformed(error.to_string())
                     }
                 }
@@ -133,7 +133,7 @@ impl ConnectionHandler for LaneHandler {
     }
 }
 
-fn reason_of(error: &StreamUpgradeError<OpeningError>) -> String {
+fn reason_of(error: &StreamUpgradeError<HandshakeError>) -> String {
     match error {
         StreamUpgradeError::Timeout => "lane handshake timed out".to_owned(),
         StreamUpgradeError::NegotiationFailed => {

@@ -31,11 +31,11 @@ fn protocol_of(lane: Lane) -> StreamProtocol {
 
 /// Why a lane handshake failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OpeningError {
+pub(crate) enum HandshakeError {
     #[error("{protocol} has no lane {number}")]
     UnknownLane { protocol: StreamProtocol, number: u8 },
-    #[error("lane {asked} was opened and lane {echoed} confirmed")]
-    WrongEcho { asked: u8, echoed: u8 },
+    #[error("lane {requested} was opened and lane {echoed} confirmed")]
+    WrongEcho { requested: u8, echoed: u8 },
     #[error("the stream broke before the lane was open")]
     Broken(#[from] io::Error),
 }
@@ -55,8 +55,8 @@ impl UpgradeInfo for OpenLane {
 
 impl OutboundUpgrade<Stream> for OpenLane {
     type Output = Stream;
-    type Error = OpeningError;
-    type Future = BoxFuture<'static, Result<Stream, OpeningError>>;
+    type Error = HandshakeError;
+    type Future = BoxFuture<'static, Result<Stream, HandshakeError>>;
 
     fn upgrade_outbound(self, stream: Stream, _: StreamProtocol) -> Self::Future {
         open(self.0, stream).boxed()
@@ -66,14 +66,18 @@ impl OutboundUpgrade<Stream> for OpenLane {
 async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     lane: Lane,
     mut stream: S,
-) -> Result<S, OpeningError> {
-    let asked = lane.number();
-    stream.write_all(&[asked]).await?;
+) -> Result<S, HandshakeError> {
+    let requested = lane.number();
+    stream.write_all(&[requested]).await?;
     stream.flush().await?;
     let mut echo = [0];
     stream.read_exact(&mut echo).await?;
     let [echoed] = echo;
-    if echoed == asked { Ok(stream) } else { Err(OpeningError::WrongEcho { asked, echoed }) }
+    if echoed == requested {
+        Ok(stream)
+    } else {
+        Err(HandshakeError::WrongEcho { requested, echoed })
+    }
 }
 
 /// The acceptor's side.
@@ -91,8 +95,8 @@ impl UpgradeInfo for AcceptLane {
 
 impl InboundUpgrade<Stream> for AcceptLane {
     type Output = (Lane, Stream);
-    type Error = OpeningError;
-    type Future = BoxFuture<'static, Result<(Lane, Stream), OpeningError>>;
+    type Error = HandshakeError;
+    type Future = BoxFuture<'static, Result<(Lane, Stream), HandshakeError>>;
 
     fn upgrade_inbound(self, stream: Stream, protocol: StreamProtocol) -> Self::Future {
         accept(protocol, stream).boxed()
@@ -102,13 +106,13 @@ impl InboundUpgrade<Stream> for AcceptLane {
 async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     protocol: StreamProtocol,
     mut stream: S,
-) -> Result<(Lane, S), OpeningError> {
+) -> Result<(Lane, S), HandshakeError> {
     let mut byte = [0];
     stream.read_exact(&mut byte).await?;
     let [number] = byte;
     let lane = Lane::from_number(number)
         .filter(|lane| protocol_of(*lane) == protocol)
-        .ok_or(OpeningError::UnknownLane { protocol, number })?;
+        .ok_or(HandshakeError::UnknownLane { protocol, number })?;
     stream.write_all(&byte).await?;
     stream.flush().await?;
     Ok((lane, stream))
@@ -124,32 +128,32 @@ mod tests {
     use super::*;
 
     /// A stream with scripted input that records its output.
-    struct Spoken {
-        says: &'static [u8],
-        told: Vec<u8>,
+    struct MockStream {
+        input: &'static [u8],
+        output: Vec<u8>,
     }
 
-    fn peer(says: &'static [u8]) -> Spoken {
-        Spoken { says, told: Vec::new() }
+    fn peer(input: &'static [u8]) -> MockStream {
+        MockStream { input, output: Vec::new() }
     }
 
-    impl AsyncRead for Spoken {
+    impl AsyncRead for MockStream {
         fn poll_read(
             mut self: Pin<&mut Self>,
             cx: &mut Context<'_>,
             buffer: &mut [u8],
         ) -> Poll<io::Result<usize>> {
-            Pin::new(&mut self.says).poll_read(cx, buffer)
+            Pin::new(&mut self.input).poll_read(cx, buffer)
         }
     }
 
-    impl AsyncWrite for Spoken {
+    impl AsyncWrite for MockStream {
         fn poll_write(
             mut self: Pin<&mut Self>,
             cx: &mut Context<'_>,
             bytes: &[u8],
         ) -> Poll<io::Result<usize>> {
-            Pin::new(&mut self.told).poll_write(cx, bytes)
+            Pin::new(&mut self.output).poll_write(cx, bytes)
         }
 
         fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -164,29 +168,29 @@ mod tests {
     #[test]
     fn every_lane_opens_under_its_protocol_and_is_confirmed() {
         for lane in Lane::ALL {
-            let says: &'static [u8] = Box::leak(Box::new([lane.number()]));
-            let opened = block_on(open(lane, peer(says))).unwrap();
-            let (accepted, end) = block_on(accept(protocol_of(lane), peer(says))).unwrap();
+            let input: &'static [u8] = Box::leak(Box::new([lane.number()]));
+            let opened = block_on(open(lane, peer(input))).unwrap();
+            let (accepted, end) = block_on(accept(protocol_of(lane), peer(input))).unwrap();
             assert_eq!(accepted, lane);
-            assert_eq!(opened.told, end.told, "the number there and the number back");
+            assert_eq!(opened.output, end.output, "the number there and the number back");
         }
     }
 
     #[test]
-    fn a_lane_of_another_protocol_or_of_none_is_refused_unconfirmed() {
-        for (protocol, says) in [(RAFT, &[3]), (GOSSIP, &[0]), (CALL, &[6]), (BLOB, &[255])] {
-            let refused = block_on(accept(protocol, peer(says)));
-            assert!(matches!(refused, Err(OpeningError::UnknownLane { .. })));
+    fn mismatched_or_unknown_lane_is_rejected() {
+        for (protocol, input) in [(RAFT, &[3]), (GOSSIP, &[0]), (CALL, &[6]), (BLOB, &[255])] {
+            let refused = block_on(accept(protocol, peer(input)));
+            assert!(matches!(refused, Err(HandshakeError::UnknownLane { .. })));
         }
         let silent = block_on(accept(RAFT, peer(&[])));
-        assert!(matches!(silent, Err(OpeningError::Broken(_))));
+        assert!(matches!(silent, Err(HandshakeError::Broken(_))));
     }
 
     #[test]
-    fn an_opener_believes_only_its_own_number() {
+    fn opener_rejects_wrong_or_missing_echo() {
         let wrong = block_on(open(Lane::Vote, peer(&[0])));
-        assert!(matches!(wrong, Err(OpeningError::WrongEcho { asked: 1, echoed: 0 })));
+        assert!(matches!(wrong, Err(HandshakeError::WrongEcho { requested: 1, echoed: 0 })));
         let silent = block_on(open(Lane::Vote, peer(&[])));
-        assert!(matches!(silent, Err(OpeningError::Broken(_))));
+        assert!(matches!(silent, Err(HandshakeError::Broken(_))));
     }
 }

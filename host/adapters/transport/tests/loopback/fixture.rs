@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 /// Timeout for expected events; reaching it fails the test.
-pub(crate) const SOON: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn key(node: u64) -> [u8; 32] {
     [u8::try_from(node).unwrap(); 32]
@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// Pings fast enough for a test that waits for their failure.
-    pub(crate) fn watchful_options(&self, node: u64) -> TransportOptions {
+    pub(crate) fn fast_ping_options(&self, node: u64) -> TransportOptions {
         let mut options = self.options(node);
         options.ping = PingLimits {
             interval: Duration::from_millis(50),
@@ -65,12 +65,12 @@ impl Cluster {
 }
 
 /// An inbox that can be made to hold back one lane.
-struct Ear {
+struct ChannelInbox {
     events: mpsc::UnboundedSender<WireEvent>,
     held: watch::Receiver<Option<Lane>>,
 }
 
-impl Inbox for Ear {
+impl Inbox for ChannelInbox {
     async fn deliver(&self, event: WireEvent) {
         if let WireEvent::Frame { lane, .. } = &event {
             self.held.clone().wait_for(|held| *held != Some(*lane)).await.ok();
@@ -89,7 +89,7 @@ impl Node {
     pub(crate) fn start(options: TransportOptions) -> Result<Self, StartError> {
         let (events, on_events) = mpsc::unbounded_channel();
         let (held, on_held) = watch::channel(None);
-        let transport = Transport::start(options, Ear { events, held: on_held })?;
+        let transport = Transport::start(options, ChannelInbox { events, held: on_held })?;
         Ok(Self { transport, events: on_events, held })
     }
 
@@ -99,7 +99,7 @@ impl Node {
     }
 
     pub(crate) async fn next(&mut self) -> WireEvent {
-        timeout(SOON, self.events.recv()).await.expect("an event comes").expect("the node runs")
+        timeout(TIMEOUT, self.events.recv()).await.expect("an event comes").expect("the node runs")
     }
 
     pub(crate) async fn frame(&mut self) -> (NodeId, Lane, Bytes) {
@@ -135,9 +135,9 @@ impl Node {
     }
 
     /// Waits until the peers' status satisfies `what`.
-    pub(crate) async fn see(&self, what: impl FnMut(&Peers) -> bool) {
+    pub(crate) async fn wait_for_status(&self, what: impl FnMut(&Peers) -> bool) {
         let mut peers = self.transport.watch_peers();
-        timeout(SOON, peers.wait_for(what))
+        timeout(TIMEOUT, peers.wait_for(what))
             .await
             .expect("the status comes")
             .expect("the node runs");

@@ -8,48 +8,52 @@ use quorate_types::{Lane, NodeId, SendError, WireEvent};
 use crate::fixture::{Cluster, Node, pair};
 
 /// A frame that encodes its sender and sequence number, with predictable padding.
-fn numbered(from: u64, lane: Lane, turn: u64, bytes: usize) -> Vec<u8> {
-    let mut frame = vec![lane.number() ^ turn.to_le_bytes()[0]; bytes.max(16)];
+fn numbered(from: u64, lane: Lane, sequence: u64, bytes: usize) -> Vec<u8> {
+    let mut frame = vec![lane.number() ^ sequence.to_le_bytes()[0]; bytes.max(16)];
     frame[..8].copy_from_slice(&from.to_be_bytes());
-    frame[8..16].copy_from_slice(&turn.to_be_bytes());
+    frame[8..16].copy_from_slice(&sequence.to_be_bytes());
     frame
 }
 
 /// Takes `frames` frames and checks that each lane of each sender counts up without a gap.
 async fn expect_in_order(node: &mut Node, frames: u64) {
-    let mut turns: BTreeMap<(NodeId, Lane), u64> = BTreeMap::new();
+    let mut sequences: BTreeMap<(NodeId, Lane), u64> = BTreeMap::new();
     for _ in 0..frames {
         let (from, lane, frame) = node.frame().await;
-        let turn = turns.entry((from, lane)).or_default();
-        assert_eq!(frame, numbered(from.0, lane, *turn, frame.len()), "{from} {lane:?} {turn}");
-        *turn += 1;
+        let sequence = sequences.entry((from, lane)).or_default();
+        assert_eq!(
+            frame,
+            numbered(from.0, lane, *sequence, frame.len()),
+            "{from} {lane:?} {sequence}"
+        );
+        *sequence += 1;
     }
 }
 
 #[tokio::test]
 async fn two_nodes_exchange_frames_on_all_lanes_in_order() {
-    const TURNS: u64 = 500;
+    const FRAMES: u64 = 500;
     let (mut one, mut two) = pair(&Cluster::of(2)).await;
-    for turn in 0..TURNS {
+    for sequence in 0..FRAMES {
         for lane in Lane::ALL {
-            one.send(2, lane, numbered(1, lane, turn, 16)).unwrap();
-            two.send(1, lane, numbered(2, lane, turn, 300)).unwrap();
+            one.send(2, lane, numbered(1, lane, sequence, 16)).unwrap();
+            two.send(1, lane, numbered(2, lane, sequence, 300)).unwrap();
         }
     }
-    expect_in_order(&mut one, TURNS * 7).await;
-    expect_in_order(&mut two, TURNS * 7).await;
+    expect_in_order(&mut one, FRAMES * 7).await;
+    expect_in_order(&mut two, FRAMES * 7).await;
 
     let counts = one.transport.counts();
     for lane in Lane::ALL {
-        assert_eq!(counts.lane(lane).frames_sent, TURNS);
-        assert_eq!(counts.lane(lane).bytes_sent, TURNS * 16);
-        assert_eq!(counts.lane(lane).bytes_received, TURNS * 300);
+        assert_eq!(counts.lane(lane).frames_sent, FRAMES);
+        assert_eq!(counts.lane(lane).bytes_sent, FRAMES * 16);
+        assert_eq!(counts.lane(lane).bytes_received, FRAMES * 300);
     }
     assert_eq!(counts.connections, 1);
 }
 
 #[tokio::test]
-async fn three_nodes_form_a_full_mesh_and_each_hears_the_others() {
+async fn three_nodes_form_a_full_mesh() {
     let cluster = Cluster::of(3);
     let mut nodes = [cluster.start(1), cluster.start(2), cluster.start(3)];
     for node in &mut nodes {
@@ -62,8 +66,8 @@ async fn three_nodes_form_a_full_mesh_and_each_hears_the_others() {
     }
     for (from, node) in (1..).zip(&nodes) {
         for to in (1..=3).filter(|to| *to != from) {
-            for turn in 0..100 {
-                node.send(to, Lane::Call, numbered(from, Lane::Call, turn, 64)).unwrap();
+            for sequence in 0..100 {
+                node.send(to, Lane::Call, numbered(from, Lane::Call, sequence, 64)).unwrap();
             }
         }
     }
@@ -86,10 +90,10 @@ async fn bulk_in_both_directions_at_once_does_not_stall() {
     two.up(1).await;
     let sizes = [64 << 10, 100_000, 1 << 20, (1 << 20) - 1, 256 << 10];
     for lane in [Lane::Blob, Lane::Append] {
-        for turn in 0..40 {
-            let bytes = sizes[usize::try_from(turn).unwrap() % sizes.len()];
-            one.send(2, lane, numbered(1, lane, turn, bytes)).unwrap();
-            two.send(1, lane, numbered(2, lane, turn, bytes)).unwrap();
+        for sequence in 0..40 {
+            let bytes = sizes[usize::try_from(sequence).unwrap() % sizes.len()];
+            one.send(2, lane, numbered(1, lane, sequence, bytes)).unwrap();
+            two.send(1, lane, numbered(2, lane, sequence, bytes)).unwrap();
         }
     }
     // 20 MB a lane and direction.
@@ -111,7 +115,7 @@ async fn the_largest_frame_passes_and_a_larger_one_is_refused() {
 }
 
 #[tokio::test]
-async fn a_held_lane_fills_its_queue_alone_and_recovers() {
+async fn blocked_lane_fills_only_its_own_queue_and_recovers() {
     let (one, mut two) = pair(&Cluster::of(2)).await;
     two.hold(Some(Lane::Blob));
     let mut accepted = 0;

@@ -10,20 +10,20 @@ use quorate_transport::{PeerState, StartError, peer_id_of};
 use quorate_types::{Lane, NodeId};
 use tokio::time::timeout;
 
-use crate::fixture::{Cluster, Node, SOON, key, pair};
+use crate::fixture::{Cluster, Node, TIMEOUT, key, pair};
 
 #[derive(NetworkBehaviour)]
-struct Curious {
+struct IdentifyOnly {
     identify: identify::Behaviour,
 }
 
 /// A peer with the right protocols and an unknown key.
-fn stranger() -> Swarm<Curious> {
+fn unknown_peer() -> Swarm<IdentifyOnly> {
     SwarmBuilder::with_new_identity()
         .with_tokio()
         .with_tcp(tcp::Config::new(), noise::Config::new, yamux::Config::default)
         .unwrap()
-        .with_behaviour(|key| Curious {
+        .with_behaviour(|key| IdentifyOnly {
             identify: identify::Behaviour::new(identify::Config::new(
                 "/quorate/1".to_owned(),
                 key.public(),
@@ -34,26 +34,26 @@ fn stranger() -> Swarm<Curious> {
 }
 
 #[tokio::test]
-async fn a_stranger_is_disconnected_and_gets_no_stream_while_members_work_on() {
+async fn unknown_peer_is_disconnected_without_a_stream() {
     let cluster = Cluster::of(2);
     let (one, mut two) = pair(&cluster).await;
-    let mut stranger = stranger();
+    let mut unknown_peer = unknown_peer();
     let address = Multiaddr::from(cluster.address(1).ip())
         .with(libp2p::multiaddr::Protocol::Tcp(cluster.address(1).port()));
-    stranger.dial(DialOpts::unknown_peer_id().address(address).build()).unwrap();
+    unknown_peer.dial(DialOpts::unknown_peer_id().address(address).build()).unwrap();
     let cut_off = async {
         loop {
-            match stranger.select_next_some().await {
+            match unknown_peer.select_next_some().await {
                 SwarmEvent::ConnectionClosed { num_established: 0, .. }
                 | SwarmEvent::OutgoingConnectionError { .. } => return,
-                SwarmEvent::Behaviour(CuriousEvent::Identify(
+                SwarmEvent::Behaviour(IdentifyOnlyEvent::Identify(
                     identify::Event::Received { .. } | identify::Event::Sent { .. },
                 )) => panic!("an unknown peer got a stream"),
                 _ => {}
             }
         }
     };
-    timeout(SOON, cut_off).await.expect("the unknown peer is disconnected");
+    timeout(TIMEOUT, cut_off).await.expect("the unknown peer is disconnected");
 
     one.send(2, Lane::Call, "still here").unwrap();
     assert_eq!(two.frame().await, (NodeId(1), Lane::Call, "still here".into()));
@@ -62,7 +62,7 @@ async fn a_stranger_is_disconnected_and_gets_no_stream_while_members_work_on() {
 }
 
 #[tokio::test]
-async fn another_key_at_a_members_address_is_not_taken_for_the_member() {
+async fn wrong_key_at_member_address_is_rejected() {
     let cluster = Cluster::of(2);
     let mut one = cluster.start(1);
     // The impostor uses n2's address and node id, but not n2's key.
@@ -70,9 +70,9 @@ async fn another_key_at_a_members_address_is_not_taken_for_the_member() {
     options.key = key(9);
     options.peers.remove(&NodeId(2));
     let impostor = Node::start(options).unwrap();
-    one.see(|peers| {
-        let told = peers[&NodeId(2)].problem.as_deref().unwrap_or("");
-        told.contains(&peer_id_of(&key(9))) && told.contains("list of members")
+    one.wait_for_status(|peers| {
+        let problem = peers[&NodeId(2)].problem.as_deref().unwrap_or("");
+        problem.contains(&peer_id_of(&key(9))) && problem.contains("list of members")
     })
     .await;
     assert!(one.transport.counts().wrong_identity > 0);
@@ -85,7 +85,7 @@ async fn another_key_at_a_members_address_is_not_taken_for_the_member() {
 }
 
 #[tokio::test]
-async fn bad_options_are_refused_by_name() {
+async fn invalid_options_return_specific_errors() {
     let cluster = Cluster::of(2);
     let _one = cluster.start(1);
     let taken = Node::start(cluster.options(1)).err().unwrap();
@@ -94,8 +94,8 @@ async fn bad_options_are_refused_by_name() {
 
     let mut options = cluster.options(2);
     options.listen = "192.0.2.1:7000".parse().unwrap();
-    let elsewhere = Node::start(options).err().unwrap();
-    assert!(matches!(elsewhere, StartError::Listen { .. }), "{elsewhere}");
+    let unassigned = Node::start(options).err().unwrap();
+    assert!(matches!(unassigned, StartError::Listen { .. }), "{unassigned}");
 
     let mut options = cluster.options(2);
     options.key = key(3);
@@ -104,7 +104,7 @@ async fn bad_options_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn port_zero_finds_one() {
+async fn port_zero_selects_a_free_port() {
     let mut options = Cluster::of(1).options(1);
     options.listen.set_port(0);
     let node = Node::start(options).unwrap();
@@ -113,7 +113,7 @@ async fn port_zero_finds_one() {
 }
 
 #[tokio::test]
-async fn frames_to_whom_nobody_knows_are_unconnected() {
+async fn send_to_unknown_or_stopped_node_fails() {
     let cluster = Arc::new(Cluster::of(2));
     let one = cluster.start(1);
     let refused = one.send(7, Lane::Call, "hello");

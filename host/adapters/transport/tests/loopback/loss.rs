@@ -3,7 +3,7 @@
 use quorate_transport::PeerState;
 use quorate_types::{Gone, Lane, NodeId, SendError};
 
-use crate::fixture::{Cluster, Node, SOON, pair};
+use crate::fixture::{Cluster, Node, TIMEOUT, pair};
 use crate::proxy::{Mode, Proxy};
 
 /// Waits until `dead` is reported dead. Dropping a node's handle acts like killing its process.
@@ -19,7 +19,7 @@ async fn expect_death(survivor: &mut Node, dead: u64) {
 }
 
 #[tokio::test]
-async fn a_dead_peer_is_refused_and_its_restart_reconnects_by_itself() {
+async fn dead_peer_is_reported_and_reconnects_after_restart() {
     for dead in [1, 2] {
         let cluster = Cluster::of(2);
         let survivor = 3 - dead;
@@ -32,42 +32,42 @@ async fn a_dead_peer_is_refused_and_its_restart_reconnects_by_itself() {
         assert_eq!(node.send(dead, Lane::Vote, "anyone?"), Err(SendError::Unconnected));
         assert_eq!(node.transport.peers()[&NodeId(dead)].state, PeerState::Gone(Gone::Refused));
 
-        let mut reborn = cluster.start(dead);
+        let mut restarted = cluster.start(dead);
         node.up(dead).await;
-        reborn.up(survivor).await;
+        restarted.up(survivor).await;
         node.send(dead, Lane::Vote, "welcome").unwrap();
-        assert_eq!(reborn.frame().await, (NodeId(survivor), Lane::Vote, "welcome".into()));
+        assert_eq!(restarted.frame().await, (NodeId(survivor), Lane::Vote, "welcome".into()));
         let refused = node.transport.counts().lane(Lane::Vote).refused_unconnected;
         assert_eq!(refused, 1);
     }
 }
 
 #[tokio::test]
-async fn an_orderly_end_sends_what_waits_and_is_told_as_closed_then_as_dead() {
+async fn shutdown_flushes_frames_and_reports_closed_then_refused() {
     let cluster = Cluster::of(2);
     let (one, mut two) = pair(&cluster).await;
-    for turn in 0..1_000_u32 {
-        one.send(2, Lane::Call, turn.to_be_bytes().to_vec()).unwrap();
+    for sequence in 0..1_000_u32 {
+        one.send(2, Lane::Call, sequence.to_be_bytes().to_vec()).unwrap();
     }
     one.transport.shutdown().await;
     assert_eq!(one.send(2, Lane::Call, "late"), Err(SendError::Unconnected));
-    for turn in 0..1_000_u32 {
-        assert_eq!(two.frame().await.2, turn.to_be_bytes().to_vec());
+    for sequence in 0..1_000_u32 {
+        assert_eq!(two.frame().await.2, sequence.to_be_bytes().to_vec());
     }
     assert_eq!(two.gone(1).await, Gone::Closed);
     assert_eq!(two.gone(1).await, Gone::Refused, "its process no longer listens");
     // A second shutdown has no effect.
     one.transport.shutdown().await;
-    let mut reborn = cluster.start(1);
+    let mut restarted = cluster.start(1);
     two.up(1).await;
-    reborn.up(2).await;
+    restarted.up(2).await;
 }
 
 #[tokio::test]
-async fn nodes_that_leave_at_once_do_not_wait_for_each_other_for_ever() {
+async fn simultaneous_shutdowns_do_not_deadlock() {
     let (one, two) = pair(&Cluster::of(2)).await;
     let left = async { tokio::join!(one.transport.shutdown(), two.transport.shutdown()) };
-    tokio::time::timeout(SOON, left).await.expect("both leave");
+    tokio::time::timeout(TIMEOUT, left).await.expect("both leave");
     assert_eq!(one.send(2, Lane::Call, "late"), Err(SendError::Unconnected));
     assert_eq!(two.send(1, Lane::Call, "late"), Err(SendError::Unconnected));
     let again = std::net::TcpListener::bind(one.transport.local_addr());
@@ -76,21 +76,21 @@ async fn nodes_that_leave_at_once_do_not_wait_for_each_other_for_ever() {
 
 /// Connects n1 to n2 through a proxy at n2's listed address.
 async fn behind_proxy(cluster: &Cluster) -> (Proxy, Node, Node) {
-    let mut far = cluster.watchful_options(2);
+    let mut far = cluster.fast_ping_options(2);
     far.listen.set_port(7999);
     let proxy = Proxy::start(cluster.address(2), far.listen).await;
     // n2 has no working address for n1, so every connection passes through the proxy.
     let nowhere = std::net::SocketAddr::from((cluster.address(1).ip(), 7998));
     far.peers.get_mut(&NodeId(1)).unwrap().address = nowhere;
     let (mut one, mut two) =
-        (Node::start(cluster.watchful_options(1)).unwrap(), Node::start(far).unwrap());
+        (Node::start(cluster.fast_ping_options(1)).unwrap(), Node::start(far).unwrap());
     one.up(2).await;
     two.up(1).await;
     (proxy, one, two)
 }
 
 #[tokio::test]
-async fn a_cut_connection_to_a_living_peer_is_closed_once_and_comes_back() {
+async fn broken_connection_to_live_peer_is_reported_once_and_restored() {
     let cluster = Cluster::of(2);
     let (proxy, mut one, mut two) = behind_proxy(&cluster).await;
     proxy.set(Mode::Cut);
@@ -105,7 +105,7 @@ async fn a_cut_connection_to_a_living_peer_is_closed_once_and_comes_back() {
 }
 
 #[tokio::test]
-async fn a_silent_peer_times_out_by_its_pings() {
+async fn unresponsive_peer_fails_pings() {
     let cluster = Cluster::of(2);
     let (proxy, mut one, mut two) = behind_proxy(&cluster).await;
     proxy.set(Mode::Silent);
@@ -118,7 +118,7 @@ async fn a_silent_peer_times_out_by_its_pings() {
 }
 
 #[tokio::test]
-async fn a_silent_peer_that_turns_out_dead_is_told_once_more() {
+async fn unresponsive_peer_is_reported_again_when_dead() {
     let cluster = Cluster::of(2);
     let (proxy, mut one, _two) = behind_proxy(&cluster).await;
     proxy.set(Mode::Silent);
@@ -127,8 +127,8 @@ async fn a_silent_peer_that_turns_out_dead_is_told_once_more() {
     assert_eq!(one.gone(2).await, Gone::Refused);
     assert_eq!(one.transport.peers()[&NodeId(2)].state, PeerState::Gone(Gone::Refused));
     // Dialling continues, and failed dials are not reported as losses.
-    one.see(|peers| {
-        peers[&NodeId(2)].problem.as_deref().is_some_and(|told| told.contains("refused"))
+    one.wait_for_status(|peers| {
+        peers[&NodeId(2)].problem.as_deref().is_some_and(|problem| problem.contains("refused"))
     })
     .await;
     assert!(one.transport.counts().dials_failed > 0);

@@ -7,7 +7,7 @@ use std::time::Instant;
 use quorate_transport::{PeerAddress, PeerState};
 use quorate_types::{Gone, Lane, NodeId, SendError};
 
-use crate::fixture::{Cluster, Node, SOON, pair};
+use crate::fixture::{Cluster, Node, TIMEOUT, pair};
 
 fn listed(cluster: &Cluster, nodes: &[u64]) -> BTreeMap<NodeId, PeerAddress> {
     let nodes = nodes.iter().map(|node| NodeId(*node));
@@ -30,9 +30,9 @@ async fn two_and_a_newcomer() -> (Cluster, Node, Node, Node) {
 }
 
 #[tokio::test]
-async fn who_is_added_is_connected_and_who_is_removed_is_cut_off_at_once() {
+async fn added_peer_connects_and_removed_peer_disconnects() {
     let (cluster, mut one, mut two, mut third) = two_and_a_newcomer().await;
-    third.see(|peers| peers[&NodeId(1)].problem.is_some()).await;
+    third.wait_for_status(|peers| peers[&NodeId(1)].problem.is_some()).await;
     assert_eq!(one.send(3, Lane::Call, "early"), Err(SendError::Unconnected));
     for node in [&one, &two] {
         node.transport.set_peers(listed(&cluster, &[1, 2, 3]));
@@ -51,12 +51,12 @@ async fn who_is_added_is_connected_and_who_is_removed_is_cut_off_at_once() {
     assert_eq!(one.gone(3).await, Gone::Closed);
     assert_eq!(third.gone(1).await, Gone::Closed);
     if std::env::var_os("QUORATE_SOAK_TIMING").is_some() {
-        assert!(since.elapsed() < SOON / 10, "{:?}", since.elapsed());
+        assert!(since.elapsed() < TIMEOUT / 10, "{:?}", since.elapsed());
     }
     assert_eq!(one.send(3, Lane::Call, "late"), Err(SendError::Unconnected));
     assert!(!one.transport.peers().contains_key(&NodeId(3)));
     // The removed node keeps dialling and is rejected, while the others keep working.
-    third.see(|peers| peers[&NodeId(1)].problem.is_some()).await;
+    third.wait_for_status(|peers| peers[&NodeId(1)].problem.is_some()).await;
     while one.transport.counts().strangers_refused == before {
         one.send(2, Lane::Gossip, "still here").unwrap();
         assert_eq!(two.frame().await.1, Lane::Gossip);
@@ -69,7 +69,7 @@ async fn who_is_added_is_connected_and_who_is_removed_is_cut_off_at_once() {
 }
 
 #[tokio::test]
-async fn a_member_that_moved_is_found_where_it_is_now() {
+async fn moved_member_is_redialled_at_new_address() {
     let cluster = Cluster::of(2);
     let (mut one, two) = pair(&cluster).await;
     two.transport.shutdown().await;
@@ -80,7 +80,7 @@ async fn a_member_that_moved_is_found_where_it_is_now() {
     let mut options = cluster.options(2);
     // The moved node does not dial, so its peer must find it.
     (options.listen, options.peers) = (moved, peers.clone());
-    options.redial_first = SOON;
+    options.redial_first = TIMEOUT;
     let mut two = Node::start(options).unwrap();
     one.transport.set_peers(peers.clone());
     loop {

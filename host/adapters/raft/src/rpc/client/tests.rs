@@ -12,31 +12,31 @@ use crate::types::{SnapshotMeta, locked};
 
 const PEER: NodeId = NodeId(2);
 /// Time per chunk at the test's rate limit.
-const PACE: Duration = Duration::from_millis(10);
+const CHUNK_DURATION: Duration = Duration::from_millis(10);
 
 /// Accepts every frame and sends the next scripted reply.
 #[derive(Clone, Default)]
-struct Peer(Arc<Mutex<State>>);
+struct MockPeer(Arc<Mutex<MockState>>);
 
 #[derive(Default)]
-struct State {
+struct MockState {
     outbox: Option<Arc<Outbox<SimRuntime>>>,
     answers: Vec<Received>,
     /// Errors for the next sends.
-    refusals: Vec<SendError>,
+    send_errors: Vec<SendError>,
     /// The offset and length of each chunk.
-    pieces: Vec<(u64, usize)>,
+    chunks: Vec<(u64, usize)>,
 }
 
-impl Wire for Peer {
+impl Wire for MockPeer {
     fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let Frame { id, message, .. } = Frame::decode(&frame).expect("whole");
         let Message::Chunk(Chunk { offset, data, .. }) = message else { panic!("{message:?}") };
         let mut state = locked(&self.0);
-        if let Some(refusal) = state.refusals.pop() {
-            return Err(refusal);
+        if let Some(error) = state.send_errors.pop() {
+            return Err(error);
         }
-        state.pieces.push((offset, data.len()));
+        state.chunks.push((offset, data.len()));
         if state.answers.is_empty() {
             return Ok(());
         }
@@ -48,7 +48,7 @@ impl Wire for Peer {
     }
 }
 
-impl Peer {
+impl MockPeer {
     /// A peer with these scripted replies, and a client for it.
     fn answering(answers: &[Received]) -> (Self, Client<SimRuntime>) {
         let peer = Self::default();
@@ -56,14 +56,14 @@ impl Peer {
         locked(&peer.0).outbox = Some(Arc::clone(&outbox));
         locked(&peer.0).answers = answers.to_vec();
         let timing = Profile::Default.timing();
-        let snapshot_bytes_per_s = 100 * wide(CHUNK_BYTES);
-        let factory = Factory { outbox, timing, snapshot_bytes_per_s };
+        let snapshot_bytes_per_s = 100 * to_u64(CHUNK_BYTES);
+        let factory = ClientFactory { outbox, timing, snapshot_bytes_per_s };
         let client = factory.client(PEER.0, Lane::Append, Duration::from_secs(1));
         (peer, client)
     }
 
-    fn pieces(&self) -> Vec<(u64, usize)> {
-        locked(&self.0).pieces.clone()
+    fn chunks(&self) -> Vec<(u64, usize)> {
+        locked(&self.0).chunks.clone()
     }
 }
 
@@ -71,29 +71,29 @@ impl Peer {
 /// installed, and the chunks sent.
 fn send(answers: &[Received]) -> (bool, Vec<(u64, usize)>) {
     SimRuntime::with_seed(1).block_on(async {
-        let (peer, client) = Peer::answering(answers);
+        let (peer, client) = MockPeer::answering(answers);
         let body = Bytes::from(vec![7; 3 * CHUNK_BYTES + CHUNK_BYTES / 2]);
         let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: body };
-        let (vote, begun) = (Vote::new_committed(1, 1), SimInstant::now());
-        let sent = client.send_snapshot(vote, snapshot, PIECE_RETRY).await;
-        let pieces = peer.pieces();
-        let waits = u32::try_from(pieces.len()).expect("few").saturating_sub(2);
-        assert_eq!(begun.elapsed(), waits * PACE, "after the head and the first piece");
-        (sent.is_ok_and(|answer| answer.vote == vote), pieces)
+        let (vote, started) = (Vote::new_committed(1, 1), SimInstant::now());
+        let sent = client.send_snapshot(vote, snapshot, CHUNK_RETRY).await;
+        let chunks = peer.chunks();
+        let waits = u32::try_from(chunks.len()).expect("few").saturating_sub(2);
+        assert_eq!(started.elapsed(), waits * CHUNK_DURATION, "after the head and the first piece");
+        (sent.is_ok_and(|answer| answer.vote == vote), chunks)
     })
 }
 
 #[test]
-fn a_snapshot_goes_piece_by_piece_from_where_the_peer_has_it() {
-    let (chunk, half) = (CHUNK_BYTES as u64, CHUNK_BYTES / 2);
-    let whole = 3 * chunk + half as u64;
+fn snapshot_is_sent_in_chunks_from_peer_offset() {
+    let (chunk_bytes, half) = (CHUNK_BYTES as u64, CHUNK_BYTES / 2);
+    let whole = 3 * chunk_bytes + half as u64;
     let installed = Received::Installed(Vote::new_committed(1, 1));
-    let upto = |pieces: &[u64]| -> Vec<Received> {
-        pieces.iter().map(|piece| Received::Upto(piece * chunk)).collect()
+    let upto = |chunks: &[u64]| -> Vec<Received> {
+        chunks.iter().map(|chunk| Received::Upto(chunk * chunk_bytes)).collect()
     };
     let all = [upto(&[0, 1, 2, 3]), vec![installed]].concat();
-    let [first, second, third] = [0, 1, 2].map(|piece| (piece * chunk, CHUNK_BYTES));
-    let (head, last) = ((0, 0), (3 * chunk, half));
+    let [first, second, third] = [0, 1, 2].map(|chunk| (chunk * chunk_bytes, CHUNK_BYTES));
+    let (head, last) = ((0, 0), (3 * chunk_bytes, half));
     assert_eq!(send(&all), (true, vec![head, first, second, third, last]));
     let some = [upto(&[2, 3]), vec![installed]].concat();
     assert_eq!(send(&some), (true, vec![head, third, last]), "resumed after two chunks");
@@ -104,35 +104,35 @@ fn a_snapshot_goes_piece_by_piece_from_where_the_peer_has_it() {
 }
 
 #[test]
-fn who_is_not_there_is_waited_for_and_a_full_lane_is_tried_again() {
+fn waits_for_disconnected_peer_and_retries_full_lane() {
     SimRuntime::with_seed(1).block_on(async {
         let vote = Vote::new_committed(1, 1);
         let answers = [Received::Upto(0), Received::Upto(0), Received::Installed(vote)];
-        let (peer, client) = Peer::answering(&answers);
+        let (peer, client) = MockPeer::answering(&answers);
         let send = async || {
             let body = Bytes::from_static(b"state");
             let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: body };
-            client.send_snapshot(vote, snapshot, PIECE_RETRY).await.is_ok()
+            client.send_snapshot(vote, snapshot, CHUNK_RETRY).await.is_ok()
         };
-        locked(&peer.0).refusals = vec![SendError::Unconnected; 50];
-        let begun = SimInstant::now();
+        locked(&peer.0).send_errors = vec![SendError::Unconnected; 50];
+        let started = SimInstant::now();
         assert!(!send().await, "the first attempt fails");
-        assert_eq!((begun.elapsed(), peer.pieces().len()), (50 * BACKOFF, 1));
-        locked(&peer.0).refusals = vec![SendError::Full; 3];
+        assert_eq!((started.elapsed(), peer.chunks().len()), (50 * BACKOFF, 1));
+        locked(&peer.0).send_errors = vec![SendError::Full; 3];
         assert!(send().await);
-        assert_eq!(peer.pieces().len(), 3);
+        assert_eq!(peer.chunks().len(), 3);
     });
 }
 
 #[test]
-fn a_piece_is_sent_again_until_its_time_is_over() {
+fn chunk_is_resent_until_timeout() {
     SimRuntime::with_seed(1).block_on(async {
-        let (peer, client) = Peer::answering(&[]);
+        let (peer, client) = MockPeer::answering(&[]);
         let data = Bytes::from_static(b"state");
-        let piece = Chunk { transfer: 1, offset: 0, total: 5, head: None, data, sum: 0 };
+        let chunk = Chunk { transfer: 1, offset: 0, total: 5, head: None, data, sum: 0 };
         assert_eq!(client.backoff().and_then(|mut backoff| backoff.next()), Some(BACKOFF));
-        let begun = SimInstant::now();
-        assert!(client.send_piece(piece, 3 * PIECE_RETRY).await.is_err());
-        assert_eq!((begun.elapsed(), peer.pieces().len()), (3 * PIECE_RETRY, 3));
+        let started = SimInstant::now();
+        assert!(client.send_chunk(chunk, 3 * CHUNK_RETRY).await.is_err());
+        assert_eq!((started.elapsed(), peer.chunks().len()), (3 * CHUNK_RETRY, 3));
     });
 }

@@ -11,7 +11,7 @@ use quorate_types::Lane;
 
 use self::samples::{check, check_bytes, variants};
 use super::{accept, open, protocol_of};
-use crate::peer::frame::{Arrival, FrameReader, FrameWriter};
+use crate::peer::frame::{FrameReader, FrameWriter, Incoming};
 
 /// A sample is the negotiated protocol name, followed by the byte that opens the lane.
 #[test]
@@ -46,11 +46,11 @@ fn stream_framing_matches_frozen_sample() {
     let (frames, mut stream) = ([Bytes::from("frame"), Bytes::new()], Vec::new());
     let mut writer = FrameWriter::new(&mut stream);
     block_on(writer.write(&frames)).expect("written");
-    block_on(writer.farewell()).expect("written");
+    block_on(writer.close()).expect("written");
     let frozen = check_bytes("lane-framing", &[("two-frames-and-close", stream)]);
 
     let mut reader = FrameReader::new(frozen["two-frames-and-close"]);
-    for expected in frames.map(Arrival::Frame).into_iter().chain([Arrival::Farewell]) {
+    for expected in frames.map(Incoming::Frame).into_iter().chain([Incoming::CloseMarker]) {
         assert_eq!(block_on(reader.next()).expect("a frame"), expected);
     }
 }
