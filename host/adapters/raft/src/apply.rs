@@ -161,7 +161,6 @@ impl Applier {
         (view, last)
     }
 
-    /// Copies the current state.
     pub(crate) fn freeze(&self) -> FrozenState {
         let state = locked(&self.state);
         let mut last_membership = state.membership.clone();

@@ -69,7 +69,7 @@ impl<RT: AsyncRuntime, D: Disk> InstanceSlot<RT, D> {
     }
 }
 
-/// Why an openraft instance did not start.
+/// An error starting an openraft instance.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The log could not be made durable or read.

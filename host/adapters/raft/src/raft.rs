@@ -85,7 +85,7 @@ impl RaftOptions {
     }
 }
 
-/// Why a group did not start.
+/// An error starting a group.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The timing or compaction settings are inconsistent.

@@ -195,8 +195,11 @@ mod tests {
             assert_eq!(config.enable_pre_vote, Some(true));
             assert_eq!(config.allow_log_reversion, Some(false));
             let min_interval = config.heartbeat_min_interval.unwrap();
-            let beat = profile.timing().heartbeat_ms;
-            assert!((beat / 2..beat).contains(&min_interval), "no heartbeat suppresses the next");
+            let heartbeat_ms = profile.timing().heartbeat_ms;
+            assert!(
+                (heartbeat_ms / 2..heartbeat_ms).contains(&min_interval),
+                "no heartbeat suppresses the next"
+            );
             let probe = config.quorum_loss_probe_interval.unwrap();
             assert!(probe >= 2 * config.election_timeout_max, "{profile:?}");
             assert!(profile.timing().watchdog() >= 2 * profile.timing().election_max());

@@ -116,7 +116,7 @@ impl fmt::Debug for TransportOptions {
     }
 }
 
-/// Why a transport did not start.
+/// An error starting a transport.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A peer id does not parse.

@@ -1,7 +1,8 @@
 //! Chooses the next leader without waiting for an election timeout.
 //!
 //! A planned transfer goes to the voter with the longest log. After a split vote, the candidate
-//! that would win campaigns again at once. For a dead leader, see [`crate::leadership::fast_failover`].
+//! that would win campaigns again at once. For a dead leader, see
+//! [`crate::leadership::fast_failover`].
 
 use std::cmp::Reverse;
 

@@ -34,7 +34,7 @@ pub(crate) struct Flags {
     pub(crate) restart: Arc<AtomicBool>,
 }
 
-/// Why supervision of one instance ended.
+/// The reason that supervision of one instance ended.
 enum WatchExit {
     /// Shutdown was requested, or the last handle was dropped.
     Stopped,
@@ -46,7 +46,6 @@ enum WatchExit {
     TransferStuck,
 }
 
-/// The state of the supervisor task.
 pub(crate) struct Supervisor<RT: AsyncRuntime, D: Disk> {
     group: GroupId,
     factory: InstanceFactory<RT, D>,
@@ -173,8 +172,8 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         }));
     }
 
-    fn failed(&self, otherwise: String) -> WatchExit {
-        WatchExit::Failed(self.factory.applier.failure().unwrap_or(otherwise))
+    fn failed(&self, fallback: String) -> WatchExit {
+        WatchExit::Failed(self.factory.applier.failure().unwrap_or(fallback))
     }
 
     /// Time since the last quorum acknowledgement; `None` unless this node leads several voters.

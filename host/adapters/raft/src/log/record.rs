@@ -30,7 +30,6 @@ mod kind {
     pub(super) const APPLIED_MEMBERSHIP: u8 = 6;
 }
 
-/// Why a record cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecordError {
     #[error("a record of {0} bytes is too short for its header")]
@@ -38,7 +37,6 @@ pub(crate) enum RecordError {
     /// An unexpected kind, or a version from a newer binary.
     #[error("unknown record kind {kind} version {version}")]
     Unknown { kind: u8, version: u8 },
-    /// A known kind with an invalid body.
     #[error("the body of record kind {kind} is corrupt: {reason}")]
     Body { kind: u8, reason: String },
 }
@@ -197,7 +195,6 @@ pub(crate) fn decode_committed(record: &[u8]) -> Result<LogId, RecordError> {
     read_as::<LogIdBody>(kind::COMMITTED, record).map(LogId::from)
 }
 
-/// Encodes a snapshot's membership.
 pub(crate) fn encode_membership(membership: &StoredMembership) -> Bytes {
     let body = AppliedMembershipBody {
         at: membership.log_id().as_ref().map(LogIdBody::from),

@@ -30,7 +30,7 @@ const CATCH_UP: Duration = Duration::from_secs(10);
 /// Timeout for a change to commit.
 const COMMIT: Duration = Duration::from_secs(10);
 
-/// Why a membership change failed.
+/// An error changing a group's membership.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembersError {
     /// This node is not the leader.

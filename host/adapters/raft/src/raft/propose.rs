@@ -22,7 +22,7 @@ pub(crate) const WAITING_MAX: usize = 4_096;
 /// The result of a proposal: its log index and outcome.
 pub type Proposed = Result<(Index, Outcome), ProposeError>;
 
-/// Why a proposal has no outcome.
+/// An error proposing a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Rejected: this node is not the leader.
@@ -53,7 +53,7 @@ pub enum ProposeError {
     Unknown,
 }
 
-/// Why a read barrier failed.
+/// An error from a read barrier.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// This node is not the leader.

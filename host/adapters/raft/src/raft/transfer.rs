@@ -12,7 +12,7 @@ use crate::raft::Raft;
 /// Maximum lag of a caught-up voter, in entries: about the number in flight at a busy leader.
 const LAG_MAX: u64 = 1_024;
 
-/// Why a leadership transfer failed.
+/// An error transferring leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This node does not lead.

@@ -56,7 +56,6 @@ impl<RT: AsyncRuntime> RaftNetworkFactory<Tc<RT>> for ClientFactory<RT> {
     }
 }
 
-/// A client of one peer.
 pub(crate) struct Client<RT: AsyncRuntime> {
     outbox: Arc<Outbox<RT>>,
     peer: NodeId,

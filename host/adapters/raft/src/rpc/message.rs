@@ -43,7 +43,6 @@ mod kind {
     pub(super) const RECEIVED: u16 = 9;
 }
 
-/// Why a frame cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     /// Not a Raft frame.
@@ -214,7 +213,6 @@ impl Frame {
     }
 }
 
-/// Encodes a frame.
 pub(crate) fn encode(group: GroupId, id: u64, message: &Message) -> Bytes {
     let body = if let Message::Append(append) = message {
         append.bytes()

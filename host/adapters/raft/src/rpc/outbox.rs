@@ -24,7 +24,7 @@ type SendFrame = Box<dyn Fn(NodeId, Lane, Bytes) -> Result<(), SendError> + Send
 /// The id of a request that needs no reply. Older binaries reply anyway, which is ignored.
 const NO_REPLY_ID: u64 = 0;
 
-/// Why a request got no reply.
+/// The reason that a request got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RequestError {
     #[error("not sent: {0}")]
@@ -38,7 +38,6 @@ pub(crate) enum RequestError {
 }
 
 impl RequestError {
-    /// Whether the peer is disconnected.
     pub(crate) const fn is_disconnected(self) -> bool {
         matches!(self, Self::NotSent(SendError::Unconnected) | Self::Gone)
     }
@@ -164,7 +163,6 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         }
     }
 
-    /// Marks the peer as connected.
     pub(crate) fn peer_up(&self, peer: NodeId) {
         self.with(peer, |peer| peer.connection = Some(Ok(())));
     }
@@ -194,7 +192,6 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         self.with(peer, |peer| peer.gone)
     }
 
-    /// Whether this peer is connected now.
     pub(crate) fn is_up(&self, peer: NodeId) -> bool {
         self.with(peer, |peer| peer.connection == Some(Ok(())))
     }

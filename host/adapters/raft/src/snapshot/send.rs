@@ -65,7 +65,6 @@ impl ActiveSends {
         self.log_too_large.store(log_too_large, Ordering::Relaxed);
     }
 
-    /// Whether a newer snapshot must wait.
     pub(crate) fn blocks_new_snapshots(&self) -> bool {
         self.in_flight.load(Ordering::Relaxed) > 0 && !self.log_too_large.load(Ordering::Relaxed)
     }

@@ -39,7 +39,7 @@ macro_rules! on_both_runtimes {
 
 pub(super) use on_both_runtimes;
 
-/// Bounds that depend on speed are asserted only in simulated time, because a real machine can stall.
+/// Timing bounds are asserted only in simulated time, because a real machine can stall.
 pub(super) fn is_simulated<RT: AsyncRuntime>() -> bool {
     TypeId::of::<RT>() == TypeId::of::<SimRuntime>()
 }
@@ -189,12 +189,14 @@ async fn partitioned_leader_rejects_writes_and_steps_down<RT: AsyncRuntime>() {
 async fn send_only_leader_does_not_block_elections<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(5).await;
-    let deaf = cluster.leader().await;
+    let send_only = cluster.leader().await;
     let since = RT::Instant::now();
     // The leader's heartbeats continue and renew the followers' leases.
-    cluster.drop_inbound(deaf);
+    cluster.drop_inbound(send_only);
     cluster
-        .until("another leader", |c| c.ids().into_iter().any(|id| id != deaf && c.status(id).leads))
+        .until("another leader", |c| {
+            c.ids().into_iter().any(|id| id != send_only && c.status(id).leads)
+        })
         .await;
     cluster.submit(5).await;
     let elapsed = RT::Instant::now() - since;
@@ -296,8 +298,8 @@ async fn unknown_command_stops_group_and_is_never_skipped<RT: AsyncRuntime>() {
     cluster.settle().await;
     let leader = cluster.leader().await;
     let (raft, before) = (cluster.handle(leader), cluster.applied(leader));
-    let nonsense = Bytes::from_static(b"a command of kind 0x6120, unknown");
-    assert_eq!(raft.propose(nonsense).await, Err(ProposeError::Unknown));
+    let unknown = Bytes::from_static(b"a command of kind 0x6120, unknown");
+    assert_eq!(raft.propose(unknown).await, Err(ProposeError::Unknown));
     let stopped = |c: &Cluster<RT>| -> Vec<NodeId> {
         c.ids().into_iter().filter(|id| !c.observed(*id).failed.is_empty()).collect()
     };

@@ -17,7 +17,7 @@ const CLOSE_MARKER: u32 = u32::MAX;
 /// idle lanes cost 112 KiB.
 const SEGMENT_BYTES: usize = 16 << 10;
 
-/// Why a stream yields no more frames.
+/// An error that ends a stream of frames.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("frame length {bytes} exceeds the limit of {FRAME_BYTES_MAX} bytes")]

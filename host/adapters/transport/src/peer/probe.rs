@@ -11,7 +11,6 @@ use tokio::time::{sleep, timeout};
 /// Waits between the probes of [`settle`], milliseconds: 31 in all.
 const SETTLE_WAITS_MS: [u64; 5] = [1, 2, 4, 8, 16];
 
-/// The result of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
     /// The connection was accepted, at least by the operating system.
@@ -22,7 +21,6 @@ pub(crate) enum Probe {
     NoAnswer,
 }
 
-/// Probes once.
 pub(crate) async fn probe(address: SocketAddr, limit: Duration) -> Probe {
     match timeout(limit, TcpStream::connect(address)).await {
         Ok(Ok(stream)) => from_stream(&stream),

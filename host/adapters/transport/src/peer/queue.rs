@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::options::QueueBound;
 
-/// Frames are handed to the writer in batches of about this many bytes, which it joins into one write.
+/// Approximate size of a batch of frames, which the writer joins into one write.
 pub(crate) const BATCH_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,6 @@ enum QueueMode {
 /// The writer's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Write the batch.
     Write,
     /// Flush and wait.
     Wait,

@@ -28,7 +28,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_millis(250);
 
 const LANES: usize = Lane::ALL.len();
 
-/// Why a connection ended.
+/// The reason that a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CloseCause {
     /// The connection broke, or the peer closed it.
@@ -75,7 +75,7 @@ pub(crate) struct Connected {
     pub(crate) last_received: Arc<LastReceived>,
 }
 
-/// Why a lane's task ended.
+/// The reason that a lane's task ended.
 #[derive(Debug)]
 pub(crate) enum LaneExit {
     /// The outbound stream broke and must be reopened.
@@ -149,7 +149,6 @@ impl<I: Inbox> Session<I> {
         *self.up.borrow()
     }
 
-    /// Whether the peer is shutting down.
     pub(crate) fn is_leaving(&self) -> bool {
         self.close_markers > 0
     }

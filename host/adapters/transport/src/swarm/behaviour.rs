@@ -23,7 +23,7 @@ use quorate_types::{Lane, NodeId};
 use crate::members::Members;
 use crate::swarm::handler::{LaneChange, LaneHandler, Reopen};
 
-/// Why a connection was rejected.
+/// The reason for rejecting a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denial {
     #[error("the peer id is not on the list of members")]
@@ -59,7 +59,6 @@ impl Lanes {
         Self { members, handshake_timeout, chosen: BTreeMap::new(), events: VecDeque::new() }
     }
 
-    /// Reopens a lane on a connection.
     pub(crate) fn reopen(&mut self, peer: PeerId, connection: ConnectionId, lane: Lane) {
         self.events.push_back(ToSwarm::NotifyHandler {
             peer_id: peer,

@@ -22,7 +22,6 @@ use quorate_types::Lane;
 
 use crate::swarm::lane_handshake::{AcceptLane, HandshakeError, OpenLane};
 
-/// A change in a lane's state.
 #[derive(Debug)]
 pub(crate) enum LaneChange {
     /// An outbound stream, which this node writes.
@@ -35,7 +34,6 @@ pub(crate) enum LaneChange {
     Malformed(String),
 }
 
-/// A lane to open again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reopen(pub(crate) Lane);
 

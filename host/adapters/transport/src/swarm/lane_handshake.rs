@@ -29,7 +29,6 @@ fn protocol_of(lane: Lane) -> StreamProtocol {
     }
 }
 
-/// Why a lane handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     #[error("{protocol} has no lane {number}")]

@@ -97,8 +97,8 @@ fn snapshot_is_sent_in_chunks_from_peer_offset() {
     assert_eq!(send(&all), (true, vec![head, first, second, third, last]));
     let some = [upto(&[2, 3]), vec![installed]].concat();
     assert_eq!(send(&some), (true, vec![head, third, last]), "resumed after two chunks");
-    let lost = upto(&[0, 1, 2, 2]);
-    assert_eq!(send(&lost), (false, vec![head, first, second, third]), "one did not arrive");
+    let dropped = upto(&[0, 1, 2, 2]);
+    assert_eq!(send(&dropped), (false, vec![head, first, second, third]), "one did not arrive");
     assert_eq!(send(&[Received::Upto(whole)]), (false, vec![head]), "there is no more");
     assert_eq!(send(&[Received::Refused]), (false, vec![head]));
 }
