@@ -6,6 +6,7 @@
 
 #![forbid(unsafe_code)]
 
+mod http;
 mod oci;
 mod settings;
 #[cfg(test)]
@@ -90,7 +91,7 @@ fn pull_with(
         return read_local(&backends, package, version);
     }
     let mut settings: OciSettings = backends.backend_config(OCI_PROTOCOL)?.unwrap_or_default();
-    if requested.is_some_and(oci::is_loopback) {
+    if requested.is_some_and(|registry| http::is_loopback(registry.host())) {
         settings.protocol = settings::Protocol::Http;
     }
     let agent = settings.agent()?;
@@ -102,7 +103,8 @@ fn pull_with(
     }
     let location: Location = metadata.protocol_config(OCI_PROTOCOL)?.unwrap_or_default();
     let host = location.registry.unwrap_or_else(|| registry.to_string());
-    let name = format!("{}{}/{}", location.namespace_prefix, package.namespace(), package.name());
+    let prefix = location.namespace_prefix.unwrap_or_default();
+    let name = format!("{prefix}{}/{}", package.namespace(), package.name());
     let credentials = settings.credentials(&host)?;
     Repository::new(agent, settings.protocol, &host, name, credentials).pull(version)
 }
@@ -112,7 +114,7 @@ fn pull_with(
 #[serde(default, rename_all = "camelCase")]
 struct Location {
     registry: Option<String>,
-    namespace_prefix: String,
+    namespace_prefix: Option<String>,
 }
 
 /// Returns the metadata that the config file gives for this registry, if any.

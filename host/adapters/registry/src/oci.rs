@@ -1,16 +1,19 @@
 //! The pull side of the OCI distribution protocol: a manifest by tag, then a blob by digest.
 
+use std::io::Read as _;
+
 use quorate_types::Digest;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use ureq::http::header::{ACCEPT, AUTHORIZATION, WWW_AUTHENTICATE};
+use ureq::http::header::WWW_AUTHENTICATE;
 use ureq::http::{Response, StatusCode};
 use ureq::{Agent, Body};
+use url::Url;
 use wasm_pkg_common::metadata::{REGISTRY_METADATA_PATH, RegistryMetadata};
 
 use crate::settings::Protocol;
-use crate::{PullError, Registry, read_bounded};
+use crate::{PullError, Registry, http, read_bounded};
 
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 /// Distinguishes a WebAssembly artifact from a container image.
@@ -18,18 +21,16 @@ const WASM_CONFIG_TYPE: &str = "application/vnd.wasm.config.v0+json";
 /// Bounds manifests, tokens and metadata, which take a few kilobytes. A larger one is an error.
 const JSON_BYTES_MAX: u64 = 4 << 20;
 
-/// Whether the registry runs on this machine, where it has no certificate.
-pub(crate) fn is_loopback(registry: &Registry) -> bool {
-    ["localhost", "127.0.0.1"].contains(&registry.host())
-}
-
 /// Fetches the registry's well-known metadata. Plain OCI registries have none.
 pub(crate) fn discover(agent: &Agent, registry: &Registry) -> RegistryMetadata {
-    let scheme = if is_loopback(registry) { "http" } else { "https" };
-    let response = agent.get(format!("{scheme}://{registry}{REGISTRY_METADATA_PATH}")).call();
-    let metadata = response.map_err(PullError::from).and_then(|body| json(body, "metadata"));
+    let scheme = if http::is_loopback(registry.host()) { "http" } else { "https" };
+    let url = format!("{scheme}://{registry}{REGISTRY_METADATA_PATH}");
+    let metadata = http::get(agent, &url, "*/*", None).and_then(|response| {
+        let is_absent = response.status() == StatusCode::NOT_FOUND;
+        if is_absent { Ok(RegistryMetadata::default()) } else { json(response, "metadata") }
+    });
     metadata.unwrap_or_else(|error| {
-        tracing::debug!(%registry, %error, "no registry metadata");
+        tracing::warn!(%registry, %error, "cannot read registry metadata; assuming plain OCI");
         RegistryMetadata::default()
     })
 }
@@ -113,15 +114,12 @@ impl Repository {
             return Ok(response);
         }
         self.authorization = self.answer_challenge(&response)?;
-        Ok(self.send(path, accept)?)
+        self.send(path, accept)
     }
 
-    fn send(&self, path: &str, accept: &str) -> Result<Response<Body>, ureq::Error> {
-        let mut request = self.agent.get(format!("{}/{path}", self.url)).header(ACCEPT, accept);
-        if let Some(authorization) = &self.authorization {
-            request = request.header(AUTHORIZATION, authorization);
-        }
-        request.call()
+    fn send(&self, path: &str, accept: &str) -> Result<Response<Body>, PullError> {
+        let url = format!("{}/{path}", self.url);
+        http::get(&self.agent, &url, accept, self.authorization.as_deref())
     }
 
     /// Returns the `Authorization` value for a 401 response: a token from the service that the
@@ -158,14 +156,11 @@ impl Repository {
         credentials: Option<&str>,
     ) -> Result<String, PullError> {
         let scope = format!("repository:{}:pull", self.name);
-        let mut request = self.agent.get(realm).query("scope", scope);
-        if let Some(service) = service {
-            request = request.query("service", service);
-        }
-        if let Some(credentials) = credentials {
-            request = request.header(AUTHORIZATION, credentials);
-        }
-        let TokenResponse { token, access_token } = json(request.call()?, "access token")?;
+        let query = service.map(|service| ("service", service));
+        let url = Url::parse_with_params(realm, [("scope", &*scope)].into_iter().chain(query))
+            .map_err(|error| PullError::Response(format!("invalid token URL {realm}: {error}")))?;
+        let response = http::get(&self.agent, url.as_str(), "*/*", credentials)?;
+        let TokenResponse { token, access_token } = json(response, "access token")?;
         let missing = || PullError::Response(format!("{realm} returned no access token"));
         token.or(access_token).ok_or_else(missing)
     }
@@ -176,7 +171,13 @@ fn body(response: Response<Body>, what: &str, bytes_max: u64) -> Result<Vec<u8>,
     if !status.is_success() {
         let denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
         let hint = if denied { "; check the package name, or run `docker login`" } else { "" };
-        return Err(PullError::Response(format!("the {what} request failed with {status}{hint}")));
+        // The start of the body names the registry's reason, such as a rate limit.
+        let mut reason = Vec::new();
+        response.into_body().into_reader().take(200).read_to_end(&mut reason).ok();
+        let reason = String::from_utf8_lossy(&reason).replace(char::is_control, " ");
+        let cause = format!("{status} {reason}");
+        let cause = cause.trim_end();
+        return Err(PullError::Response(format!("the {what} request failed with {cause}{hint}")));
     }
     read_bounded(response.into_body().into_reader(), what, bytes_max)
 }

@@ -52,9 +52,6 @@ enum RootCertificate {
 
 impl OciSettings {
     /// Builds an HTTP client that trusts the system's root certificates and the configured ones.
-    ///
-    /// The client uses the proxy variables of the environment, and drops `Authorization` when it
-    /// follows a redirect.
     pub(crate) fn agent(&self) -> Result<Agent, PullError> {
         let system = rustls_native_certs::load_native_certs().certs;
         let mut roots: Vec<_> =

@@ -124,6 +124,28 @@ fn fetches_a_token_and_does_not_forward_it_on_redirect() {
 }
 
 #[test]
+fn keeps_credentials_on_their_origin() {
+    let storage = serve(|own, head| {
+        assert!(!head.contains("authorization"), "{head}");
+        let challenge = format!("Bearer realm=\"http://{own}/token\"");
+        response(&format!("401 Unauthorized\r\nwww-authenticate: {challenge}"), "")
+    });
+    let redirecting_to = |location: String| {
+        let address =
+            serve(move |_, head| match (head.contains(LOGIN), head.contains("/blobs/")) {
+                (false, _) => response("401 Unauthorized", ""),
+                (true, true) => response(&format!("302 Found\r\nlocation: {location}"), ""),
+                (true, false) if head.starts_with("GET /moved ") => response("200 OK", COMPONENT),
+                (true, false) => repository("acme/echo", head),
+            });
+        pull_text(&config(&address, "auth = 'dXNlcjpzZWNyZXQ='"), "1.0.0")
+    };
+    assert_eq!(redirecting_to("/moved".to_owned()).unwrap(), COMPONENT);
+    let error = redirecting_to(format!("http://{storage}/blob")).unwrap_err().to_string();
+    assert!(error.contains("component request failed with 401"), "{error}");
+}
+
+#[test]
 fn follows_well_known_metadata_to_another_host_and_prefix() {
     let backend = serve(|_, head| repository("wasm/acme/echo", head));
     let metadata = json!({"oci": {"registry": backend, "namespacePrefix": "wasm/"}}).to_string();
