@@ -1,16 +1,14 @@
-//! Tells the simulator of which commit it is, so that whoever runs it, wherever, can
-//! name with a failing seed what failed.
+//! Embeds the commit hash, so that the report of a failing seed names the code that failed.
 //!
-//! To ask again costs a build of this crate and of what stands on it. So a commit alone
-//! does not do so, but where releases are built: this runs again when anything changes
-//! that a simulated node consists of, and then the crate is built anyway. What was built
-//! before it was committed says so: `-dirty`.
+//! Rerunning this script rebuilds the crate and its dependents, so a new commit alone triggers it
+//! only in release builds. Otherwise it reruns when the source of a simulated node changes, which
+//! rebuilds the crate anyway. A build of uncommitted changes gets the suffix `-dirty`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What a seed's run depends on, as seen from here.
+/// The paths that a run depends on, relative to this crate.
 const PARTS: [&str; 6] = [
     ".",
     "../crank",
@@ -25,7 +23,7 @@ fn main() {
         watch(Path::new(part));
     }
     let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
-    // It grows with every commit; git names it relative to here.
+    // The reflog grows with every commit. Git prints its path relative to this crate.
     let log = git(&["rev-parse", "--git-path", "logs/HEAD"]).map(PathBuf::from);
     if let Some(log) = log.filter(|log| is_release && log.exists()) {
         println!("cargo::rerun-if-changed={}", log.display());
@@ -34,7 +32,7 @@ fn main() {
     println!("cargo::rustc-env=QUORATE_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
 }
 
-/// Sources and manifests, but for tests: what ships is not built again for those.
+/// Watches sources and manifests. Skips tests, which must not cause a rebuild of the product.
 fn watch(path: &Path) {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     if name == "tests" || name == "tests.rs" {
@@ -47,9 +45,9 @@ fn watch(path: &Path) {
     }
 }
 
-/// What git says here; nothing where there is none, or no repository.
+/// The output of a git command, or `None` without git or a repository.
 fn git(arguments: &[&str]) -> Option<String> {
-    let said = Command::new("git").args(arguments).output().ok()?;
-    let text = String::from_utf8(said.stdout).ok()?.trim().to_owned();
-    (said.status.success() && !text.is_empty()).then_some(text)
+    let output = Command::new("git").args(arguments).output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?.trim().to_owned();
+    (output.status.success() && !text.is_empty()).then_some(text)
 }

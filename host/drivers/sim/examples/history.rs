@@ -1,14 +1,14 @@
-//! Runs five voters seed by seed until a law of the log is broken, and says which. For
-//! `1802/run`, which builds it with a bug of history; without one it finds none.
+//! Runs five-voter seeds until one violates a log invariant, and prints the violation. `1802/run`
+//! builds this example with openraft's issue 1802 restored; without that bug it finds nothing.
 
-#![expect(clippy::print_stdout, reason = "what it found is all that it is for")]
+#![expect(clippy::print_stdout, reason = "the example reports on stdout")]
 
 use std::process::ExitCode;
 
 use quorate_sim::{Budget, Law, Plan, run_many};
 
-/// What a commit without a quorum breaks.
-const LAWS: [Law; 5] = [
+/// The invariants that a commit without a quorum can violate.
+const INVARIANTS: [Law; 5] = [
     Law::Durability,
     Law::LeaderCompleteness,
     Law::StateMachineSafety,
@@ -21,10 +21,10 @@ fn main() -> ExitCode {
     let plan = Plan { nodes: Some(5), rate: Some(40), seconds: 30, ..Plan::default() };
     let budget = Budget { wall: None, threads: 2 };
     let summary = run_many(1..seeds + 1, &plan, budget, |summary| {
-        summary.failed.iter().any(|failure| failure.breaks(&LAWS))
+        summary.failed.iter().any(|failure| failure.breaks(&INVARIANTS))
     });
     println!("{summary}");
-    match summary.failed.iter().find(|failure| failure.breaks(&LAWS)) {
+    match summary.failed.iter().find(|failure| failure.breaks(&INVARIANTS)) {
         Some(failure) => {
             println!("found in seed {}:\n{failure}", failure.seed);
             ExitCode::SUCCESS

@@ -1,7 +1,7 @@
-//! Seeds of three nodes in which only keys are read and written, on every core that it is given,
-//! and how fast that went. For the script `soak`, which builds it for speed.
+//! Runs three-node, KV-only seeds on all available cores and reports the simulation speed. The
+//! `soak` script builds this example with profile-guided optimisation.
 
-#![expect(clippy::print_stdout, reason = "what the seeds came to is all that it is for")]
+#![expect(clippy::print_stdout, reason = "the example reports on stdout")]
 
 use std::num::NonZero;
 use std::ops::Range;
@@ -10,9 +10,9 @@ use std::time::Instant;
 
 use quorate_sim::{Budget, PROFILES, Plan, run_many};
 
-/// As in what ships.
+/// The allocator of the `quorate` binary.
 #[global_allocator]
-static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn parse(arguments: &[String]) -> Option<(Range<u64>, Plan)> {
     let [seeds, rate, profile] = arguments else { return None };
@@ -32,17 +32,19 @@ fn parse(arguments: &[String]) -> Option<(Range<u64>, Plan)> {
 
 fn main() -> ExitCode {
     let Some((seeds, plan)) = parse(&Vec::from_iter(std::env::args().skip(1))) else {
-        eprintln!("usage: soak FIRST..END REQUESTS_A_SECOND default|lan|wan, as in: 1..201 10 wan");
+        eprintln!(
+            "usage: soak FIRST..END REQUESTS_PER_SECOND default|lan|wan (example: 1..201 10 wan)"
+        );
         return ExitCode::from(2);
     };
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    let begun = Instant::now();
+    let started = Instant::now();
     let summary = run_many(seeds, &plan, Budget { wall: None, threads }, |_| false);
-    let minutes = begun.elapsed().as_secs_f64() / 60.0 * threads as f64;
+    let minutes = started.elapsed().as_secs_f64() / 60.0 * threads as f64;
     let hours = summary.simulated.as_secs_f64() / 3_600.0;
     summary.failed.iter().for_each(|failure| println!("{failure}"));
     println!("{summary}");
     let (speed, faults) = (hours / minutes, summary.faults as f64 / hours);
-    println!("{speed:.1} cluster-hours a minute and core, at {faults:.0} faults an hour");
+    println!("{speed:.1} cluster-hours per core-minute, at {faults:.0} faults per hour");
     if summary.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

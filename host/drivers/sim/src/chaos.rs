@@ -1,7 +1,7 @@
-//! Plays a schedule: strikes when a fault is due and puts right what it did.
+//! The fault injector: applies each fault of a schedule when it is due, and undoes it later.
 //!
-//! Who was hit by rot or a misdirected write is repaired by its peers, or refuses to start and
-//! stays down: to answer nothing is legal for a minority, to answer wrongly is not.
+//! A node hit by bit rot or a misdirected write is repaired by its peers, or refuses to start and
+//! stays down. A minority may stop answering, but must never answer wrongly.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,335 +11,352 @@ use quorate_types::member::{MemberRequest, NewLeader};
 use quorate_types::quorum::majority;
 use quorate_types::{Door as _, GroupId, NodeId, Request};
 
-use crate::fleet::Fleet;
-use crate::node::{SimNode, Site};
+use crate::fleet::Cluster;
+use crate::node::{ClusterEnv, SimNode};
 use crate::runtime::{self, SimRuntime, elapsed};
-use crate::schedule::{Act, Blow, Failing, Shape, Whom};
+use crate::schedule::{DiskFault, Fault, FaultKind, Shape, Target};
 
-/// Unsynced writes are waited for so long; a quiet node has none.
-const AMBUSH: Duration = Duration::from_millis(300);
-const AMBUSH_STEP: Duration = Duration::from_micros(100);
-/// Whoever was cut off hears of the others within this span.
-const OVERRULED: Duration = Duration::from_millis(800);
-const OVERRULED_STEP: Duration = Duration::from_micros(500);
-/// Between the power's return and the first step of a node.
-const BOOT: Duration = Duration::from_millis(5);
+/// The longest wait for an unsynced write. An idle node has none.
+const UNSYNCED_WAIT: Duration = Duration::from_millis(300);
+const UNSYNCED_POLL: Duration = Duration::from_micros(100);
+/// A node that was partitioned hears from its peers within this time.
+const TRUNCATION_WAIT: Duration = Duration::from_millis(800);
+const TRUNCATION_POLL: Duration = Duration::from_micros(500);
+/// The delay between power returning and the node starting.
+const BOOT_DELAY: Duration = Duration::from_millis(5);
 
-/// A leadership is asked to move within this span.
-const HAND_OVER_WITHIN_MS: u64 = 2_000;
+const TRANSFER_TIMEOUT_MS: u64 = 2_000;
 
-/// What puts right what a fault did.
+/// The action that undoes a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Relief {
+enum Undo {
     Boot(NodeId),
     Heal,
     Thaw(NodeId),
-    Near,
-    /// The disk is whole again; a node that stopped over it begins anew.
-    Mend(NodeId),
+    RestoreLatency,
+    /// Repairs the disk, and restarts the node if the failure stopped it.
+    RepairDisk(NodeId),
 }
 
-/// A cluster, and what befalls it.
-pub(crate) struct Chaos {
-    site: Site,
-    fleet: Fleet,
-    due: Vec<(Duration, Relief)>,
-    /// That of the fault that strikes.
-    number: usize,
+/// Injects faults into one cluster.
+pub(crate) struct FaultInjector {
+    env: ClusterEnv,
+    cluster: Cluster,
+    due: Vec<(Duration, Undo)>,
+    /// The schedule index of the current fault.
+    fault_index: usize,
 }
 
-impl Chaos {
-    pub(crate) fn new(site: Site, fleet: Fleet) -> Self {
-        Self { site, fleet, due: Vec::new(), number: 0 }
+impl FaultInjector {
+    pub(crate) fn new(env: ClusterEnv, cluster: Cluster) -> Self {
+        Self { env, cluster, due: Vec::new(), fault_index: 0 }
     }
 
-    /// Plays these until `until` has passed since the run's start or a judge has complained.
-    pub(crate) async fn play(&mut self, blows: &[(usize, Blow)], until: Duration) {
-        let mut blows = blows.iter().copied().peekable();
+    /// Injects `faults` until virtual time `until` or the first violation.
+    pub(crate) async fn run(&mut self, planned: &[(usize, Fault)], until: Duration) {
+        let mut planned = planned.iter().copied().peekable();
         loop {
-            let relief = self.due.iter().map(|(at, _)| *at).min();
-            let next = blows.peek().map(|(_, blow)| blow.at);
-            let wake = [relief, next].into_iter().flatten().min().unwrap_or(until).min(until);
+            let undo = self.due.iter().map(|(at, _)| *at).min();
+            let next = planned.peek().map(|(_, fault)| fault.at);
+            let wake = [undo, next].into_iter().flatten().min().unwrap_or(until).min(until);
             runtime::sleep_until(wake).await;
-            if wake >= until || self.site.world.has_complaints() {
+            if wake >= until || self.env.world.has_violations() {
                 return;
             }
-            self.relieve();
-            while let Some((number, blow)) = blows.next_if(|(_, blow)| blow.at <= elapsed()) {
-                self.number = number;
-                self.site.world.set_calm(BTreeSet::new());
-                self.strike(blow).await;
+            self.undo_due();
+            while let Some((fault_index, fault)) =
+                planned.next_if(|(_, fault)| fault.at <= elapsed())
+            {
+                self.fault_index = fault_index;
+                self.env.world.set_stable(BTreeSet::new());
+                self.inject(fault).await;
             }
-            self.site.world.set_calm(self.served());
+            self.env.world.set_stable(self.available_nodes());
         }
     }
 
-    /// The doors at which everybody must soon be served as things are: of nodes that are sound, reach
-    /// a quorum of every group, and reach whomever these reach, so that one that leads is among them.
-    /// None while a disk or a way ails: who leads may be there, and goes on to lead.
-    fn served(&self) -> BTreeSet<NodeId> {
-        let ails =
-            |(_, relief): &(Duration, Relief)| matches!(relief, Relief::Mend(_) | Relief::Near);
-        if self.due.iter().any(ails) {
+    /// The nodes that must serve requests soon. Each is healthy, reaches a quorum of every group
+    /// and reaches every node that its peers reach, so it reaches the leader. Empty during a disk
+    /// fault or a slow link, because the leader may be affected and still keep its leadership.
+    fn available_nodes(&self) -> BTreeSet<NodeId> {
+        let is_degraded = |(_, undo): &(Duration, Undo)| {
+            matches!(undo, Undo::RepairDisk(_) | Undo::RestoreLatency)
+        };
+        if self.due.iter().any(is_degraded) {
             return BTreeSet::new();
         }
-        let (sound, voters) = (self.fleet.those(SimNode::is_sound), self.site.world.voters());
-        let near = |id: NodeId| -> BTreeSet<NodeId> {
-            let is_near = |other: &&NodeId| **other == id || self.site.mesh.is_whole((id, **other));
-            sound.iter().filter(is_near).copied().collect()
+        let (healthy, voters) =
+            (self.cluster.ids_where(SimNode::is_healthy), self.env.world.voters());
+        let reachable = |id: NodeId| -> BTreeSet<NodeId> {
+            let is_reachable =
+                |other: &&NodeId| **other == id || self.env.network.is_healthy((id, **other));
+            healthy.iter().filter(is_reachable).copied().collect()
         };
         let is_served = |id: &&NodeId| {
-            let own = near(**id);
+            let own = reachable(**id);
             let has_quorum =
                 |set: &BTreeSet<NodeId>| set.intersection(&own).count() >= majority(set.len());
-            voters.iter().all(has_quorum) && own.iter().all(|other| near(*other).is_subset(&own))
+            voters.iter().all(has_quorum)
+                && own.iter().all(|other| reachable(*other).is_subset(&own))
         };
-        sound.difference(&self.fleet.those(SimNode::is_closed)).filter(is_served).copied().collect()
+        healthy
+            .difference(&self.cluster.ids_where(SimNode::is_drained))
+            .filter(is_served)
+            .copied()
+            .collect()
     }
 
-    /// Everything is put right again.
+    /// Undoes all faults.
     pub(crate) fn heal(&mut self) {
         self.due.clear();
-        self.site.world.set_calm(BTreeSet::new());
-        self.site.mesh.clear_up();
-        self.site.mesh.heal();
-        for node in self.fleet.ids() {
-            self.put_right(Relief::Thaw(node));
-            self.put_right(Relief::Mend(node));
-            self.put_right(Relief::Boot(node));
+        self.env.world.set_stable(BTreeSet::new());
+        self.env.network.stop_faults();
+        self.env.network.heal();
+        for node in self.cluster.ids() {
+            self.undo(Undo::Thaw(node));
+            self.undo(Undo::RepairDisk(node));
+            self.undo(Undo::Boot(node));
         }
     }
 
     pub(crate) fn end(&mut self) {
-        self.fleet.each(SimNode::crash);
+        self.cluster.each(SimNode::crash);
     }
 
-    fn relieve(&mut self) {
+    fn undo_due(&mut self) {
         let now = elapsed();
         while let Some(at) = self.due.iter().position(|(at, _)| *at <= now) {
-            let (_, relief) = self.due.remove(at);
-            self.put_right(relief);
+            let (_, undo) = self.due.remove(at);
+            self.undo(undo);
         }
     }
 
-    fn put_right(&mut self, relief: Relief) {
-        match relief {
-            Relief::Heal if self.site.faults.redialled_late => self.site.mesh.heal_late(),
-            Relief::Heal => {
-                self.site.mesh.heal();
-                for lost in self.fleet.those(|node| node.lives() && self.has_lost_touch(node)) {
-                    self.put_right(Relief::Boot(lost));
+    fn undo(&mut self, undo: Undo) {
+        match undo {
+            Undo::Heal if self.env.faults.redialled_late => self.env.network.heal_late(),
+            Undo::Heal => {
+                self.env.network.heal();
+                for lost in self
+                    .cluster
+                    .ids_where(|node| node.is_running() && self.has_only_stale_peers(node))
+                {
+                    self.undo(Undo::Boot(lost));
                 }
             }
-            Relief::Near => self.site.mesh.bring_near(),
-            Relief::Boot(id) => {
-                self.fleet.on(id, |node| {
-                    if self.has_lost_touch(node) {
-                        self.site.world.fault(&format!("the file of {id} names others"), 0);
+            Undo::RestoreLatency => self.env.network.restore_latency(),
+            Undo::Boot(id) => {
+                self.cluster.on(id, |node| {
+                    if self.has_only_stale_peers(node) {
+                        self.env.world.fault(
+                            &format!("the config file of {id} is updated with the current voters"),
+                            0,
+                        );
                         node.kill();
-                        node.name(self.voters());
+                        node.add_to_config(self.voters());
                     }
-                    if !node.lives() && !node.is_ruined() {
+                    if !node.is_running() && !node.is_unrecoverable() {
                         node.boot();
                     }
                 });
             }
-            Relief::Thaw(id) => {
+            Undo::Thaw(id) => {
                 runtime::thaw(id);
-                self.site.mesh.release(id);
+                self.env.network.release(id);
             }
-            Relief::Mend(id) => {
-                // Whoever starts it again may have to reset the machine first.
+            Undo::RepairDisk(id) => {
+                // An operator may have to reboot the machine before restarting the node.
                 let end =
-                    if self.number.is_multiple_of(2) { SimNode::kill } else { SimNode::crash };
-                let stopped = self.fleet.on(id, |node| {
-                    node.disk().mend();
-                    let stopped = node.lives() && node.has_stopped();
+                    if self.fault_index.is_multiple_of(2) { SimNode::kill } else { SimNode::crash };
+                let stopped = self.cluster.on(id, |node| {
+                    node.disk().repair();
+                    let stopped = node.is_running() && node.has_stopped();
                     if stopped {
                         end(node);
                     }
                     stopped
                 });
                 if stopped == Some(true) {
-                    self.due.push((elapsed() + BOOT, Relief::Boot(id)));
+                    self.due.push((elapsed() + BOOT_DELAY, Undo::Boot(id)));
                 }
             }
         }
     }
 
-    /// Whether a node can have heard of nobody who is left: they were replaced while it was away.
-    /// Whoever runs it names others in its file.
-    fn has_lost_touch(&self, node: &SimNode) -> bool {
+    /// Whether every peer that the node knows was replaced while it was away. An operator then has
+    /// to list the current members in its config file.
+    fn has_only_stale_peers(&self, node: &SimNode) -> bool {
         let mut others = self.voters();
         others.remove(&node.id);
-        !others.is_empty() && others.is_disjoint(&node.heard_of())
+        !others.is_empty() && others.is_disjoint(&node.known_members())
     }
 
-    /// Who votes in some group, or is about to.
+    /// The current and incoming voters of all groups.
     fn voters(&self) -> BTreeSet<NodeId> {
-        self.site.world.voters().into_iter().flatten().collect()
+        self.env.world.voters().into_iter().flatten().collect()
     }
 
-    /// Of the groups each fault means one, in turn.
+    /// The group that the current fault targets. Successive faults cycle through the groups.
     fn group(&self) -> GroupId {
-        let mut groups = self.site.knobs.layout.groups().cycle();
-        groups.nth(self.number).unwrap_or(GroupId::SYSTEM)
+        let mut groups = self.env.knobs.layout.groups().cycle();
+        groups.nth(self.fault_index).unwrap_or(GroupId::SYSTEM)
     }
 
-    /// Whom a fault strikes: of all that are there now.
-    pub(crate) fn whom(&self, whom: Whom) -> NodeId {
-        let (Whom::Place(place) | Whom::Leader(place)) = whom;
-        let ids = self.fleet.ids();
-        let drawn = ids.get(place % ids.len().max(1)).copied().unwrap_or(NodeId(0));
-        let leaders = || self.fleet.those(|node| node.leads(self.group()));
-        match whom {
-            Whom::Place(_) => drawn,
-            Whom::Leader(_) => leaders().first().copied().unwrap_or(drawn),
+    /// Resolves a target to one of the current nodes.
+    pub(crate) fn target(&self, target: Target) -> NodeId {
+        let (Target::Index(index) | Target::Leader(index)) = target;
+        let ids = self.cluster.ids();
+        let drawn = ids.get(index % ids.len().max(1)).copied().unwrap_or(NodeId(0));
+        let leaders = || self.cluster.ids_where(|node| node.leads(self.group()));
+        match target {
+            Target::Index(_) => drawn,
+            Target::Leader(_) => leaders().first().copied().unwrap_or(drawn),
         }
     }
 
-    async fn strike(&mut self, blow: Blow) {
-        let Blow { act, lasts, .. } = blow;
-        match act {
-            Act::Crash { whom, ambush } => {
-                let node = self.whom(whom);
-                if let Some(moment) = ambush {
-                    self.ambush(node, moment).await;
+    async fn inject(&mut self, fault: Fault) {
+        let Fault { kind, duration, .. } = fault;
+        match kind {
+            FaultKind::Crash { target, after_write } => {
+                let node = self.target(target);
+                if let Some(moment) = after_write {
+                    self.after_write(node, moment).await;
                 }
-                self.crash(node, &blow);
+                self.crash(node, &fault);
             }
-            Act::Relapse { whom, cut, after } => {
-                let node = self.whom(whom);
-                self.site.mesh.cut(&self.ways(node, Shape::Isolated));
+            FaultKind::CrashOnRejoin { target, cut, after } => {
+                let node = self.target(target);
+                self.env.network.cut(&self.cut_links(node, Shape::Isolated));
                 SimRuntime::sleep(cut).await;
-                self.put_right(Relief::Heal);
-                self.until_overruled(node).await;
+                self.undo(Undo::Heal);
+                self.await_truncation(node).await;
                 SimRuntime::sleep(after).await;
-                self.crash(node, &blow);
+                self.crash(node, &fault);
             }
-            Act::Blackout { ambush } => {
-                let leader = self.whom(Whom::Leader(0));
-                self.ambush(leader, ambush).await;
-                for node in self.fleet.ids() {
-                    self.crash(node, &blow);
+            FaultKind::Blackout { after_write } => {
+                let leader = self.target(Target::Leader(0));
+                self.after_write(leader, after_write).await;
+                for node in self.cluster.ids() {
+                    self.crash(node, &fault);
                 }
             }
-            Act::Cut(whom, shape) => {
-                let node = self.whom(whom);
-                let ways = self.ways(node, shape);
-                self.note(&blow, node);
-                self.site.mesh.cut(&ways);
-                self.due.push((elapsed() + lasts, Relief::Heal));
+            FaultKind::Cut(target, shape) => {
+                let node = self.target(target);
+                let ways = self.cut_links(node, shape);
+                self.note(&fault, node);
+                self.env.network.cut(&ways);
+                self.due.push((elapsed() + duration, Undo::Heal));
             }
-            Act::Freeze(whom) => {
-                let node = self.whom(whom);
-                self.note(&blow, node);
+            FaultKind::Freeze(target) => {
+                let node = self.target(target);
+                self.note(&fault, node);
                 runtime::freeze(node);
-                self.site.mesh.hold(node);
-                self.due.push((elapsed() + lasts, Relief::Thaw(node)));
+                self.env.network.hold(node);
+                self.due.push((elapsed() + duration, Undo::Thaw(node)));
             }
-            Act::Slow(whom, by) => {
-                let node = self.whom(whom);
-                let ways = self.ways(node, Shape::Isolated);
-                self.note(&blow, node);
-                self.site.mesh.slow(&ways, by);
-                self.due.push((elapsed() + lasts, Relief::Near));
+            FaultKind::Slow(target, by) => {
+                let node = self.target(target);
+                let ways = self.cut_links(node, Shape::Isolated);
+                self.note(&fault, node);
+                self.env.network.slow(&ways, by);
+                self.due.push((elapsed() + duration, Undo::RestoreLatency));
             }
-            Act::Jump(whom, by_ms) => {
-                let node = self.whom(whom);
-                self.note(&blow, node);
+            FaultKind::ClockJump(target, by_ms) => {
+                let node = self.target(target);
+                self.note(&fault, node);
                 runtime::jump(node, by_ms.saturating_mul(1_000));
             }
-            Act::HandOver { whom, to } => self.hand_over(self.whom(whom), to, &blow),
-            Act::Disk(whom, how) => self.fail_disk(self.whom(whom), how, &blow),
-            Act::Misdirect(whom, draw) => {
-                let node = self.whom(whom);
-                if self.fleet.may_lose(node) {
-                    self.note(&blow, node);
-                    self.fleet.on(node, |node| node.disk().misdirect(draw));
+            FaultKind::TransferLeader { target, to } => {
+                self.transfer_leader(self.target(target), to, &fault)
+            }
+            FaultKind::Disk(target, how) => self.fail_disk(self.target(target), how, &fault),
+            FaultKind::Misdirect(target, draw) => {
+                let node = self.target(target);
+                if self.cluster.may_lose_data(node) {
+                    self.note(&fault, node);
+                    self.cluster.on(node, |node| node.disk().misdirect(draw));
                 }
             }
-            Act::Wipe(whom) => {
-                let node = self.whom(whom);
-                if self.fleet.may_lose(node) {
-                    self.crash(node, &blow);
-                    self.fleet.on(node, SimNode::wipe);
+            FaultKind::Wipe(target) => {
+                let node = self.target(target);
+                if self.cluster.may_lose_data(node) {
+                    self.crash(node, &fault);
+                    self.cluster.on(node, SimNode::wipe);
                 }
             }
-            Act::Rot(whom, draw) => {
-                let node = self.whom(whom);
-                if self.fleet.may_lose(node) {
-                    self.crash(node, &blow);
-                    self.fleet.on(node, |node| node.disk().rot(draw));
+            FaultKind::Rot(target, draw) => {
+                let node = self.target(target);
+                if self.cluster.may_lose_data(node) {
+                    self.crash(node, &fault);
+                    self.cluster.on(node, |node| node.disk().rot(draw));
                 }
             }
         }
     }
 
-    fn note(&self, blow: &Blow, node: NodeId) {
-        self.site.world.fault(&format!("fault {} at {node}: {blow}", self.number), 1);
+    fn note(&self, fault: &Fault, node: NodeId) {
+        self.env.world.fault(&format!("fault {} at {node}: {fault}", self.fault_index), 1);
     }
 
-    /// A leadership is to move, at whoever's word; whether it does is not promised.
-    fn hand_over(&self, node: NodeId, to: Option<usize>, blow: &Blow) {
-        let Some(handle) = self.fleet.on(node, |node| node.handle()).flatten() else { return };
-        self.note(blow, node);
-        let to = to.map(|to| self.whom(Whom::Place(to)));
+    /// Requests a leadership transfer through `node`. The transfer may fail.
+    fn transfer_leader(&self, node: NodeId, to: Option<usize>, fault: &Fault) {
+        let Some(handle) = self.cluster.on(node, |node| node.handle()).flatten() else { return };
+        self.note(fault, node);
+        let to = to.map(|to| self.target(Target::Index(to)));
         let lead = MemberRequest::Lead(NewLeader { group: self.group(), to });
-        let asked = handle.ask(Request::Membership(lead), HAND_OVER_WITHIN_MS);
-        drop(runtime::spawn_at(node, asked));
+        let pending = handle.ask(Request::Membership(lead), TRANSFER_TIMEOUT_MS);
+        drop(runtime::spawn_at(node, pending));
     }
 
-    fn fail_disk(&mut self, node: NodeId, how: Failing, blow: &Blow) {
-        self.note(blow, node);
-        self.fleet.on(node, |node| node.disk().fail(how));
-        if let Failing::Read(_) = how {
-            self.fleet.on(node, SimNode::crash);
-            self.due.push((elapsed() + BOOT, Relief::Boot(node)));
+    fn fail_disk(&mut self, node: NodeId, how: DiskFault, fault: &Fault) {
+        self.note(fault, node);
+        self.cluster.on(node, |node| node.disk().fail(how));
+        if let DiskFault::Read(_) = how {
+            self.cluster.on(node, SimNode::crash);
+            self.due.push((elapsed() + BOOT_DELAY, Undo::Boot(node)));
         }
-        self.due.push((elapsed() + blow.lasts, Relief::Mend(node)));
+        self.due.push((elapsed() + fault.duration, Undo::RepairDisk(node)));
     }
 
-    /// Waits until the node has written what it has not synced, and then a moment.
-    async fn ambush(&self, node: NodeId, moment: Duration) {
-        let end = elapsed() + AMBUSH;
-        while self.fleet.on(node, |node| node.disk().is_unsynced()) == Some(false) {
+    /// Waits until the node has an unsynced write, and then for `moment`.
+    async fn after_write(&self, node: NodeId, moment: Duration) {
+        let end = elapsed() + UNSYNCED_WAIT;
+        while self.cluster.on(node, |node| node.disk().is_unsynced()) == Some(false) {
             if elapsed() >= end {
                 return;
             }
-            SimRuntime::sleep(AMBUSH_STEP).await;
+            SimRuntime::sleep(UNSYNCED_POLL).await;
         }
         SimRuntime::sleep(moment).await;
     }
 
-    /// Waits until the end of the node's log has gone back, which few of those have that were cut off.
-    async fn until_overruled(&self, node: NodeId) {
-        let (group, end) = (self.group(), elapsed() + OVERRULED);
+    /// Waits until the node's log is truncated, which happens after only a few partitions.
+    async fn await_truncation(&self, node: NodeId) {
+        let (group, end) = (self.group(), elapsed() + TRUNCATION_WAIT);
         let mut furthest = None;
         while elapsed() < end {
-            let last = self.site.world.last_entry(node, group);
+            let last = self.env.world.last_entry(node, group);
             if last < furthest {
                 return;
             }
             furthest = last;
-            SimRuntime::sleep(OVERRULED_STEP).await;
+            SimRuntime::sleep(TRUNCATION_POLL).await;
         }
     }
 
-    fn crash(&mut self, node: NodeId, blow: &Blow) {
-        if self.fleet.on(node, |node| node.lives()) != Some(true) {
+    fn crash(&mut self, node: NodeId, fault: &Fault) {
+        if self.cluster.on(node, |node| node.is_running()) != Some(true) {
             return;
         }
-        self.note(blow, node);
-        self.fleet.on(node, SimNode::crash);
-        self.due.push((elapsed() + blow.lasts, Relief::Boot(node)));
+        self.note(fault, node);
+        self.cluster.on(node, SimNode::crash);
+        self.due.push((elapsed() + fault.duration, Undo::Boot(node)));
     }
 
-    /// The ways that a cut of this shape at this node takes.
-    pub(crate) fn ways(&self, node: NodeId, shape: Shape) -> Vec<(NodeId, NodeId)> {
-        let ids = self.fleet.ids();
-        let Some(place) = ids.iter().position(|id| *id == node) else { return Vec::new() };
-        let next = ids.get((place + 1) % ids.len()).copied().unwrap_or(node);
+    /// The directed links that a partition of this shape around `node` cuts.
+    pub(crate) fn cut_links(&self, node: NodeId, shape: Shape) -> Vec<(NodeId, NodeId)> {
+        let ids = self.cluster.ids();
+        let Some(index) = ids.iter().position(|id| *id == node) else { return Vec::new() };
+        let next = ids.get((index + 1) % ids.len()).copied().unwrap_or(node);
         let others: Vec<NodeId> = ids.into_iter().filter(|id| *id != node).collect();
         let half: BTreeSet<NodeId> = others.iter().copied().take(others.len() / 2).collect();
         let all = |(from, to): (NodeId, NodeId)| match shape {

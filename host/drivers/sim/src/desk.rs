@@ -1,6 +1,6 @@
-//! Who runs which seed since when. A loop without an await stops virtual time and
-//! its thread for ever; nothing inside the run can tell, so a watch outside does:
-//! it names the seed and ends the process.
+//! A real-time watchdog for seeds that hang. A loop without an await blocks its thread and virtual
+//! time, which nothing inside the run can detect. The watchdog prints the seed and aborts the
+//! process.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -8,64 +8,68 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::knobs::Plan;
-use crate::many::again;
+use crate::many::replay_hint;
 use crate::world::locked;
 
-/// The longest seed takes some seconds; one that takes this long never ends, nor one that takes as
-/// long as it simulates.
+/// The slowest seed takes a few seconds. A seed counts as hung once it has run for this long and
+/// also for as long as it simulates.
 const SEED_WALL_MAX: Duration = Duration::from_secs(180);
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-struct State {
+struct Running {
     running: BTreeMap<usize, (u64, Instant)>,
     closed: bool,
 }
 
-/// One place a thread.
+/// The seed that each worker thread is running, and since when.
 #[derive(Default)]
-pub(crate) struct Desk {
-    state: Mutex<State>,
-    bell: Condvar,
+pub(crate) struct Watchdog {
+    state: Mutex<Running>,
+    wakeup: Condvar,
 }
 
-impl Desk {
-    pub(crate) fn begin(&self, place: usize, seed: u64, now: Instant) {
-        locked(&self.state).running.insert(place, (seed, now));
+impl Watchdog {
+    pub(crate) fn start(&self, worker: usize, seed: u64, now: Instant) {
+        locked(&self.state).running.insert(worker, (seed, now));
     }
 
-    pub(crate) fn end(&self, place: usize) {
-        locked(&self.state).running.remove(&place);
+    pub(crate) fn end(&self, worker: usize) {
+        locked(&self.state).running.remove(&worker);
     }
 
     pub(crate) fn close(&self) {
         locked(&self.state).closed = true;
-        self.bell.notify_all();
+        self.wakeup.notify_all();
     }
 
-    /// A seed that was begun too long before `now`.
+    /// A seed that has been running for at least `limit`.
     fn overdue(&self, now: Instant, limit: Duration) -> Option<u64> {
         let state = locked(&self.state);
         let late = |since: &Instant| now.saturating_duration_since(*since) >= limit;
         state.running.values().find(|(_, since)| late(since)).map(|(seed, _)| *seed)
     }
 
-    /// Looks until `close`. The process ends where a seed does not.
+    /// Polls until `close` is called, and aborts the process if a seed hangs.
     pub(crate) fn watch(&self, plan: &Plan) {
         let limit = SEED_WALL_MAX.max(Duration::from_secs(plan.seconds));
         loop {
             if let Some(seed) = self.overdue(Instant::now(), limit) {
-                let again = again(&plan.command(seed));
-                let told = format!("seed {seed} runs since {limit:?} and never ends");
-                // Past a test runner, which would keep it to itself and die with it.
-                writeln!(std::io::stderr(), "{told}; {again}").ok();
+                let hint = replay_hint(&plan.command(seed));
+                let message = format!("seed {seed} hangs: still running after {limit:?}");
+                // Bypasses the test runner's output capture, which the abort would discard.
+                writeln!(std::io::stderr(), "{message}; {hint}").ok();
                 std::process::abort();
             }
             let state = locked(&self.state);
             if state.closed {
                 return;
             }
-            drop(self.bell.wait_timeout(state, LOOK_EVERY).unwrap_or_else(PoisonError::into_inner));
+            drop(
+                self.wakeup
+                    .wait_timeout(state, POLL_INTERVAL)
+                    .unwrap_or_else(PoisonError::into_inner),
+            );
         }
     }
 }
@@ -75,15 +79,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_that_never_ends_is_named() {
-        let (desk, begun) = (Desk::default(), Instant::now());
-        desk.begin(0, 7, begun);
-        desk.begin(1, 8, begun + SEED_WALL_MAX);
-        assert_eq!(desk.overdue(begun + SEED_WALL_MAX / 2, SEED_WALL_MAX), None);
-        assert_eq!(desk.overdue(begun + SEED_WALL_MAX, SEED_WALL_MAX), Some(7));
-        desk.end(0);
-        assert_eq!(desk.overdue(begun + SEED_WALL_MAX, SEED_WALL_MAX), None);
-        desk.close();
-        desk.watch(&Plan::default());
+    fn reports_hung_seed() {
+        let (watchdog, started) = (Watchdog::default(), Instant::now());
+        watchdog.start(0, 7, started);
+        watchdog.start(1, 8, started + SEED_WALL_MAX);
+        assert_eq!(watchdog.overdue(started + SEED_WALL_MAX / 2, SEED_WALL_MAX), None);
+        assert_eq!(watchdog.overdue(started + SEED_WALL_MAX, SEED_WALL_MAX), Some(7));
+        watchdog.end(0);
+        assert_eq!(watchdog.overdue(started + SEED_WALL_MAX, SEED_WALL_MAX), None);
+        watchdog.close();
+        watchdog.watch(&Plan::default());
     }
 }

@@ -1,8 +1,8 @@
-//! How long a cluster acknowledges nothing when its leader goes: the bench `failover` in virtual
-//! time. No machine is late here, so what is seen is what the protocol takes, and can be asserted.
+//! Measures how long writes stall when the leader goes away: the `failover` benchmark in virtual
+//! time. Without scheduling noise the result is the protocol's own delay, so tests can assert it.
 //!
-//! A put is sent every two milliseconds through a node that lives on, whatever became of those
-//! before. So entries are under way when the leader goes, and its followers differ by them.
+//! A put is sent through a surviving node every 2 ms, without waiting for earlier ones. Entries are
+//! therefore in flight when the leader exits, and the followers' logs differ.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,136 +16,145 @@ use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Door as _, GroupId, NodeId, Reply, Request};
 
 use crate::knobs::{Knobs, Plan};
-use crate::law::{Complaint, Law};
+use crate::law::{Law, Violation};
 use crate::node::{SimHandle, SimNode};
-use crate::run::conduct;
+use crate::run::simulate;
 use crate::runtime::{SimRuntime, elapsed, spawn_at};
-use crate::schedule::{Shape, Whom};
-use crate::stage::Stage;
+use crate::schedule::{Shape, Target};
+use crate::stage::Fixture;
 use crate::world::{World, locked};
 
-const PACE: Duration = Duration::from_millis(2);
-/// Puts begin so long before the leader goes, and up to as long again.
+const PUT_INTERVAL: Duration = Duration::from_millis(2);
+/// Puts start between one and two times this long before the leader exits.
 const BEFORE_US: u64 = 50_000;
-/// A killed leader's last frames to some followers are lost: those of up to so long.
+/// Some followers miss a killed leader's frames for up to this long before the kill.
 const UNWRITTEN_US: u64 = 3_000;
-/// A put or a transfer is answered so soon, or not at all.
-const WITHIN_MS: u64 = 5_000;
-/// Of the puts that are sent after the leader went, so many are waited for.
+/// The timeout of a put or a leadership transfer.
+const TIMEOUT_MS: u64 = 5_000;
+/// How many puts sent after the exit must be acknowledged.
 const AFTER: usize = 25;
 
-/// How a leader goes.
+/// The way in which a leader goes away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: LeaderExit
 pub enum Exit {
-    /// Its process ends, and its machine refuses connections.
+    /// The process is killed, and its machine refuses connections.
     Killed,
-    /// Nothing more is heard of it and no connection breaks: power loss, or a partition.
+    /// The leader goes silent without closing connections, as in a power loss or a partition.
     Silent,
-    /// It is told to stop, as by SIGTERM.
+    /// The leader shuts down gracefully, as on SIGTERM.
     Stopped,
-    /// It hands over by command.
+    /// An operator transfers the leadership.
     Transferred,
 }
 
-/// A leader's exit and the cluster around it.
+/// A failover scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failover {
-    /// How it goes.
+    /// The way in which the leader goes away.
     pub exit: Exit,
-    /// Voters.
+    /// The number of voters.
     pub nodes: u64,
-    /// So many followers were killed before; a quorum must be left without them and the leader.
+    /// The number of followers killed beforehand. A quorum must remain without them and the leader.
     pub down: u64,
-    /// How fast they notice.
+    /// The Raft timing profile.
     pub profile: Profile,
-    /// Draws delays, the moment, who is down and whose door is asked.
+    /// The seed for delays, the exit time, the killed followers and the node that gets the puts.
     pub seed: u64,
 }
 
-/// When each put that was acknowledged was sent, and when acknowledged; by the latter.
+/// The send time and acknowledgement time of each put, in order of acknowledgement.
 type Acks = Arc<Mutex<Vec<(Duration, Duration)>>>;
 
-/// Plays it: the longest virtual time between two acknowledgements, and what the judges found
-/// wrong, which is nothing where all is well.
-pub fn play_failover(scene: Failover) -> (Duration, Vec<Complaint>) {
-    let plan = Plan { nodes: Some(scene.nodes), ..Plan::default() };
+/// Runs a failover scenario. Returns the longest virtual time between two acknowledgements, and any
+/// violations.
+// RENAME: run_failover
+pub fn play_failover(scenario: Failover) -> (Duration, Vec<Violation>) {
+    let plan = Plan { nodes: Some(scenario.nodes), ..Plan::default() };
     let acks = Acks::default();
-    let noted = Arc::clone(&acks);
+    let recorded = Arc::clone(&acks);
     let (outcome, _lines) =
-        conduct(scene.seed, &plan, false, move |world| play(scene, world, noted));
+        simulate(scenario.seed, &plan, false, move |world| run(scenario, world, recorded));
     let acks = locked(&acks);
     let gaps = acks.array_windows().map(|[(_, before), (_, after)]| *after - *before);
     (gaps.max().unwrap_or(Duration::MAX), outcome.complaints)
 }
 
-async fn play(scene: Failover, world: World, acks: Acks) {
-    let mut rng = Rng::new(scene.seed);
-    let programs: Vec<_> = (0..scene.nodes).map(|_node| None).collect();
-    let mut stage =
-        Stage::set(world.clone(), &mut rng, &programs, Knobs::calm(scene.profile)).await;
-    let leader = stage.chaos.whom(Whom::Leader(0));
-    let mut followers = stage.fleet.ids();
+async fn run(scenario: Failover, world: World, acks: Acks) {
+    let mut rng = Rng::new(scenario.seed);
+    let levels: Vec<_> = (0..scenario.nodes).map(|_node| None).collect();
+    let mut fixture =
+        Fixture::start(world.clone(), &mut rng, &levels, Knobs::calm(scenario.profile)).await;
+    let leader = fixture.chaos.target(Target::Leader(0));
+    let mut followers = fixture.cluster.ids();
     followers.retain(|node| *node != leader);
     followers.sort_by_cached_key(|_node| rng.next_u64());
-    for node in (0..scene.down).filter_map(|_| followers.pop()) {
-        stage.fleet.on(node, SimNode::kill);
+    for node in (0..scenario.down).filter_map(|_| followers.pop()) {
+        fixture.cluster.on(node, SimNode::kill);
     }
-    let door = |node: &NodeId| Some((*node, stage.fleet.on(*node, |it| it.handle())??));
-    let Some((node, door)) = followers.iter().find_map(door) else {
-        return world.complain(Law::Liveness, format!("no door is open in {scene:?}"));
+    let handle = |node: &NodeId| Some((*node, fixture.cluster.on(*node, |it| it.handle())??));
+    let Some((node, handle)) = followers.iter().find_map(handle) else {
+        return world.report(Law::Liveness, format!("no follower is available in {scenario:?}"));
     };
-    drop(spawn_at(node, put(door.clone(), Arc::clone(&acks))));
+    drop(spawn_at(node, put(handle.clone(), Arc::clone(&acks))));
     SimRuntime::sleep(Duration::from_micros(BEFORE_US + rng.below(BEFORE_US))).await;
 
-    if scene.exit == Exit::Killed {
-        // What a process has not written to a socket yet ends with it.
+    if scenario.exit == Exit::Killed {
+        // Frames that a process has not yet written to a socket die with it.
         followers.retain(|_node| rng.chance(500_000));
-        stage.site.mesh.cut_unnoticed(&Vec::from_iter(followers.iter().map(|to| (leader, *to))));
+        fixture.env.network.cut_silently(&Vec::from_iter(followers.iter().map(|to| (leader, *to))));
         SimRuntime::sleep(Duration::from_micros(rng.below(UNWRITTEN_US))).await;
     }
-    let went = elapsed();
-    world.fault(&format!("{leader} is {:?}", scene.exit), 1);
-    go(&stage, scene.exit, leader, (node, &door));
-    while locked(&acks).iter().filter(|(sent, _)| *sent > went).count() < AFTER {
-        if elapsed() > went + Duration::from_millis(WITHIN_MS) {
-            world.complain(Law::Liveness, format!("puts do not go on in {scene:?}"));
+    let exited_at = elapsed();
+    world.fault(&format!("{leader} is {:?}", scenario.exit), 1);
+    exit_leader(&fixture, scenario.exit, leader, (node, &handle));
+    while locked(&acks).iter().filter(|(sent, _)| *sent > exited_at).count() < AFTER {
+        if elapsed() > exited_at + Duration::from_millis(TIMEOUT_MS) {
+            world.report(Law::Liveness, format!("puts did not resume in {scenario:?}"));
             break;
         }
-        SimRuntime::sleep(PACE).await;
+        SimRuntime::sleep(PUT_INTERVAL).await;
     }
-    if stage.fleet.those(|it| it.id != leader && it.leads(GroupId::SYSTEM)).is_empty() {
-        world.complain(Law::Liveness, format!("nobody took over from {leader} in {scene:?}"));
+    if fixture.cluster.ids_where(|it| it.id != leader && it.leads(GroupId::SYSTEM)).is_empty() {
+        world.report(Law::Liveness, format!("no node replaced {leader} in {scenario:?}"));
     }
-    stage.end();
+    fixture.end();
 }
 
-fn go(stage: &Stage, exit: Exit, leader: NodeId, (node, door): (NodeId, &SimHandle)) {
+fn exit_leader(
+    fixture: &Fixture,
+    exit: Exit,
+    leader: NodeId,
+    (node, handle): (NodeId, &SimHandle),
+) {
     match exit {
-        Exit::Killed => drop(stage.fleet.on(leader, SimNode::kill)),
-        Exit::Silent => stage.site.mesh.cut_unnoticed(&stage.chaos.ways(leader, Shape::Isolated)),
-        Exit::Stopped => drop(stage.fleet.on(leader, SimNode::terminate)),
+        Exit::Killed => drop(fixture.cluster.on(leader, SimNode::kill)),
+        Exit::Silent => {
+            fixture.env.network.cut_silently(&fixture.chaos.cut_links(leader, Shape::Isolated))
+        }
+        Exit::Stopped => drop(fixture.cluster.on(leader, SimNode::terminate)),
         Exit::Transferred => {
             let lead = MemberRequest::Lead(NewLeader { group: GroupId::SYSTEM, to: None });
-            drop(spawn_at(node, door.ask(Request::Membership(lead), WITHIN_MS)));
+            drop(spawn_at(node, handle.ask(Request::Membership(lead), TIMEOUT_MS)));
         }
     }
 }
 
-/// Sends puts for ever; notes each acknowledgement.
-async fn put(door: SimHandle, acks: Acks) {
+/// Sends puts forever, and records each acknowledgement.
+async fn put(handle: SimHandle, acks: Acks) {
     loop {
         let (key, value) = ("failover/x".to_owned(), Value::from("x"));
         let acts = vec![Act::Op(Op::Put { key, value, lease: None, expect: None })];
         let request = KvRequest { namespace: NAMESPACE_DEFAULT.to_owned(), nonce: None, acts };
         let (sent, acks) = (elapsed(), Arc::clone(&acks));
-        let asked = door.ask(Request::Kv(vec![request]), WITHIN_MS);
+        let pending = handle.ask(Request::Kv(vec![request]), TIMEOUT_MS);
         drop(SimRuntime::spawn(async move {
-            if let Ok(Reply::Kv(each)) = asked.await
+            if let Ok(Reply::Kv(each)) = pending.await
                 && each.iter().flatten().all(Result::is_ok)
             {
                 locked(&acks).push((sent, elapsed()));
             }
         }));
-        SimRuntime::sleep(PACE).await;
+        SimRuntime::sleep(PUT_INTERVAL).await;
     }
 }

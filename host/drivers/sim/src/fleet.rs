@@ -1,4 +1,4 @@
-//! The nodes of a cluster, those that come later and those that went included.
+//! A simulated cluster: its set of nodes, which changes as members join and leave.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -9,78 +9,77 @@ use quorate_types::quorum::spare;
 use crate::node::{SimHandle, SimNode};
 use crate::world::locked;
 
-/// Who there is. Clones share it.
+/// The nodes of a cluster. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Fleet(Arc<Mutex<Crew>>);
+pub(crate) struct Cluster(Arc<Mutex<ClusterState>>);
 
 #[derive(Default)]
-struct Crew {
+struct ClusterState {
     nodes: Vec<SimNode>,
-    /// Sets of voters that are in force, or may be: each keeps a majority that has lost nothing.
+    /// The voter sets that may be in effect. Each must keep a majority that has lost no data.
     sets: Vec<BTreeSet<NodeId>>,
 }
 
-impl Fleet {
-    /// A cluster begins with these, each with a vote.
+impl Cluster {
+    /// Creates a cluster whose initial voters are `nodes`.
     pub(crate) fn new(nodes: Vec<SimNode>) -> Self {
         let sets = vec![nodes.iter().map(|node| node.id).collect()];
-        Self(Arc::new(Mutex::new(Crew { nodes, sets })))
+        Self(Arc::new(Mutex::new(ClusterState { nodes, sets })))
     }
 
-    /// One more.
     pub(crate) fn add(&self, node: SimNode) {
         locked(&self.0).nodes.push(node);
     }
 
-    /// Its power goes for good.
+    /// Powers a node off permanently.
     pub(crate) fn remove(&self, id: NodeId) {
-        let mut crew = locked(&self.0);
-        if let Some(place) = crew.nodes.iter().position(|node| node.id == id) {
-            crew.nodes.remove(place).crash();
+        let mut state = locked(&self.0);
+        if let Some(index) = state.nodes.iter().position(|node| node.id == id) {
+            state.nodes.remove(index).crash();
         }
     }
 
-    /// All of them, in the order in which they came.
+    /// The ids of all nodes, in the order in which they were added.
     pub(crate) fn ids(&self) -> Vec<NodeId> {
         locked(&self.0).nodes.iter().map(|node| node.id).collect()
     }
 
-    /// Those of which this holds.
-    pub(crate) fn those(&self, of: impl Fn(&SimNode) -> bool) -> BTreeSet<NodeId> {
-        locked(&self.0).nodes.iter().filter(|node| of(node)).map(|node| node.id).collect()
+    pub(crate) fn ids_where(&self, predicate: impl Fn(&SimNode) -> bool) -> BTreeSet<NodeId> {
+        locked(&self.0).nodes.iter().filter(|node| predicate(node)).map(|node| node.id).collect()
     }
 
-    /// Does something with one of them, if it is there.
-    pub(crate) fn on<T>(&self, id: NodeId, act: impl FnOnce(&mut SimNode) -> T) -> Option<T> {
-        locked(&self.0).nodes.iter_mut().find(|node| node.id == id).map(act)
+    /// Calls `op` on a node, if the node exists.
+    pub(crate) fn on<T>(&self, id: NodeId, op: impl FnOnce(&mut SimNode) -> T) -> Option<T> {
+        locked(&self.0).nodes.iter_mut().find(|node| node.id == id).map(op)
     }
 
-    /// Does something with each.
-    pub(crate) fn each(&self, act: impl FnMut(&mut SimNode)) {
-        locked(&self.0).nodes.iter_mut().for_each(act);
+    pub(crate) fn each(&self, op: impl FnMut(&mut SimNode)) {
+        locked(&self.0).nodes.iter_mut().for_each(op);
     }
 
-    /// The doors that are open.
-    pub(crate) fn doors(&self) -> Vec<(NodeId, Option<SimHandle>)> {
+    /// Each node's handle, or `None` while the node is down.
+    pub(crate) fn handles(&self) -> Vec<(NodeId, Option<SimHandle>)> {
         locked(&self.0).nodes.iter().map(|node| (node.id, node.handle())).collect()
     }
 
-    /// From now on, or soon, these sets have a say, and no others.
+    /// Replaces the voter sets that are, or will soon be, in effect.
     pub(crate) fn set_voters(&self, sets: Vec<BTreeSet<NodeId>>) {
         locked(&self.0).sets = sets;
     }
 
-    /// Whether a node may lose for good what it had: what a minority loses a majority keeps.
-    pub(crate) fn may_lose(&self, id: NodeId) -> bool {
-        let crew = locked(&self.0);
+    /// Whether a node may lose its data permanently. A majority of every voter set must keep
+    /// theirs.
+    pub(crate) fn may_lose_data(&self, id: NodeId) -> bool {
+        let state = locked(&self.0);
         let is_lost = |other: &NodeId| {
-            let node = crew.nodes.iter().find(|node| node.id == *other);
-            *other == id || node.is_none_or(SimNode::has_lost)
+            let node = state.nodes.iter().find(|node| node.id == *other);
+            *other == id || node.is_none_or(SimNode::has_lost_data)
         };
-        // A cluster does not begin without all of its founders.
-        let is_needed = crew.nodes.iter().any(|node| node.waits_for_others() && !node.has_lost());
+        // Bootstrap needs all initial voters.
+        let is_needed =
+            state.nodes.iter().any(|node| node.awaits_admission() && !node.has_lost_data());
         !is_needed
-            && crew.sets.iter().all(|set| {
+            && state.sets.iter().all(|set| {
                 let lost = set.iter().filter(|other| is_lost(other)).count();
                 lost == 0 || lost <= spare(set.len())
             })

@@ -1,4 +1,4 @@
-//! Agents that take their time and now and then fail.
+//! Fake agents that take a random time and sometimes fail.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,16 +16,16 @@ use quorate_types::word::{Listener, Word};
 use quorate_types::{Digest, Payload, Refusal};
 
 use crate::disk::SimDisk;
-use crate::wire::SimWire;
+use crate::wire::SimTransport;
 use crate::world::{World, locked};
 
-type SimBlobs = BlobExchange<SimRuntime, SimDisk, SimWire>;
+type SimBlobs = BlobExchange<SimRuntime, SimDisk, SimTransport>;
 
-/// Content that begins so makes an agent say more than a record holds.
+/// An input with this prefix produces a result too large to store inline.
 pub(crate) const LARGE: &[u8] = b"large-";
 
-/// What an agent makes of its input.
-pub(crate) fn work_of(input: &[u8]) -> Bytes {
+/// An agent's output for `input`.
+pub(crate) fn output_of(input: &[u8]) -> Bytes {
     let digest = Digest::of(input).0;
     if input.starts_with(LARGE) {
         Bytes::from(digest.repeat(INLINE_BYTES_MAX / digest.len() + 1))
@@ -34,9 +34,9 @@ pub(crate) fn work_of(input: &[u8]) -> Bytes {
     }
 }
 
-/// The result of a task with this input.
+/// The expected result of a task with this input.
 pub(crate) fn result_of(input: &[u8]) -> Payload {
-    let output = work_of(input);
+    let output = output_of(input);
     if output.len() <= INLINE_BYTES_MAX {
         return Payload::Inline(output);
     }
@@ -44,53 +44,53 @@ pub(crate) fn result_of(input: &[u8]) -> Payload {
     Payload::Blob { digest: Digest::of(&output), size }
 }
 
-/// A node's guests in one of its lives.
-pub(crate) struct SimGuests {
+/// The agents of one node incarnation.
+pub(crate) struct FakeAgents {
     world: World,
-    over: Arc<AtomicBool>,
+    ended: Arc<AtomicBool>,
     blobs: SimBlobs,
     rng: Mutex<Rng>,
     fault_ppm: u32,
 }
 
-impl SimGuests {
+impl FakeAgents {
     pub(crate) fn new(
         world: World,
-        over: Arc<AtomicBool>,
+        ended: Arc<AtomicBool>,
         blobs: SimBlobs,
         seed: u64,
         fault_ppm: u32,
     ) -> Self {
-        Self { world, over, blobs, rng: Mutex::new(Rng::new(seed)), fault_ppm }
+        Self { world, ended, blobs, rng: Mutex::new(Rng::new(seed)), fault_ppm }
     }
 }
 
-impl Guests for SimGuests {
+impl Guests for FakeAgents {
     fn run(&self, order: WorkOrder, listener: Listener) -> Pending<Result<Payload, WorkFault>> {
-        let (span_ms, fails, retry) = {
+        let (duration_ms, fails, retry) = {
             let mut rng = locked(&self.rng);
             (5 + rng.below(96), rng.chance(self.fault_ppm), rng.chance(900_000))
         };
         if let (None, Payload::Inline(body), false) =
-            (order.task, &order.input, self.over.load(Ordering::Relaxed))
+            (order.task, &order.input, self.ended.load(Ordering::Relaxed))
         {
-            self.world.ask(|judges| judges.calls.ran(body, order.attempt));
+            self.world.check(|checkers| checkers.calls.ran(body, order.attempt));
         }
         let blobs = self.blobs.clone();
         Box::pin(async move {
             listener(Word::Begun).ok();
-            SimRuntime::sleep(Duration::from_millis(span_ms)).await;
+            SimRuntime::sleep(Duration::from_millis(duration_ms)).await;
             if fails {
                 return Err(WorkFault { retry, ..WorkFault::passing("drawn to fail".to_owned()) });
             }
             let input = match order.input {
                 Payload::Inline(input) => input,
                 Payload::Blob { digest, .. } => {
-                    let absent = |why: Refusal| WorkFault::passing(why.to_string());
+                    let absent = |error: Refusal| WorkFault::passing(error.to_string());
                     blobs.get(digest).await.map_err(absent)?
                 }
             };
-            Ok(Payload::Inline(work_of(&input)))
+            Ok(Payload::Inline(output_of(&input)))
         })
     }
 

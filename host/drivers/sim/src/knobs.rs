@@ -1,4 +1,4 @@
-//! What a run is asked to be, and what its seed makes of it.
+//! The configuration of a run: the user's [`Plan`], and the [`Knobs`] that a seed draws within it.
 
 use std::collections::BTreeSet;
 
@@ -7,43 +7,43 @@ use quorate_raft::{Compaction, LogSize, Profile};
 use quorate_types::rng::Rng;
 use quorate_types::{Faults, Layout};
 
-use crate::planted::planted;
+use crate::planted::enabled_bugs;
 use crate::runtime::Clock;
 
-/// How to run seeds.
+/// Options for running seeds.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Bugs to plant: none in what ships.
+    /// The bugs to inject.
     pub faults: Faults,
-    /// Requests a second; the seed draws 1–6 where absent.
+    /// Requests per second. By default the seed draws 1–6.
     pub rate: Option<u64>,
-    /// Simulated seconds of faults; the time to settle comes on top.
+    /// Simulated seconds of fault injection, not counting the time to settle afterwards.
     pub seconds: u64,
-    /// Voters, at first and at most; where absent the seed draws 3, now and then 5 or 7, and they
-    /// may become more.
+    /// The initial and maximum number of voters. By default the seed draws 3, sometimes 5 or 7, and
+    /// the cluster may grow.
     pub nodes: Option<u64>,
-    /// Shards; the seed draws 1–3 where absent.
+    /// The number of shards. By default the seed draws 1–3.
     pub shards: Option<u16>,
-    /// Timing of the groups; the seed draws it where absent.
+    /// The Raft timing profile. By default the seed draws one.
     pub profile: Option<Profile>,
-    /// Whether only keys are read and written: no tasks, calls, seats and swaps, each of which costs
-    /// several entries of a log; and most seeds have slow timers. So one costs a quarter or less, and
-    /// more of them go at the log itself.
+    /// Whether to run only the KV workload, mostly with slow timers. Tasks, calls, locks and policy
+    /// swaps each take several log entries, so without them a seed costs a quarter or less, and
+    /// more seeds exercise the log itself.
     pub store_only: bool,
-    /// Of the faults that the seed draws only these, by their number; all where absent.
+    /// The schedule indexes of the faults to inject. By default all are injected.
     pub only: Option<BTreeSet<usize>>,
 }
 
 const SECONDS: u64 = 72;
-/// By their names.
+/// The Raft timing profiles, by name.
 pub const PROFILES: [(&str, Profile); 3] =
     [("default", Profile::Default), ("lan", Profile::Lan), ("wan", Profile::Wan)];
-/// The longest way from node to node where they stand far apart, microseconds.
+/// The largest one-way delay in a WAN cluster, in microseconds.
 const WAN_US_MAX: u64 = 60_000;
-/// A log that is cut by its size within a run, after some hundred entries.
+/// Size limits that make the log compact within a run, after a few hundred entries.
 const LOG_SMALL: LogSize =
     LogSize { bytes_per_snapshot: 32 << 10, bytes_kept: 2 << 10, bytes_held: 128 << 10 };
-/// More nodes say nothing new.
+/// The largest cluster size. Larger clusters exercise nothing new.
 pub const NODES_MAX: u64 = 9;
 
 impl Default for Plan {
@@ -62,7 +62,7 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// What to type to see this seed again, under the same plan.
+    /// The command that replays `seed` under this plan.
     pub fn command(&self, seed: u64) -> String {
         let Self { faults, rate, seconds, nodes, shards, profile, store_only, only } = self;
         let mut command = format!("quorate sim replay {seed}");
@@ -86,7 +86,7 @@ impl Plan {
             let numbers: Vec<String> = only.iter().map(usize::to_string).collect();
             flag("only", if numbers.is_empty() { "none".to_owned() } else { numbers.join(",") });
         }
-        for name in planted(faults) {
+        for name in enabled_bugs(faults) {
             flag("fault", name);
         }
         if *store_only {
@@ -96,16 +96,16 @@ impl Plan {
     }
 }
 
-/// A run's own weather, drawn from its seed.
+/// The parameters of one run, drawn from its seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Knobs {
-    /// The voters that the cluster begins with.
+    /// The initial number of voters.
     pub(crate) nodes: u64,
     pub(crate) rate: u64,
-    /// How many groups: one of both machines, or the system and two or three shards.
+    /// Either one combined group, or the system group and two or three shards.
     pub(crate) layout: Layout,
     pub(crate) sync_us_max: u64,
-    pub(crate) wire_us_max: u64,
+    pub(crate) delay_us_max: u64,
     pub(crate) loss_ppm: u32,
     pub(crate) repeat_ppm: u32,
     pub(crate) gap_ms: u64,
@@ -113,23 +113,23 @@ pub(crate) struct Knobs {
     pub(crate) compaction: Compaction,
     pub(crate) log_size: LogSize,
     pub(crate) profile: Profile,
-    /// Clocks go so much too fast or too slow, parts in a million, and are set so wrong.
+    /// The largest clock rate error, in parts per million.
     pub(crate) skew_ppm: u64,
     pub(crate) wall_off_ms: u64,
-    /// The members change, up to so many voters; 0 where they stay, but for who loses its data.
+    /// The most voters that membership changes may reach. With 0, only nodes that lost data change.
     pub(crate) voters_max: u64,
-    /// Some nodes begin with an older program, which knows this feature level, and are updated one
-    /// after the other.
+    /// If set, some nodes start on an older binary with this feature level and are upgraded later.
     pub(crate) older: Option<u32>,
-    /// Of the changes of keys so many are kept for who watches; in half of the seeds so few that some
-    /// come too late.
+    /// How many KV changes are retained for watchers. In half of the seeds, some watchers fall
+    /// behind.
     pub(crate) changes_kept: Option<usize>,
 }
 
 impl Knobs {
-    /// What `seed` makes of the plan; `rng` begins with it, and goes on to draw the rest of the run.
+    /// Draws the knobs from the freshly seeded `rng`, which then goes on to draw the rest of the
+    /// run.
     pub(crate) fn draw(plan: &Plan, rng: &mut Rng) -> Self {
-        // From a stream of its own: to fix these leaves everything else as it was.
+        // A separate stream, so that fixing these values in the plan changes no other draw.
         let mut apart = rng.clone().fork();
         let drawn = match apart.below(8) {
             0..6 => 1,
@@ -137,14 +137,14 @@ impl Knobs {
             _seven => 3,
         };
         let shards = plan.shards.unwrap_or(drawn);
-        // More nodes cost more than twice as much, so the members change in one seed in six.
+        // Extra nodes more than double the cost, so only one seed in six changes membership.
         let voters_max = match apart.below(24) {
             0 => 3,
             1 | 2 => 5,
             3 => 7,
             _stay => 0,
         };
-        // A cluster of five costs more than twice as much as one of three, and of seven five times.
+        // Five nodes cost more than twice as much as three, and seven cost five times as much.
         let drawn = match apart.below(96) {
             0 => 7,
             1 | 2 => 5,
@@ -157,7 +157,7 @@ impl Knobs {
             _newest => None,
         };
         let far = apart.chance(60_000) && plan.profile.is_none();
-        // Timers cost more than requests do, so most seeds of the store have the slowest.
+        // Timers cost more than requests, so most KV-only seeds use the slowest profile.
         let slow = plan.store_only && apart.chance(800_000);
         let changes_kept =
             [None, None, Some(16), Some(64)][usize::try_from(apart.below(4)).unwrap_or(0)];
@@ -174,14 +174,14 @@ impl Knobs {
             rate: plan.rate.unwrap_or(drawn),
             layout: Layout::new(shards).unwrap_or(Layout::ONE),
             sync_us_max: pick([500, 2_000, 8_000]),
-            wire_us_max: pick([600, 1_500, 3_000]),
+            delay_us_max: pick([600, 1_500, 3_000]),
             loss_ppm: narrow(pick([0, 1_000, 10_000])),
             repeat_ppm: narrow(pick([0, 0, 1_000])),
             gap_ms: pick([1_500, 9_000, 20_000]),
             fault_ppm: narrow(pick([0, 20_000, 100_000])),
             compaction: Compaction {
-                // A node that comes back applies again what is above its snapshot: never to take
-                // one is dear, and says most about recovery, so one seed in nine does.
+                // A restarted node reapplies the entries above its snapshot. Never taking one is
+                // expensive but tests recovery best, so one seed in nine does that.
                 entries_per_snapshot: pick([150, 800, rare]),
                 entries_kept: pick([10, 50, 200]),
             },
@@ -195,18 +195,18 @@ impl Knobs {
             changes_kept,
         };
         let profile = if far || slow { Profile::Wan } else { drawn.profile };
-        let wire_us_max = if far { WAN_US_MAX } else { drawn.wire_us_max };
-        Self { profile: plan.profile.unwrap_or(profile), wire_us_max, ..drawn }
+        let delay_us_max = if far { WAN_US_MAX } else { drawn.delay_us_max };
+        Self { profile: plan.profile.unwrap_or(profile), delay_us_max, ..drawn }
     }
 
-    /// No weather at all.
+    /// Knobs without message loss, clock skew or agent failures.
     pub(crate) fn calm(profile: Profile) -> Self {
         Self {
             nodes: 3,
             rate: 1,
             layout: Layout::ONE,
             sync_us_max: 1_000,
-            wire_us_max: 1_500,
+            delay_us_max: 1_500,
             loss_ppm: 0,
             repeat_ppm: 0,
             gap_ms: 1,
@@ -222,7 +222,7 @@ impl Knobs {
         }
     }
 
-    /// A node's clock, off by no more than these knobs say.
+    /// Draws a node's clock within the configured skew and offset.
     pub(crate) fn clock(&self, rng: &mut Rng) -> Clock {
         let mut off = |most: u64| {
             let drawn = i64::try_from(rng.below(2 * most + 1)).unwrap_or(0);
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_seen_again_by_its_own_flags() {
+    fn replay_command_includes_plan_flags() {
         assert_eq!(Plan::default().command(7), "quorate sim replay 7");
         let faults = Faults { vote_acked_early: true, ..Faults::none() };
         let only = Some(BTreeSet::from([12, 3]));

@@ -1,67 +1,68 @@
-//! What a run can break, and how it is told.
+//! The invariants that a run must satisfy, and the reports of their violations.
 
 use std::fmt;
 use std::time::Duration;
 
-/// A promise that judges hold a run to.
+/// A property that the checkers verify in every run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+// RENAME: Invariant
 pub enum Law {
-    /// An (index, term) is one entry with one predecessor.
+    /// An (index, term) pair identifies one entry with one predecessor.
     LogMatching,
-    /// At most one leader a term.
+    /// Each term has at most one leader.
     ElectionSafety,
-    /// A leader has what was committed before its term.
+    /// A leader has every entry committed before its term.
     LeaderCompleteness,
-    /// Voters change in joint steps, and only a voter leads.
+    /// Voters change by joint consensus, and only a voter leads.
     Membership,
-    /// What one node applied at an index, all apply there.
+    /// All nodes apply the same entry at each index.
     StateMachineSafety,
-    /// Equal prefixes make equal states, and a state has its digest.
+    /// Equal log prefixes give equal states, and each state matches its digest.
     StateDigest,
-    /// A quorum keeps what is committed; a snapshot outlives a power loss.
+    /// A quorum retains every committed entry, and a snapshot survives a power loss.
     Durability,
-    /// A node comes back in no term before one that it was in.
+    /// A node's term never decreases across a restart.
     DurableVote,
-    /// A node starts on whatever a power loss leaves.
+    /// A node can start after any power loss.
     Recovery,
-    /// An acknowledged task exists, ends once, and has the result of its input.
+    /// An acknowledged task exists, ends once, and has the result that matches its input.
     Conservation,
-    /// A key is one task.
+    /// An idempotency key identifies one task.
     Idempotency,
-    /// A lease ends once, under its token, and tokens only grow.
+    /// A lease ends once, under its own token, and tokens only increase.
     Fencing,
-    /// Nothing is assigned under an older policy than the one adopted.
+    /// No task is assigned under a policy older than the adopted one.
     PolicyEpoch,
-    /// What callers saw of keys is what one order of their acts would have shown.
+    /// The history of KV operations is linearizable.
     Linearizable,
-    /// No history is too dear to judge: it is bad ones that take longest.
-    Judged,
-    /// A lock has one holder a token, tokens only grow, and no lease ends before its time.
+    /// The linearizability search finishes within its limit. Invalid histories take the longest.
+    Checkable,
+    /// A lock has one holder per token, tokens only increase, and no lease expires early.
     Lock,
-    /// A watch shows every change once, in order, or says that it cannot.
+    /// A watch delivers every change once and in order, or reports a compaction.
     Watch,
-    /// A shard records what the system group decided, never an older word after a newer one, and
-    /// gives nothing to a life that it knows to be over.
+    /// A shard adopts the system group's decisions in order, and assigns nothing to an incarnation
+    /// that it knows has ended.
     Adoption,
-    /// What is acknowledged has been applied, and is read from then on.
+    /// An acknowledged write has been applied, and later reads see it.
     ReadYourWrites,
-    /// An attempt of a call runs at most once, and its reply is that of its body.
+    /// Each attempt of a call runs at most once, and the reply matches the request.
     Call,
-    /// Whoever asks is answered within the deadline.
+    /// Every request is answered within its deadline.
     Deadline,
-    /// Acknowledged content can be read.
+    /// Every acknowledged blob is readable.
     Blob,
-    /// A connected quorum serves, and ends what it has taken, within a bound; once all is healed, all
-    /// comes to its end.
+    /// A connected quorum serves requests and finishes accepted tasks within a bound. After all
+    /// faults are healed, all work finishes.
     Liveness,
-    /// No log stops by itself.
+    /// A log stops only when its disk fails.
     Stopped,
     /// No code panics.
     Panic,
-    /// Virtual time never stands still.
+    /// Virtual time always advances: there is no busy loop or deadlock.
     Busy,
-    /// The same seed is the same run.
-    Repeat,
+    /// The same seed gives the same run.
+    Determinism,
 }
 
 impl fmt::Display for Law {
@@ -81,7 +82,7 @@ impl fmt::Display for Law {
             Self::Fencing => "fencing",
             Self::PolicyEpoch => "policy epoch",
             Self::Linearizable => "linearizability",
-            Self::Judged => "unjudged history",
+            Self::Checkable => "unjudged history",
             Self::Lock => "lock",
             Self::Watch => "watch",
             Self::Adoption => "adoption",
@@ -93,41 +94,47 @@ impl fmt::Display for Law {
             Self::Stopped => "stopped log",
             Self::Panic => "panic",
             Self::Busy => "busy",
-            Self::Repeat => "repeat",
+            Self::Determinism => "repeat",
         })
     }
 }
 
-/// A law that was broken, as a judge sees it.
+/// A violation as a checker returns it, without a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Breach {
-    pub(crate) law: Law,
-    pub(crate) what: String,
+pub(crate) struct CheckError {
+    pub(crate) invariant: Law,
+    pub(crate) message: String,
 }
 
-/// What a judge says of what it was shown.
-pub(crate) type Verdict = Result<(), Breach>;
+/// The result of a check.
+pub(crate) type Verdict = Result<(), CheckError>;
 
 impl Law {
-    /// This law is broken, by this.
-    pub(crate) fn broken(self, what: impl Into<String>) -> Verdict {
-        Err(Breach { law: self, what: what.into() })
+    pub(crate) fn violated(self, message: impl Into<String>) -> Verdict {
+        Err(CheckError { invariant: self, message: message.into() })
     }
 }
 
-/// A breach and when it was seen.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Complaint {
-    /// Virtual time since the run's start.
-    pub at: Duration,
-    /// The law.
-    pub law: Law,
-    /// Who did what, for people.
-    pub what: String,
+#[cfg(test)]
+#[track_caller]
+pub(crate) fn assert_violates(verdict: Verdict, expected: Law) {
+    assert_eq!(verdict.map_err(|error| error.invariant), Err(expected));
 }
 
-impl fmt::Display for Complaint {
+/// An invariant violation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// The virtual time since the start of the run.
+    pub at: Duration,
+    /// The violated invariant.
+    // RENAME: invariant
+    pub law: Law,
+    /// A human-readable description.
+    pub message: String,
+}
+
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.6} s: {}: {}", self.at.as_secs_f64(), self.law, self.what)
+        write!(f, "{:.6} s: {}: {}", self.at.as_secs_f64(), self.law, self.message)
     }
 }

@@ -1,20 +1,18 @@
-//! Whole clusters in one thread under a seed: the crank, the raft room, the
-//! storage and the ledger that ship, on virtual time, a disk that loses what was
-//! not synced and a wire that loses, delays and cuts.
+//! Deterministic simulation of whole clusters on one thread. The production event loop, Raft,
+//! storage and ledger code runs on virtual time, over a faulty disk and a faulty network.
 //!
-//! A seed draws its own knobs and faults, so the same seed is the same run, to
-//! the bit: its trace hash says so. Judges look at every change of a disk, every
-//! frame and every applied entry; their module says who looks when. Owners submit,
-//! cancel, read and call, workers take leases from outside, clients share keys,
-//! operators swap the policy. Some clusters change their members, some begin with older
-//! programs and are updated. At the end all is healed, and every acknowledged task must come to its
-//! end and every acknowledged blob be there.
+//! A seed determines the configuration, the faults and the task scheduling, so it always gives the
+//! same run and trace hash. Workloads exercise tasks, calls, keys, locks, watches, policy swaps,
+//! membership changes and upgrades. Checkers inspect every disk change, frame and applied entry.
+//! Finally all faults are healed: every acknowledged task must finish, and every acknowledged blob
+//! must be readable.
 //!
-//! * `disk`, `wire`, `guests`: what stands in for the world.
-//! * `node`: a life of a node; `chaos`: what befalls it; `workload`: who asks it.
-//! * `world`: the trace and the judges; `checkers`: one file, one invariant.
-//! * [`run_seed`]: one seed; [`run_many`]: as many as fit. A seed that breaks a
-//!   [`Law`], panics or never ends is named with the command that replays it.
+//! * `runtime`, `disk`, `network`: the simulated environment. `cluster`: the nodes in it.
+//! * `config`: the parameters of a run. `chaos`: its faults. `workload`: its clients.
+//! * `world`: routes observations to the `trace` and the `checkers`.
+//! * `runner`: [`run_seed`] and [`run_many`]. A seed that violates an invariant, panics or hangs is
+//!   reported with the command that replays it.
+//! * `scenarios`: scripted partitions, failovers and upgrades.
 
 #![forbid(unsafe_code)]
 
@@ -47,12 +45,12 @@ mod world;
 
 pub use failover::{Exit, Failover, play_failover};
 pub use knobs::{NODES_MAX, PROFILES, Plan};
-pub use law::{Complaint, Law};
+pub use law::{Law, Violation};
 pub use many::{Budget, COMMIT, Failure, Summary, run_many};
-pub use planted::{BUGS, Bug, Found, RECORD, UnknownFault, plant, planted};
+pub use planted::{BUGS, Bug, Detection, RECORD, UnknownFault, enabled_bugs, plant};
 pub use quorate_raft::Profile;
 pub use run::{Outcome, replay, run_seed};
 pub use shrink::{Shrunk, shrink};
 pub use tally::{RARE, Tally};
 pub use traps::{LEADERLESS_MAX, Scene, Seen, Trap, idle_elections, play_trap};
-pub use updates::{Updated, play_updates};
+pub use updates::{UpgradeReport, play_updates};

@@ -1,55 +1,56 @@
-//! Linearizability: whether what callers saw of an object is what one order of their
-//! operations, each at some moment between its begin and its end, would have shown
-//! (Herlihy and Wing, TOPLAS 1990).
+//! A linearizability checker. A history is linearizable if some sequential order explains its
+//! results, with each operation taking effect between its start and end (Herlihy and Wing, TOPLAS
+//! 1990).
 //!
-//! The search is that of Wing and Gong with Lowe's cache (Concurrency 2017): take any
-//! operation that no other one must precede, and go back where none fits. Events lie
-//! in a linked list, so that taking one and going back are constant; the set of those
-//! taken is known by a 128-bit hash that each adds to, so that the cache holds no
-//! sets. Two sets of equal hash, at 2^-64 for the largest cache that fits in memory,
-//! could refuse a good history, never let a bad one pass.
+//! The search is Wing and Gong's with Lowe's cache (Concurrency 2017): pick any operation that no
+//! other must precede, and backtrack when none fits. Events are in a linked list, so both steps
+//! take constant time. The cache identifies a set of picked operations by a 128-bit incremental
+//! hash. A collision (probability 2^-64 for the largest cache that fits in memory) could reject a
+//! valid history, but could never accept an invalid one.
 //!
-//! An operation whose end nobody saw may have happened at any time from its begin on,
-//! or never.
+//! An unanswered operation may take effect at any time after its start, or never.
 
 use std::collections::HashSet;
 use std::hash::Hash;
 
 use quorate_types::rng::Rng;
 
-/// An object as one caller alone sees it.
+/// The sequential specification of an object.
 pub trait Model {
-    /// What it is in.
+    /// The object's state.
     type State: Clone + Eq + Hash;
-    /// What is done, and what was answered, as far as that is known.
+    /// An operation together with its result, if known.
+    // RENAME: Op
     type Act;
 
-    /// Before anything is done.
+    /// Returns the initial state.
     fn initial() -> Self::State;
 
-    /// The state after `act`, where `state` can have answered so.
-    fn step(state: &Self::State, act: &Self::Act) -> Option<Self::State>;
+    /// Returns the state after `op`, or `None` if `state` cannot produce its result.
+    fn step(state: &Self::State, op: &Self::Act) -> Option<Self::State>;
 }
 
-/// One operation of one caller.
+/// One operation in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation<A> {
-    /// When it began, by a clock that all callers share.
+    /// The invocation time, on a clock that all callers share.
+    // RENAME: start
     pub begin: u64,
-    /// When it was answered; none where nobody knows whether it happened.
+    /// The response time, or `None` if the outcome is unknown.
     pub end: Option<u64>,
-    /// What it did, and what it was answered.
+    /// The operation and its result.
+    // RENAME: op
     pub act: A,
 }
 
-/// An event of the history: an operation begins or ends.
+/// The start or end of an operation.
 struct Event {
     operation: usize,
-    /// Where its end lies, for a begin.
+    /// For a start event, the index of its end event.
     end: Option<usize>,
 }
 
-/// The events that are not taken out, by their order. Place 0 is the list's head.
+/// A doubly linked list of the remaining events, in time order. Index 0 is the head.
 struct Events {
     all: Vec<Event>,
     next: Vec<usize>,
@@ -60,21 +61,22 @@ const HEAD: usize = 0;
 
 impl Events {
     fn new<A>(operations: &[Operation<A>]) -> Self {
-        // At one moment begins come before ends: then the two overlap, which allows more.
-        let mut moments: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * operations.len());
+        // At equal times starts sort before ends, so the operations overlap, which is more
+        // permissive.
+        let mut times: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * operations.len());
         for (number, operation) in operations.iter().enumerate() {
-            moments.push((operation.begin, false, number));
-            moments.push((operation.end.unwrap_or(u64::MAX), true, number));
+            times.push((operation.begin, false, number));
+            times.push((operation.end.unwrap_or(u64::MAX), true, number));
         }
-        moments.sort_unstable();
+        times.sort_unstable();
         let mut ends = vec![HEAD; operations.len()];
-        for (at, (_, is_end, number)) in (1..).zip(&moments) {
+        for (at, (_, is_end, number)) in (1..).zip(&times) {
             if *is_end {
                 ends[*number] = at;
             }
         }
         let mut all = vec![Event { operation: 0, end: None }];
-        all.extend(moments.iter().map(|(_, is_end, number)| Event {
+        all.extend(times.iter().map(|(_, is_end, number)| Event {
             operation: *number,
             end: (!is_end).then(|| ends[*number]),
         }));
@@ -89,38 +91,39 @@ impl Events {
         (self.next[before], self.previous[after]) = (after, before);
     }
 
-    fn put_back(&mut self, at: usize) {
+    fn restore(&mut self, at: usize) {
         let (before, after) = (self.previous[at], self.next[at]);
         (self.next[before], self.previous[after]) = (at, at);
     }
 }
 
-/// The longest prefix of an order that was found, where there is no whole one: the operations by
-/// their number, in that order, and the one whose end could not be passed.
+/// The longest linearizable prefix found in a history that is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stuck {
-    /// In the order in which they can have happened.
+pub struct Counterexample {
+    /// The indexes of the prefix's operations, in linearization order.
     pub order: Vec<usize>,
-    /// What was answered to it fits nowhere.
+    /// The index of the operation whose result fits nowhere.
+    // RENAME: rejected
     pub on: usize,
 }
 
-/// Whether one object can have shown this.
+/// Checks that a history is linearizable.
 ///
 /// # Errors
-/// Where it cannot: how far an order goes.
-pub fn check<M: Model>(operations: &[Operation<M::Act>]) -> Result<(), Stuck> {
+/// Returns the longest linearizable prefix found if the history is not linearizable.
+pub fn check<M: Model>(operations: &[Operation<M::Act>]) -> Result<(), Counterexample> {
     check_within::<M>(operations, u64::MAX).unwrap_or(Ok(()))
 }
 
-/// The same, in so many steps at most; none where they were not enough to say. What nobody knows
-/// the end of makes bad histories dear, as each subset of it must be tried.
+/// Like [`check`], but returns `None` after `steps_max` steps. Unanswered operations make invalid
+/// histories expensive, because every subset of them must be tried.
+// RENAME: check_bounded
 pub fn check_within<M: Model>(
     operations: &[Operation<M::Act>],
     steps_max: u64,
-) -> Option<Result<(), Stuck>> {
+) -> Option<Result<(), Counterexample>> {
     let mut rng = Rng::new(0x11ea);
-    let marks: Vec<u128> = operations
+    let hashes: Vec<u128> = operations
         .iter()
         .map(|_| (u128::from(rng.next_u64()) << 64) | u128::from(rng.next_u64()))
         .collect();
@@ -130,7 +133,7 @@ pub fn check_within<M: Model>(
     let mut taken = 0_u128;
     let mut seen: HashSet<(u128, M::State)> = HashSet::new();
     let mut path: Vec<(usize, M::State)> = Vec::new();
-    let mut stuck = Stuck { order: Vec::new(), on: 0 };
+    let mut best = Counterexample { order: Vec::new(), on: 0 };
     let mut at = events.next[HEAD];
     let mut steps = 0;
     while open > 0 {
@@ -142,34 +145,34 @@ pub fn check_within<M: Model>(
         if let Some(end) = end {
             let is_answered = operations[operation].end.is_some();
             let after = M::step(&state, &operations[operation].act)
-                // What need not have happened, and changes nothing here, would only double the search.
+                // An unanswered operation that changes nothing here would only double the search.
                 .filter(|after| is_answered || *after != state)
-                .filter(|after| seen.insert((taken ^ marks[operation], after.clone())));
+                .filter(|after| seen.insert((taken ^ hashes[operation], after.clone())));
             let Some(after) = after else {
                 at = events.next[at];
                 continue;
             };
             events.take(at);
             events.take(end);
-            taken ^= marks[operation];
+            taken ^= hashes[operation];
             open -= usize::from(is_answered);
             path.push((at, std::mem::replace(&mut state, after)));
             at = events.next[HEAD];
             continue;
         }
-        // An end: whatever has begun before it was tried, so something taken was wrong.
-        if stuck.order.len() <= path.len() {
+        // At an end event every candidate has been tried, so an earlier choice was wrong.
+        if best.order.len() <= path.len() {
             let order = path.iter().map(|(at, _)| events.all[*at].operation).collect();
-            stuck = Stuck { order, on: operation };
+            best = Counterexample { order, on: operation };
         }
-        let Some((begin, before)) = path.pop() else { return Some(Err(stuck)) };
-        let Event { operation, end } = events.all[begin];
-        events.put_back(end.unwrap_or(HEAD));
-        events.put_back(begin);
-        taken ^= marks[operation];
+        let Some((start, before)) = path.pop() else { return Some(Err(best)) };
+        let Event { operation, end } = events.all[start];
+        events.restore(end.unwrap_or(HEAD));
+        events.restore(start);
+        taken ^= hashes[operation];
         open += usize::from(operations[operation].end.is_some());
         state = before;
-        at = events.next[begin];
+        at = events.next[start];
     }
     Some(Ok(()))
 }

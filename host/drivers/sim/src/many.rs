@@ -1,4 +1,4 @@
-//! As many seeds as fit a span of real time, on as many threads as there are cores for it.
+//! Runs a batch of seeds on several threads, within a real-time budget.
 
 use std::fmt;
 use std::ops::Range;
@@ -7,41 +7,42 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::desk::Desk;
+use crate::desk::Watchdog;
 use crate::knobs::Plan;
-use crate::law::{Complaint, Law};
+use crate::law::{Law, Violation};
 use crate::run::{Outcome, run_seed};
 use crate::tally::Tally;
 use crate::world::locked;
 
-/// One seed in so many is run twice, and must leave the same hash.
+/// One seed in this many runs twice, to check determinism.
 const REPEAT_EVERY: u64 = 20;
 
-/// How much real time and how many threads a batch of seeds may take.
+/// The real time and threads that a batch may use.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// No seed is begun after this span; all of them, where absent.
+    /// No seed starts after this much real time. With `None`, all seeds run.
     pub wall: Option<Duration>,
-    /// Threads, at least one.
+    /// The number of threads. At least one is used.
     pub threads: usize,
 }
 
-/// What a batch of seeds came to.
+/// The results of a batch.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// Distinct seeds that ran to their end.
+    /// The number of distinct seeds that finished.
     pub seeds: u64,
-    /// Seeds that were run a second time.
+    /// The number of seeds that ran twice.
     pub repeated: u64,
-    /// Simulated time of a cluster, first runs only.
+    /// Simulated cluster time, excluding repeated runs.
     pub simulated: Duration,
-    /// Faults, first runs only.
+    /// Injected faults, excluding repeated runs.
     pub faults: u64,
-    /// What was done, first runs only.
+    /// Workload counters, excluding repeated runs.
+    // RENAME: stats
     pub tally: Tally,
-    /// Events in the traces, first runs only.
+    /// Trace events, excluding repeated runs.
     pub events: u64,
-    /// Seeds in which a judge complained or a second run differed, in their order.
+    /// The seeds that violated an invariant or were not deterministic, in ascending order.
     pub failed: Vec<Failure>,
 }
 
@@ -50,33 +51,34 @@ pub struct Summary {
 pub struct Failure {
     /// The seed.
     pub seed: u64,
-    /// What was wrong.
-    pub complaints: Vec<Complaint>,
-    /// What to type to see it again.
+    /// The violations found.
+    // RENAME: violations
+    pub complaints: Vec<Violation>,
+    /// The command that replays the seed.
     pub command: String,
 }
 
-/// The commit that this program was built from, with `-dirty` behind it where something was not
-/// committed; `unknown` outside of git.
+/// The commit that this binary was built from, with the suffix `-dirty` if there were uncommitted
+/// changes. `unknown` outside a git repository.
 pub const COMMIT: &str = env!("QUORATE_COMMIT");
 
-/// How a run is seen again by this command, and of what program it was.
-pub(crate) fn again(command: &str) -> String {
-    format!("see it again: {command} (at commit {COMMIT})")
+pub(crate) fn replay_hint(command: &str) -> String {
+    format!("replay with: {command} (at commit {COMMIT})")
 }
 
 impl Failure {
-    /// Whether one of these laws was broken.
-    pub fn breaks(&self, laws: &[Law]) -> bool {
-        self.complaints.iter().any(|complaint| laws.contains(&complaint.law))
+    /// Whether the seed violated any of `invariants`.
+    // RENAME: violates
+    pub fn breaks(&self, invariants: &[Law]) -> bool {
+        self.complaints.iter().any(|violation| invariants.contains(&violation.law))
     }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, command, .. } = self;
-        write!(f, "seed {seed} failed; {}", again(command))?;
-        self.complaints.iter().try_for_each(|complaint| write!(f, "\n  {complaint}"))
+        write!(f, "seed {seed} failed; {}", replay_hint(command))?;
+        self.complaints.iter().try_for_each(|violation| write!(f, "\n  {violation}"))
     }
 }
 
@@ -84,11 +86,11 @@ impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hours = self.simulated.as_secs_f64() / 3600.0;
         let (seeds, repeated, failed) = (self.seeds, self.repeated, self.failed.len());
-        let (faults, events, tally) = (self.faults, self.events, self.tally);
+        let (faults, events, stats) = (self.faults, self.events, self.tally);
         write!(
             f,
             "{seeds} seeds, {hours:.2} cluster-hours, {faults} faults, {repeated} runs repeated, \
-             {failed} seeds failed; {events} events, {tally}"
+             {failed} seeds failed; {events} events, {stats}"
         )
     }
 }
@@ -104,47 +106,48 @@ impl Summary {
             self.repeated += 1;
             outcome.compare(&again);
         }
-        let Outcome { seed, complaints, .. } = outcome;
-        if !complaints.is_empty() {
-            self.failed.push(Failure { seed, complaints, command: plan.command(seed) });
+        let Outcome { seed, complaints: violations, .. } = outcome;
+        if !violations.is_empty() {
+            self.failed.push(Failure { seed, complaints: violations, command: plan.command(seed) });
             self.failed.sort_by_key(|failure| failure.seed);
         }
     }
 }
 
-/// Runs seeds in their order. `stop` is asked after each and ends the batch early.
+/// Runs `seeds` in order. `stop` is called after each seed, and can end the batch early.
 ///
-/// A seed that never ends ends the process, with the command that replays it.
+/// If a seed hangs, the process prints the replay command and aborts.
+// RENAME: run_batch
 pub fn run_many(
     seeds: Range<u64>,
     plan: &Plan,
     budget: Budget,
     stop: impl Fn(&Summary) -> bool + Sync,
 ) -> Summary {
-    let begun = Instant::now();
+    let started = Instant::now();
     let next = AtomicU64::new(seeds.start);
     let summary = Mutex::new(Summary::default());
-    let desk = Desk::default();
-    let work = |place: usize| {
-        while budget.wall.is_none_or(|wall| begun.elapsed() < wall) && !stop(&locked(&summary)) {
+    let watchdog = Watchdog::default();
+    let work = |worker: usize| {
+        while budget.wall.is_none_or(|wall| started.elapsed() < wall) && !stop(&locked(&summary)) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end {
                 return;
             }
-            desk.begin(place, seed, Instant::now());
+            watchdog.start(worker, seed, Instant::now());
             let first = run_seed(seed, plan);
             let again = seed.is_multiple_of(REPEAT_EVERY).then(|| run_seed(seed, plan));
-            desk.end(place);
+            watchdog.end(worker);
             locked(&summary).add(first, again, plan);
         }
     };
     std::thread::scope(|scope| {
         let work = &work;
         let places = 0..budget.threads.max(1);
-        let workers: Vec<_> = places.map(|place| scope.spawn(move || work(place))).collect();
-        scope.spawn(|| desk.watch(plan));
+        let workers: Vec<_> = places.map(|worker| scope.spawn(move || work(worker))).collect();
+        scope.spawn(|| watchdog.watch(plan));
         let ended: Vec<_> = workers.into_iter().map(ScopedJoinHandle::join).collect();
-        desk.close();
+        watchdog.close();
         if let Some(panic) = ended.into_iter().find_map(Result::err) {
             std::panic::resume_unwind(panic);
         }

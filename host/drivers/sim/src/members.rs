@@ -1,7 +1,8 @@
-//! Operators: they let nodes join, give them votes, take votes and members away,
-//! replace who is lost, while all else goes on. They ask at doors, as everybody
-//! does, and do one thing after the other, in all groups alike. Where the members are
-//! to stay they still replace who has lost its data: its id is not used again.
+//! A simulated operator that adds, promotes, demotes, removes and replaces nodes during a run.
+//!
+//! The operator uses the client API and makes one change at a time, in all groups. Even in seeds
+//! with fixed membership it replaces nodes that lost their data, because their ids cannot be
+//! reused.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,88 +12,88 @@ use quorate_types::member::{MemberRequest, NewMember, NewVoters};
 use quorate_types::rng::Rng;
 use quorate_types::{GroupId, NodeId, Refusal, Reply, Request};
 
-use crate::fleet::Fleet;
+use crate::fleet::Cluster;
 use crate::knobs::Knobs;
-use crate::node::{SimHandle, SimNode, Site, address_of, peer_of};
+use crate::node::{ClusterEnv, SimHandle, SimNode, address_of, peer_of};
 use crate::runtime::{SimRuntime, elapsed};
-use crate::workload::Front;
+use crate::workload::Api;
 
-/// A change of voters waits for new ones to catch up, and then for two commits.
-const WITHIN_MS: u64 = 12_000;
-/// What is refused or unanswered is asked so often.
+/// A voter change waits for the new voters to catch up, and then for two commits.
+const TIMEOUT_MS: u64 = 12_000;
+/// How many times a rejected or unanswered request is sent.
 const TRIES: usize = 5;
-/// So long after it was asked for a set may yet come into force: its leader waits for who catches
-/// up, and for two quorums.
+/// A requested voter set may still take effect for this long, while the leader waits for new voters
+/// to catch up and for two quorums.
 const PENDING: Duration = Duration::from_secs(45);
-/// Fewer voters than this survive nothing.
+/// A smaller cluster tolerates no failure.
 const VOTERS_MIN: usize = 3;
 
-/// Who changes the members.
 pub(crate) struct Operator {
-    front: Front,
-    site: Site,
-    fleet: Fleet,
+    api: Api,
+    env: ClusterEnv,
+    cluster: Cluster,
     rng: Rng,
-    /// No id is given twice.
+    /// The next node id. Ids are never reused.
     next: u64,
-    /// Sets that were asked for, and when.
-    asked: Vec<(Duration, BTreeSet<NodeId>)>,
+    /// The requested voter sets, with the time of each request.
+    requested: Vec<(Duration, BTreeSet<NodeId>)>,
 }
 
-/// Whether an operator may be about to do something: not where nobody was lost or came.
-pub(crate) fn may_change(knobs: &Knobs, fleet: &Fleet) -> bool {
-    let came_or_lost = fleet.those(|node| node.is_ruined() || node.id.0 > knobs.nodes);
+/// Whether the operator may be in the middle of a change.
+pub(crate) fn may_change(knobs: &Knobs, cluster: &Cluster) -> bool {
+    let came_or_lost = cluster.ids_where(|node| node.is_unrecoverable() || node.id.0 > knobs.nodes);
     knobs.voters_max > 0 || !came_or_lost.is_empty()
 }
 
-/// How things stand, as whoever leads sees it.
-struct Standing {
+/// The membership as the leaders see it.
+struct Membership {
     members: BTreeSet<NodeId>,
     next_id: u64,
     voters: BTreeSet<NodeId>,
 }
 
 impl Operator {
-    pub(crate) fn new(front: Front, site: Site, fleet: Fleet, rng: Rng) -> Self {
-        Self { front, site, fleet, rng, next: 0, asked: Vec::new() }
+    pub(crate) fn new(api: Api, env: ClusterEnv, cluster: Cluster, rng: Rng) -> Self {
+        Self { api, env, cluster, rng, next: 0, requested: Vec::new() }
     }
 
-    /// One change after the other, until requests do not begin any more.
-    pub(crate) async fn operate(mut self) {
+    /// Makes one change after another until the workload ends.
+    pub(crate) async fn run(mut self) {
         loop {
             SimRuntime::sleep(Duration::from_millis(1_000 + self.rng.below(7_000))).await;
-            if self.front.is_over() {
+            if self.api.is_over() {
                 return;
             }
-            self.guard();
-            if self.only_replaces() && self.fleet.those(SimNode::is_ruined).is_empty() {
+            self.protect_voters();
+            if self.only_replaces() && self.cluster.ids_where(SimNode::is_unrecoverable).is_empty()
+            {
                 continue;
             }
-            if let Some(standing) = self.look() {
-                self.tidy(&standing).await;
-                self.change(standing).await;
+            if let Some(current) = self.membership() {
+                self.clean_up(&current).await;
+                self.change(current).await;
             }
         }
     }
 
     fn only_replaces(&self) -> bool {
-        self.site.knobs.voters_max == 0
+        self.env.knobs.voters_max == 0
     }
 
-    /// Tells the fleet which sets must not lose their majority for good.
-    fn guard(&mut self) {
+    /// Tells the cluster which voter sets must keep a majority with intact data.
+    fn protect_voters(&mut self) {
         let now = elapsed();
-        self.asked.retain(|(at, _)| *at + PENDING > now);
-        let mut sets = self.front.world().voters();
-        sets.extend(self.asked.iter().map(|(_, set)| set.clone()));
-        self.fleet.set_voters(sets);
+        self.requested.retain(|(at, _)| *at + PENDING > now);
+        let mut sets = self.api.world().voters();
+        sets.extend(self.requested.iter().map(|(_, set)| set.clone()));
+        self.cluster.set_voters(sets);
     }
 
-    /// Nothing while nobody leads, or voters change. Where groups have not all the same, as after a
-    /// change that came to nothing in between, all of them count.
-    fn look(&self) -> Option<Standing> {
+    /// Returns `None` while a group is leaderless or in joint consensus. If the groups disagree, as
+    /// after an abandoned change, the voters are the union of their sets.
+    fn membership(&self) -> Option<Membership> {
         let mut voters = BTreeSet::new();
-        for group in self.site.knobs.layout.groups() {
+        for group in self.env.knobs.layout.groups() {
             let status = self.leader_of(group)?.groups().get(group)?.status();
             if status.joint {
                 return None;
@@ -101,7 +102,7 @@ impl Operator {
         }
         let views = self.leader_of(GroupId::SYSTEM)?.views();
         let roster = views.roster();
-        roster.begun().then(|| Standing {
+        roster.begun().then(|| Membership {
             members: roster.members().map(|member| member.id).collect(),
             next_id: roster.next_id().0,
             voters,
@@ -109,82 +110,82 @@ impl Operator {
     }
 
     fn leader_of(&self, group: GroupId) -> Option<SimHandle> {
-        let leader = self.fleet.those(|node| node.leads(group)).first().copied()?;
-        self.fleet.on(leader, |node| node.handle()).flatten()
+        let leader = self.cluster.ids_where(|node| node.leads(group)).first().copied()?;
+        self.cluster.on(leader, |node| node.handle()).flatten()
     }
 
-    /// Members that never came, or that a change which came to nothing has left over.
-    async fn tidy(&mut self, standing: &Standing) {
-        for voter in &standing.voters {
-            self.fleet.on(*voter, SimNode::open_door);
+    /// Cleans up after abandoned changes: removes non-voters that never started or lost their data.
+    async fn clean_up(&mut self, current: &Membership) {
+        for voter in &current.voters {
+            self.cluster.on(*voter, SimNode::undrain);
         }
-        let here: BTreeSet<NodeId> = self.fleet.ids().into_iter().collect();
-        let stray = standing.members.iter().find(|id| !here.contains(id)).copied();
-        if let Some(stray) = stray.filter(|stray| !standing.voters.contains(stray)) {
+        let here: BTreeSet<NodeId> = self.cluster.ids().into_iter().collect();
+        let stray = current.members.iter().find(|id| !here.contains(id)).copied();
+        if let Some(stray) = stray.filter(|stray| !current.voters.contains(stray)) {
             self.remove(stray).await;
         }
-        let is_lost = |id: &NodeId| standing.members.contains(id) && !standing.voters.contains(id);
-        let lost = self.fleet.those(SimNode::is_ruined).into_iter().find(is_lost);
+        let is_lost = |id: &NodeId| current.members.contains(id) && !current.voters.contains(id);
+        let lost = self.cluster.ids_where(SimNode::is_unrecoverable).into_iter().find(is_lost);
         if let Some(lost) = lost {
             self.remove(lost).await;
         }
     }
 
-    async fn change(&mut self, standing: Standing) {
-        let ruined = self.fleet.those(SimNode::is_ruined);
-        if let Some(lost) = standing.voters.intersection(&ruined).next().copied() {
-            return self.replace(&standing, lost).await;
+    async fn change(&mut self, current: Membership) {
+        let unrecoverable = self.cluster.ids_where(SimNode::is_unrecoverable);
+        if let Some(lost) = current.voters.intersection(&unrecoverable).next().copied() {
+            return self.replace(&current, lost).await;
         }
         if self.only_replaces() {
             return;
         }
-        let most = usize::try_from(self.site.knobs.voters_max).unwrap_or(VOTERS_MIN);
-        let sound = self.fleet.those(|node| !node.has_lost());
-        let idle: Vec<NodeId> = standing
+        let most = usize::try_from(self.env.knobs.voters_max).unwrap_or(VOTERS_MIN);
+        let healthy = self.cluster.ids_where(|node| !node.has_lost_data());
+        let learners: Vec<NodeId> = current
             .members
             .iter()
-            .filter(|id| sound.contains(id) && !standing.voters.contains(id))
+            .filter(|id| healthy.contains(id) && !current.voters.contains(id))
             .copied()
             .collect();
         match self.rng.below(10) {
-            0..4 if standing.voters.len() + 2 <= most => self.grow(&standing, idle).await,
-            0..6 if standing.voters.len() >= VOTERS_MIN + 2 => self.shrink(&standing).await,
-            6..7 if !idle.is_empty() => self.remove(idle[0]).await,
-            7..8 if idle.is_empty() => {
-                self.join(&standing).await;
+            0..4 if current.voters.len() + 2 <= most => self.grow(&current, learners).await,
+            0..6 if current.voters.len() >= VOTERS_MIN + 2 => self.shrink(&current).await,
+            6..7 if !learners.is_empty() => self.remove(learners[0]).await,
+            7..8 if learners.is_empty() => {
+                self.join(&current).await;
             }
             _swap => {
-                if let Some(old) = self.any_of(&standing.voters) {
-                    self.replace(&standing, old).await;
+                if let Some(old) = self.pick(&current.voters) {
+                    self.replace(&current, old).await;
                 }
             }
         }
     }
 
-    fn any_of(&mut self, of: &BTreeSet<NodeId>) -> Option<NodeId> {
+    fn pick(&mut self, of: &BTreeSet<NodeId>) -> Option<NodeId> {
         let drawn = self.rng.below(u64::try_from(of.len()).unwrap_or(0).max(1));
         of.iter().nth(usize::try_from(drawn).unwrap_or(0)).copied()
     }
 
-    /// Two more voters: those who follow already, or new ones.
-    async fn grow(&mut self, standing: &Standing, idle: Vec<NodeId>) {
-        let mut voters = standing.voters.clone();
-        voters.extend(idle.into_iter().take(2));
-        while voters.len() < standing.voters.len() + 2 {
-            let Some(fresh) = self.join(standing).await else { return };
-            voters.insert(fresh);
+    /// Adds two voters, preferring existing learners to new nodes.
+    async fn grow(&mut self, current: &Membership, learners: Vec<NodeId>) {
+        let mut voters = current.voters.clone();
+        voters.extend(learners.into_iter().take(2));
+        while voters.len() < current.voters.len() + 2 {
+            let Some(new) = self.join(current).await else { return };
+            voters.insert(new);
         }
         self.set_voters(voters).await;
     }
 
-    /// Two fewer voters; mostly they leave altogether.
-    async fn shrink(&mut self, standing: &Standing) {
-        let mut voters = standing.voters.clone();
-        let marred = self.fleet.those(SimNode::has_lost);
-        let mut leave: Vec<NodeId> = voters.intersection(&marred).take(2).copied().collect();
+    /// Demotes two voters, and usually removes them too.
+    async fn shrink(&mut self, current: &Membership) {
+        let mut voters = current.voters.clone();
+        let tainted = self.cluster.ids_where(SimNode::has_lost_data);
+        let mut leave: Vec<NodeId> = voters.intersection(&tainted).take(2).copied().collect();
         voters.retain(|id| !leave.contains(id));
         while leave.len() < 2 {
-            let Some(id) = self.any_of(&voters) else { return };
+            let Some(id) = self.pick(&voters) else { return };
             voters.remove(&id);
             leave.push(id);
         }
@@ -197,77 +198,77 @@ impl Operator {
         }
     }
 
-    /// Another takes the place of a voter.
-    async fn replace(&mut self, standing: &Standing, old: NodeId) {
-        let Some(fresh) = self.join(standing).await else { return };
-        let mut voters = standing.voters.clone();
+    /// Replaces a voter with a new node.
+    async fn replace(&mut self, current: &Membership, old: NodeId) {
+        let Some(new) = self.join(current).await else { return };
+        let mut voters = current.voters.clone();
         voters.remove(&old);
-        voters.insert(fresh);
+        voters.insert(new);
         if self.set_voters(voters).await {
             self.remove(old).await;
         }
     }
 
-    /// A node under a new id becomes a member and starts; it follows before long.
-    async fn join(&mut self, standing: &Standing) -> Option<NodeId> {
-        if self.front.is_over() {
+    /// Adds a member with a new id and starts its node, which soon catches up as a learner.
+    async fn join(&mut self, current: &Membership) -> Option<NodeId> {
+        if self.api.is_over() {
             return None;
         }
-        self.next = self.next.max(standing.next_id);
+        self.next = self.next.max(current.next_id);
         let id = NodeId(self.next);
         self.next += 1;
         let member =
             NewMember { id, name: id.to_string(), peer: peer_of(id), address: address_of(id) };
-        if !self.ask("add a member", MemberRequest::Add(member), TRIES).await {
+        if !self.request("add a member", MemberRequest::Add(member), TRIES).await {
             return None;
         }
-        let (site, rng) = (self.site.clone(), self.rng.fork());
-        let mut node = SimNode::joining(site, id, rng, standing.members.clone());
+        let (env, rng) = (self.env.clone(), self.rng.fork());
+        let mut node = SimNode::joining(env, id, rng, current.members.clone());
         node.boot();
-        self.fleet.add(node);
-        self.front.world().count(|tally| tally.joined += 1);
+        self.cluster.add(node);
+        self.api.world().count(|stats| stats.joined += 1);
         Some(id)
     }
 
     async fn set_voters(&mut self, voters: BTreeSet<NodeId>) -> bool {
-        self.asked.push((elapsed(), voters.clone()));
-        self.guard();
-        for group in self.site.knobs.layout.groups() {
+        self.requested.push((elapsed(), voters.clone()));
+        self.protect_voters();
+        for group in self.env.knobs.layout.groups() {
             let request = NewVoters { group, voters: voters.clone() };
-            if !self.ask("set voters", MemberRequest::Voters(request), TRIES).await {
+            if !self.request("set voters", MemberRequest::Voters(request), TRIES).await {
                 return false;
             }
-            self.front.world().acknowledged(group, &voters);
+            self.api.world().acknowledged(group, &voters);
         }
-        self.front.world().count(|tally| tally.revoted += 1);
+        self.api.world().count(|stats| stats.voter_changes += 1);
         true
     }
 
-    /// Nobody is sent to it any more, it is removed, and its process goes on for a while.
+    /// Stops routing clients to a node and removes it. Its process keeps running for a while.
     async fn remove(&mut self, id: NodeId) {
-        self.fleet.on(id, |node| node.close_door());
-        if !self.ask("remove a member", MemberRequest::Remove(id), TRIES).await {
-            // It may yet be done, so its door stays closed until it is given a vote.
+        self.cluster.on(id, |node| node.drain());
+        if !self.request("remove a member", MemberRequest::Remove(id), TRIES).await {
+            // The removal may still commit, so the node stays drained unless it becomes a voter.
             return;
         }
-        self.front.world().count(|tally| tally.removed += 1);
-        let (fleet, lingers) = (self.fleet.clone(), self.rng.below(4_000));
+        self.api.world().count(|stats| stats.removed += 1);
+        let (cluster, lingers) = (self.cluster.clone(), self.rng.below(4_000));
         drop(SimRuntime::spawn(async move {
             SimRuntime::sleep(Duration::from_millis(lingers)).await;
-            fleet.remove(id);
+            cluster.remove(id);
         }));
     }
 
-    /// Asks at one door after the other; whether it was done.
-    async fn ask(&mut self, what: &str, request: MemberRequest, tries: usize) -> bool {
+    /// Sends a request, retrying on random nodes. Returns whether it succeeded.
+    async fn request(&mut self, label: &str, request: MemberRequest, tries: usize) -> bool {
         for _ in 0..tries {
             let request = Request::Membership(request.clone());
-            match self.front.ask_within(&mut self.rng, what, request, WITHIN_MS).await {
+            match self.api.request_with_timeout(&mut self.rng, label, request, TIMEOUT_MS).await {
                 Some(Ok(Reply::Done)) => return true,
                 Some(Err(Refusal::Invalid(_) | Refusal::NotFound(_))) => return false,
                 Some(Ok(_) | Err(_)) | None => {}
             }
-            if self.front.is_over() {
+            if self.api.is_over() {
                 return false;
             }
             SimRuntime::sleep(Duration::from_millis(200 + self.rng.below(800))).await;
@@ -282,38 +283,38 @@ mod tests {
 
     use super::*;
     use crate::knobs::Plan;
-    use crate::run::{conduct, settle};
-    use crate::stage::Stage;
+    use crate::run::{settle, simulate};
+    use crate::stage::Fixture;
     use crate::world::World;
 
-    /// Node 1 is away while both members that it knows are replaced.
+    /// Node 1 is down while both peers that it knows are replaced.
     async fn replace_all_it_knows(world: World) {
         let mut rng = Rng::new(1);
-        let mut stage =
-            Stage::set(world, &mut rng, &[None; 3], Knobs::calm(Profile::Default)).await;
-        let front = stage.front(Duration::from_secs(30));
-        let (site, fleet) = (stage.site.clone(), stage.fleet.clone());
-        fleet.on(NodeId(1), SimNode::crash);
-        let mut operator = Operator::new(front.clone(), site, fleet.clone(), rng.fork());
+        let mut fixture =
+            Fixture::start(world, &mut rng, &[None; 3], Knobs::calm(Profile::Default)).await;
+        let api = fixture.api(Duration::from_secs(30));
+        let (env, cluster) = (fixture.env.clone(), fixture.cluster.clone());
+        cluster.on(NodeId(1), SimNode::crash);
+        let mut operator = Operator::new(api.clone(), env, cluster.clone(), rng.fork());
         for old in [2, 3].map(NodeId) {
-            let standing = loop {
-                match operator.look() {
-                    Some(standing) => break standing,
+            let current = loop {
+                match operator.membership() {
+                    Some(current) => break current,
                     None => SimRuntime::sleep(Duration::from_millis(100)).await,
                 }
             };
-            operator.replace(&standing, old).await;
+            operator.replace(&current, old).await;
         }
         SimRuntime::sleep(Duration::from_secs(5)).await;
-        assert_eq!(fleet.ids(), [1, 4, 5].map(NodeId));
-        stage.chaos.heal();
-        settle(&stage.site.world, &fleet, &front, &mut rng).await;
-        stage.end();
+        assert_eq!(cluster.ids(), [1, 4, 5].map(NodeId));
+        fixture.chaos.heal();
+        settle(&fixture.env.world, &cluster, &api, &mut rng).await;
+        fixture.end();
     }
 
     #[test]
-    fn who_was_away_while_all_that_it_knew_were_replaced_comes_back() {
-        let (outcome, _lines) = conduct(1, &Plan::default(), false, replace_all_it_knows);
+    fn node_rejoins_after_all_its_peers_were_replaced() {
+        let (outcome, _lines) = simulate(1, &Plan::default(), false, replace_all_it_knows);
         assert_eq!((outcome.complaints, outcome.tally.joined), (Vec::new(), 2));
     }
 }

@@ -1,7 +1,7 @@
-//! A node and its lives.
+//! A simulated node, which can be started, killed and powered off. Each start is an incarnation.
 //!
-//! A life begins as a task of its node, so that power can go while it begins, and
-//! everything in it inherits the node: its clock, and its end.
+//! An incarnation starts as a task of its node, so power can fail during startup. Every task that
+//! it spawns uses the node's clock and ends with the node.
 
 mod life;
 
@@ -17,148 +17,153 @@ use quorate_types::member::peer_of_key;
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, Faults, GroupId, NodeId};
 
-use self::life::Life;
+use self::life::NodeIncarnation;
 use crate::disk::SimDisk;
 use crate::knobs::Knobs;
 use crate::runtime::{self, SimRuntime};
-use crate::wire::{Mesh, SimWire};
+use crate::wire::{SimNetwork, SimTransport};
 use crate::world::{SimLog, World, locked};
 
-/// A node's door.
-pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimWire>;
+/// A node's client API.
+pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimTransport>;
 
-/// The doors of all nodes that live, each with the number of its life. Clones share them.
-pub(crate) type Doors = Arc<Mutex<BTreeMap<NodeId, (u64, SimHandle)>>>;
+/// The incarnation number and handle of each running node. Clones share the map.
+pub(crate) type Handles = Arc<Mutex<BTreeMap<NodeId, (u64, SimHandle)>>>;
 
-/// The log of a life, once that has opened it.
+/// An incarnation's log, set once it is open.
 type OpenedLog = Arc<OnceLock<SimLog>>;
 
-/// What every agent can do.
+/// The capability of every hosted agent.
 pub(crate) const CAPABILITY: &str = "work";
 
-/// What a cluster's nodes share.
+/// The environment that a cluster's nodes share.
 #[derive(Clone)]
-pub(crate) struct Site {
+pub(crate) struct ClusterEnv {
     pub(crate) world: World,
-    pub(crate) mesh: Mesh,
-    pub(crate) doors: Doors,
-    /// The doors of those too to whom nobody is sent.
-    pub(crate) back_doors: Doors,
+    pub(crate) network: SimNetwork,
+    pub(crate) handles: Handles,
+    /// Like `handles`, but includes the nodes that clients are not routed to.
+    pub(crate) all_handles: Handles,
     pub(crate) faults: Faults,
     pub(crate) knobs: Knobs,
-    /// The voters that the cluster begins with.
-    pub(crate) founders: BTreeSet<NodeId>,
+    /// The initial voters.
+    pub(crate) initial_voters: BTreeSet<NodeId>,
 }
 
-impl Site {
-    /// Nothing of this node runs on, or reaches wire or judge.
+impl ClusterEnv {
+    /// Ends the node's tasks and disconnects it from the network and the checkers.
     fn end_process(&self, id: NodeId) {
-        let doors = [&self.doors, &self.back_doors].map(|doors| locked(doors).remove(&id));
-        self.mesh.detach(id);
-        self.world.ended(id);
+        let handles = [&self.handles, &self.all_handles].map(|handles| locked(handles).remove(&id));
+        self.network.detach(id);
+        self.world.stopped(id);
         runtime::kill(id);
-        drop(doors);
+        drop(handles);
     }
 }
 
-/// A node over all its lives.
+/// A node, across all its incarnations.
 pub(crate) struct SimNode {
     pub(crate) id: NodeId,
-    site: Site,
-    /// The members that its file names, itself included.
-    file: BTreeSet<NodeId>,
-    /// Those that its log named when its last life ended.
+    env: ClusterEnv,
+    /// The members in the node's config file, including itself.
+    config_members: BTreeSet<NodeId>,
+    /// The members in the node's log when its last incarnation ended.
     logged: BTreeSet<NodeId>,
-    /// The feature level up to which its program knows what others write; none for the newest.
-    knows: Option<u32>,
+    /// The highest feature level that the node's binary supports, or `None` for the newest.
+    feature_level: Option<u32>,
     disk: SimDisk,
     rng: Rng,
-    /// Whether the present life is over; none where there is no power.
-    life: Option<Arc<AtomicBool>>,
-    lives: u64,
-    /// That of the present life.
+    /// A flag that is set when the current incarnation ends. `None` while the node is powered off.
+    incarnation: Option<Arc<AtomicBool>>,
+    boots: u64,
+    /// The shutdown signal of the current incarnation.
     signal: Queue<()>,
     log: OpenedLog,
-    /// Whether nobody is sent to its door.
-    closed: Arc<AtomicBool>,
-    fate: Arc<Mutex<Fate>>,
+    /// Whether clients are routed away from the node.
+    drained: Arc<AtomicBool>,
+    health: Arc<Mutex<Health>>,
 }
 
-/// How a life that is not over goes.
+/// The condition of the current incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
-    /// Its directory is new, and it waits for more than a quorum to hear of it.
+enum Health {
+    /// The data directory is new, and admission needs replies from more than a quorum.
     New,
-    /// It waits for others to repair what its disk holds.
-    Damaged,
-    Well,
-    /// It did not begin, or its log has stopped: its disk had failed, or it was told to.
+    /// The node is waiting for peers to repair its data.
+    Repairing,
+    Healthy,
+    /// The node failed to start or its log stopped, after a disk error or a shutdown request.
     Stopped,
-    /// What its disk holds is not what was written, and it or its peers refuse that.
-    Ruined,
+    /// The node's data is corrupt, and the node or its peers reject it.
+    Unrecoverable,
 }
 
 impl SimNode {
-    /// One that the cluster begins with.
-    pub(crate) fn new(site: Site, id: NodeId, rng: Rng) -> Self {
-        let file = site.founders.clone();
-        Self::with_file(site, id, rng, file)
+    /// Creates an initial voter.
+    pub(crate) fn new(env: ClusterEnv, id: NodeId, rng: Rng) -> Self {
+        let config_members = env.initial_voters.clone();
+        Self::with_members(env, id, rng, config_members)
     }
 
-    /// One that joins the cluster, which has these members then.
+    /// Creates a node that joins a cluster with these `members`.
     pub(crate) fn joining(
-        site: Site,
+        env: ClusterEnv,
         id: NodeId,
         mut rng: Rng,
         mut members: BTreeSet<NodeId>,
     ) -> Self {
-        runtime::set_clock(id, site.knobs.clock(&mut rng));
+        runtime::set_clock(id, env.knobs.clock(&mut rng));
         members.insert(id);
-        Self::with_file(site, id, rng, members)
+        Self::with_members(env, id, rng, members)
     }
 
-    fn with_file(site: Site, id: NodeId, mut rng: Rng, file: BTreeSet<NodeId>) -> Self {
-        let (world, sync_us_max) = (site.world.clone(), site.knobs.sync_us_max);
-        let disk = SimDisk::new(world, id, rng.next_u64(), sync_us_max, &site.faults);
-        let fate = Arc::new(Mutex::new(Fate::New));
+    fn with_members(
+        env: ClusterEnv,
+        id: NodeId,
+        mut rng: Rng,
+        config_members: BTreeSet<NodeId>,
+    ) -> Self {
+        let (world, sync_us_max) = (env.world.clone(), env.knobs.sync_us_max);
+        let disk = SimDisk::new(world, id, rng.next_u64(), sync_us_max, &env.faults);
+        let health = Arc::new(Mutex::new(Health::New));
         Self {
             id,
-            site,
-            file,
+            env,
+            config_members,
             logged: BTreeSet::new(),
-            knows: None,
+            feature_level: None,
             disk,
             rng,
-            life: None,
-            lives: 0,
+            incarnation: None,
+            boots: 0,
             signal: Queue::new(1),
             log: Arc::default(),
-            closed: Arc::default(),
-            fate,
+            drained: Arc::default(),
+            health,
         }
     }
 
-    /// Whether it has power; its door opens a while later.
-    pub(crate) fn lives(&self) -> bool {
-        self.life.is_some()
+    /// Whether the node has power. Its API becomes available a little later.
+    pub(crate) fn is_running(&self) -> bool {
+        self.incarnation.is_some()
     }
 
-    /// From its next life on it is a program that knows feature levels up to this one.
-    pub(crate) fn run_program(&mut self, knows: Option<u32>) {
-        self.knows = knows;
+    /// Sets the highest feature level that the node supports from its next start.
+    pub(crate) fn set_binary(&mut self, feature_level: Option<u32>) {
+        self.feature_level = feature_level;
     }
 
-    /// Whether there is a newer program than the one that it has.
+    /// Whether the node runs an older binary.
     pub(crate) fn is_older(&self) -> bool {
-        self.knows.is_some()
+        self.feature_level.is_some()
     }
 
-    /// Whom it can know of: by its log, or by its file.
-    pub(crate) fn heard_of(&self) -> BTreeSet<NodeId> {
-        self.file.union(&self.logged()).copied().collect()
+    /// The members that the node knows from its log or its config file.
+    pub(crate) fn known_members(&self) -> BTreeSet<NodeId> {
+        self.config_members.union(&self.logged()).copied().collect()
     }
 
-    /// Whom its log names, or named last where it has no list yet.
+    /// The members in the node's log, or the last known ones if it has no member list yet.
     fn logged(&self) -> BTreeSet<NodeId> {
         let views = self.handle().map(|handle| handle.views());
         let named = views.filter(|views| views.roster().begun());
@@ -166,9 +171,9 @@ impl SimNode {
         ids.unwrap_or_else(|| self.logged.clone())
     }
 
-    /// Its file names these members too from its next life on.
-    pub(crate) fn name(&mut self, members: BTreeSet<NodeId>) {
-        self.file.extend(members);
+    /// Adds members to the config file for the next start.
+    pub(crate) fn add_to_config(&mut self, members: BTreeSet<NodeId>) {
+        self.config_members.extend(members);
     }
 
     pub(crate) fn disk(&self) -> &SimDisk {
@@ -176,7 +181,7 @@ impl SimNode {
     }
 
     pub(crate) fn handle(&self) -> Option<SimHandle> {
-        locked(&self.site.back_doors).get(&self.id).map(|(_, handle)| handle.clone())
+        locked(&self.env.all_handles).get(&self.id).map(|(_, handle)| handle.clone())
     }
 
     pub(crate) fn leads(&self, group: GroupId) -> bool {
@@ -184,127 +189,128 @@ impl SimNode {
         self.handle().and_then(leads).is_some()
     }
 
-    /// Whether it has stopped, and must be started again.
+    /// Whether the node has stopped and needs a restart.
     pub(crate) fn has_stopped(&self) -> bool {
-        *locked(&self.fate) == Fate::Stopped || self.log.get().and_then(SimLog::failure).is_some()
+        *locked(&self.health) == Health::Stopped
+            || self.log.get().and_then(SimLog::failure).is_some()
     }
 
-    /// Whether it refuses to start on what its disk has made of its data.
-    pub(crate) fn is_ruined(&self) -> bool {
-        *locked(&self.fate) == Fate::Ruined
+    /// Whether the node cannot start because its data is corrupt.
+    pub(crate) fn is_unrecoverable(&self) -> bool {
+        *locked(&self.health) == Health::Unrecoverable
     }
 
-    /// Whether it takes part, or is about to without anybody's help.
-    pub(crate) fn is_sound(&self) -> bool {
-        self.lives() && *locked(&self.fate) == Fate::Well
+    /// Whether the node takes part in the cluster, or soon will without help.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_running() && *locked(&self.health) == Health::Healthy
     }
 
-    /// Whether it cannot begin before others have answered, more than a quorum of them.
-    pub(crate) fn waits_for_others(&self) -> bool {
-        matches!(*locked(&self.fate), Fate::New | Fate::Damaged)
+    /// Whether the node needs replies from more than a quorum before it can start.
+    pub(crate) fn awaits_admission(&self) -> bool {
+        matches!(*locked(&self.health), Health::New | Health::Repairing)
     }
 
-    /// Its disk is emptied while it has no power. It comes back under its id, and must be refused.
+    /// Erases the disk of a powered-off node. It restarts under the same id and must be rejected.
     pub(crate) fn wipe(&mut self) {
         self.disk.wipe();
         self.logged.clear();
-        *locked(&self.fate) = Fate::New;
+        *locked(&self.health) = Health::New;
     }
 
-    /// Whether it has lost for good what it had, or may have.
-    pub(crate) fn has_lost(&self) -> bool {
-        self.is_ruined() || self.disk.is_marred()
+    /// Whether the node has, or may have, permanently lost data.
+    pub(crate) fn has_lost_data(&self) -> bool {
+        self.is_unrecoverable() || self.disk.is_tainted()
     }
 
-    /// Nobody is sent to its door any more.
-    pub(crate) fn close_door(&mut self) {
-        self.closed.store(true, Ordering::Relaxed);
-        drop(locked(&self.site.doors).remove(&self.id));
+    /// Stops routing clients to the node.
+    pub(crate) fn drain(&mut self) {
+        self.drained.store(true, Ordering::Relaxed);
+        drop(locked(&self.env.handles).remove(&self.id));
     }
 
-    /// Whether that is so.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Relaxed)
+    pub(crate) fn is_drained(&self) -> bool {
+        self.drained.load(Ordering::Relaxed)
     }
 
-    /// As before, where it was closed.
-    pub(crate) fn open_door(&mut self) {
-        if self.closed.swap(false, Ordering::Relaxed)
-            && let Some((life, handle)) = locked(&self.site.back_doors).get(&self.id)
+    /// Routes clients to the node again.
+    pub(crate) fn undrain(&mut self) {
+        if self.drained.swap(false, Ordering::Relaxed)
+            && let Some((incarnation, handle)) = locked(&self.env.all_handles).get(&self.id)
         {
-            locked(&self.site.doors).insert(self.id, (*life, handle.clone()));
+            locked(&self.env.handles).insert(self.id, (*incarnation, handle.clone()));
         }
     }
 
-    /// Begins a life on whatever the disk holds.
+    /// Starts a new incarnation from the contents of the disk.
     pub(crate) fn boot(&mut self) {
-        let over = Arc::new(AtomicBool::new(false));
-        self.life = Some(Arc::clone(&over));
-        self.lives += 1;
+        let ended = Arc::new(AtomicBool::new(false));
+        self.incarnation = Some(Arc::clone(&ended));
+        self.boots += 1;
         self.signal = Queue::new(1);
-        let feature_level_known = self.knows.or(self.site.faults.feature_level_known);
-        let life = Life {
+        let feature_level_known = self.feature_level.or(self.env.faults.feature_level_known);
+        let incarnation = NodeIncarnation {
             id: self.id,
-            site: self.site.clone(),
-            file: self.file.clone(),
-            faults: Faults { feature_level_known, ..self.site.faults.clone() },
-            closed: Arc::clone(&self.closed),
+            env: self.env.clone(),
+            config_members: self.config_members.clone(),
+            faults: Faults { feature_level_known, ..self.env.faults.clone() },
+            drained: Arc::clone(&self.drained),
             disk: self.disk.clone(),
             rng: self.rng.fork(),
-            over,
-            number: self.lives,
-            may_be_refused: self.disk.is_damaged().into(),
+            ended,
+            number: self.boots,
+            may_be_rejected: self.disk.is_corrupt().into(),
             signal: self.signal.clone(),
             log: Arc::clone(&self.log),
-            fate: Arc::clone(&self.fate),
+            health: Arc::clone(&self.health),
         };
         if self.has_stopped() {
-            // Nobody knows how far it had come.
-            *locked(&self.fate) = Fate::New;
+            // The previous incarnation may have stopped before it was admitted.
+            *locked(&self.health) = Health::New;
         }
-        drop(runtime::spawn_at(self.id, life.live()));
+        drop(runtime::spawn_at(self.id, incarnation.run_to_exit()));
     }
 
-    /// As by SIGTERM: it hands over what it leads and closes its log. What is given says whether it has.
+    /// Starts a graceful shutdown, as on SIGTERM: the node transfers its leaderships and closes its
+    /// log. The returned closure tells whether it has finished.
     pub(crate) fn terminate(&mut self) -> impl Fn() -> bool + use<> {
         let signal = self.signal.clone();
         signal.push_always(());
         move || signal.is_closed()
     }
 
-    /// Power loss: nothing of this life runs on, or reaches disk, wire or judge.
+    /// Simulates a power loss. The incarnation can no longer reach the disk, network or checkers.
     pub(crate) fn crash(&mut self) {
         self.end(SimDisk::crash);
     }
 
-    /// Its process ends, and its machine goes on.
+    /// Kills the process. The machine keeps running, so unsynced writes stay readable.
     pub(crate) fn kill(&mut self) {
         self.end(SimDisk::kill);
     }
 
-    fn end(&mut self, next_life: fn(&SimDisk) -> SimDisk) {
-        let Some(over) = self.life.take() else { return };
+    fn end(&mut self, next_disk: fn(&SimDisk) -> SimDisk) {
+        let Some(ended) = self.incarnation.take() else { return };
         self.logged = self.logged();
-        over.store(true, Ordering::Relaxed);
-        self.disk = next_life(&self.disk);
-        self.site.end_process(self.id);
+        ended.store(true, Ordering::Relaxed);
+        self.disk = next_disk(&self.disk);
+        self.env.end_process(self.id);
         self.log = Arc::default();
     }
 }
 
-/// The peer id of its key.
+/// The peer id derived from the node's key.
 pub(crate) fn peer_of(id: NodeId) -> String {
     peer_of_key(&Digest(signer_of(id).key().0))
 }
 
-/// The same in every seed, so made once.
+/// The node's signer. Keys are the same in every seed, so they are cached.
 fn signer_of(id: NodeId) -> Signer {
     static KNOWN: Mutex<BTreeMap<NodeId, Signer>> = Mutex::new(BTreeMap::new());
     let make = || Signer::from_seed(Digest::of(&id.0.to_be_bytes()).0);
     locked(&KNOWN).entry(id).or_insert_with(make).clone()
 }
 
-/// Where it listens; nobody dials it.
+/// The node's listen address, which is never dialled.
 pub(crate) fn address_of(id: NodeId) -> SocketAddr {
     let [.., high, low] = id.0.to_be_bytes();
     SocketAddr::from(([10, 0, high, low], 4_000))

@@ -1,5 +1,5 @@
-//! Planted bugs: by name as a command line takes and shows them, and as a table of
-//! what each must break and in which seed it was found.
+//! Injected bugs, which prove that the checkers work: the invariants that each bug must violate,
+//! and the seed that detects it.
 
 use quorate_types::Faults;
 
@@ -8,16 +8,17 @@ use crate::law::Law;
 use crate::many::{Budget, Failure, run_many};
 use crate::run::run_seed;
 
-/// A name that no fault has.
+/// An unknown name of an injected bug.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no fault `{name}`; there are {}", names().join(", "))]
+#[error("unknown injected bug `{name}`; choose one of: {}", names().join(", "))]
+// RENAME: UnknownBug
 pub struct UnknownFault {
     name: String,
 }
 
 type Flag = fn(&mut Faults) -> &mut bool;
 
-/// Bugs that are there or not.
+/// Bugs that are either on or off.
 const FLAGS: [(&str, Flag); 36] = [
     ("early-vote", |faults| &mut faults.vote_acked_early),
     ("early-append", |faults| &mut faults.append_acked_early),
@@ -59,7 +60,7 @@ const FLAGS: [(&str, Flag); 36] = [
 
 type Count = fn(&mut Faults) -> &mut Option<u64>;
 
-/// Bugs that strike the n-th time.
+/// Bugs that trigger on the n-th occurrence.
 const COUNTED: [(&str, Count); 2] = [
     ("drop-completion", |faults| &mut faults.completion_dropped),
     ("double-completion", |faults| &mut faults.completion_doubled),
@@ -70,7 +71,8 @@ fn names() -> Vec<String> {
     flags.chain(COUNTED.iter().map(|(name, _)| format!("{name}=N"))).collect()
 }
 
-/// Plants one more fault, by its name.
+/// Enables the bug called `name` in `faults`.
+// RENAME: inject_bug
 pub fn plant(faults: &mut Faults, name: &str) -> Result<(), UnknownFault> {
     if let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == name) {
         *flag(faults) = true;
@@ -85,8 +87,8 @@ pub fn plant(faults: &mut Faults, name: &str) -> Result<(), UnknownFault> {
     Ok(())
 }
 
-/// The names of all that is planted.
-pub fn planted(faults: &Faults) -> Vec<String> {
+/// The names of the bugs that are enabled in `faults`.
+pub fn enabled_bugs(faults: &Faults) -> Vec<String> {
     let mut faults = faults.clone();
     let flags = FLAGS.iter().filter(|(_, flag)| *flag(&mut faults));
     let mut names: Vec<String> = flags.map(|(name, _)| (*name).to_owned()).collect();
@@ -96,61 +98,64 @@ pub fn planted(faults: &Faults) -> Vec<String> {
     names
 }
 
-/// One bug a line and the seed that shows it: what `quorate sim planted --record` writes. A change
-/// of anything that ships moves what a seed does, and the seeds are recorded anew.
+/// One `name seed` pair per line, written by `quorate sim planted --record`. Any change to the
+/// simulated code can alter what a seed does, and the seeds must then be recorded again.
 const RECORDED: &str = include_str!("planted.seeds");
-/// Where it lies in the repository.
+/// The path of the recorded seeds, relative to the repository root.
+// RENAME: RECORDED_SEEDS_PATH
 pub const RECORD: &str = "host/drivers/sim/src/planted.seeds";
 
-/// A bug, and how it is looked for.
+/// An injected bug, and the settings that expose it.
 #[derive(Clone, Copy, Debug)]
 pub struct Bug {
-    /// Its name, as `plant` takes it.
+    /// The name that `--fault` accepts.
     pub name: &'static str,
-    /// What it must break; any other breach is not its.
+    /// The bug must violate one of these. Other violations do not count as detecting it.
+    // RENAME: invariants
     pub laws: &'static [Law],
-    /// Requests a second, where the seed's own do not show it.
+    /// Requests per second, if the seed's own rate does not expose the bug.
     pub rate: Option<u64>,
-    /// Simulated seconds of faults.
+    /// Simulated seconds of fault injection.
     pub seconds: u64,
 }
 
 impl Bug {
-    /// The first seed from 1 on that shows it, as it was recorded last.
+    /// The lowest seed that detects the bug, as last recorded.
     pub fn seed(&self) -> Option<u64> {
         let mut rows = RECORDED.lines().filter_map(|row| row.split_once(' '));
         let (_, seed) = rows.find(|(name, _)| *name == self.name)?;
         seed.trim().parse().ok()
     }
 
-    /// How its seeds are run.
+    /// The plan that injects the bug.
     pub fn plan(&self) -> Plan {
         let mut faults = Faults::none();
-        // Every name in the table is known: a test says so.
+        // A test checks that every name in the table is known.
         let known = plant(&mut faults, self.name);
         assert!(known.is_ok(), "{known:?}");
         Plan { faults, rate: self.rate, seconds: self.seconds, ..Plan::default() }
     }
 }
 
-/// Where a bug was found.
+/// A seed that detected a bug.
 #[derive(Clone, Debug)]
-pub struct Found {
-    /// The law of its that was broken first.
+pub struct Detection {
+    /// The first of the bug's invariants to be violated.
+    // RENAME: invariant
     pub law: Law,
-    /// The seed: the lowest of those that were run.
+    /// The lowest detecting seed among those that ran.
     pub seed: u64,
-    /// What to type to see it.
+    /// The command that replays the seed.
     pub command: String,
 }
 
 impl Bug {
-    /// Runs seeds from 1 up to `seeds_max` until one shows this bug, and is clean without it; none
-    /// where none does.
-    pub fn hunt(&self, seeds_max: u64, threads: usize) -> Option<Found> {
+    /// Searches seeds 1 to `seeds_max` for one that detects the bug and passes without it.
+    // RENAME: find_seed
+    pub fn hunt(&self, seeds_max: u64, threads: usize) -> Option<Detection> {
         let mut first = 1;
         while first <= seeds_max {
-            let found = self.hunt_from(first, seeds_max, threads)?;
+            let found = self.first_detection(first, seeds_max, threads)?;
             if run_seed(found.seed, &self.control()).complaints.is_empty() {
                 return Some(found);
             }
@@ -159,33 +164,34 @@ impl Bug {
         None
     }
 
-    fn hunt_from(&self, first: u64, seeds_max: u64, threads: usize) -> Option<Found> {
+    fn first_detection(&self, first: u64, seeds_max: u64, threads: usize) -> Option<Detection> {
         let budget = Budget { wall: None, threads };
-        let is_it = |failure: &&Failure| failure.breaks(self.laws);
+        let detects = |failure: &&Failure| failure.breaks(self.laws);
         let summary = run_many(first..seeds_max + 1, &self.plan(), budget, |summary| {
-            summary.failed.iter().any(|failure| is_it(&failure))
+            summary.failed.iter().any(|failure| detects(&failure))
         });
-        let failure = summary.failed.into_iter().find(|failure| is_it(&failure))?;
-        let is_its = |law: &Law| self.laws.contains(law);
-        let law = failure.complaints.iter().map(|complaint| complaint.law).find(is_its)?;
-        Some(Found { law, seed: failure.seed, command: failure.command })
+        let failure = summary.failed.into_iter().find(|failure| detects(&failure))?;
+        let is_expected = |invariant: &Law| self.laws.contains(invariant);
+        let invariant =
+            failure.complaints.iter().map(|violation| violation.law).find(is_expected)?;
+        Some(Detection { law: invariant, seed: failure.seed, command: failure.command })
     }
 
-    /// The same seed without the bug.
+    /// The same plan without the bug.
     pub fn control(&self) -> Plan {
         Plan { faults: Faults::none(), ..self.plan() }
     }
 }
 
-const fn bug(name: &'static str, laws: &'static [Law]) -> Bug {
-    Bug { name, laws, rate: None, seconds: 72 }
+const fn bug(name: &'static str, invariants: &'static [Law]) -> Bug {
+    Bug { name, laws: invariants, rate: None, seconds: 72 }
 }
 
-const fn busy(name: &'static str, laws: &'static [Law]) -> Bug {
-    Bug { name, laws, rate: Some(100), seconds: 30 }
+const fn busy(name: &'static str, invariants: &'static [Law]) -> Bug {
+    Bug { name, laws: invariants, rate: Some(100), seconds: 30 }
 }
 
-/// All bugs. Tests see each again at its recorded seed.
+/// All injected bugs. The tests check each at its recorded seed.
 pub const BUGS: [Bug; 38] = [
     bug("early-vote", &[Law::DurableVote, Law::ElectionSafety]),
     bug("early-append", &[Law::Durability, Law::LeaderCompleteness]),
@@ -238,23 +244,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_planted_by_name_is_told_by_name() {
+    fn bug_names_round_trip() {
         let counted = ["drop-completion=3", "double-completion=40"];
         let names: Vec<&str> = FLAGS.iter().map(|(name, _)| *name).chain(counted).collect();
         let mut faults = Faults::none();
         for name in &names {
             plant(&mut faults, name).unwrap();
         }
-        assert_eq!(planted(&faults), names);
-        assert_eq!(planted(&Faults::none()), [""; 0]);
+        assert_eq!(enabled_bugs(&faults), names);
+        assert_eq!(enabled_bugs(&Faults::none()), [""; 0]);
     }
 
     #[test]
-    fn other_names_are_refused() {
+    fn unknown_bug_names_are_rejected() {
         for name in ["", "late-vote", "drop-completion", "drop-completion=0", "early-vote=1x"] {
             let mut faults = Faults::none();
-            let refused = UnknownFault { name: name.to_owned() };
-            assert_eq!(plant(&mut faults, name), Err(refused));
+            let error = UnknownFault { name: name.to_owned() };
+            assert_eq!(plant(&mut faults, name), Err(error));
             assert_eq!(faults, Faults::none());
         }
     }
@@ -268,10 +274,10 @@ mod tests {
         named.sort_unstable();
         known.sort_unstable();
         assert_eq!(named, known);
-        assert!(BUGS.iter().all(|bug| planted(&bug.plan().faults) == [bug.name]));
+        assert!(BUGS.iter().all(|bug| enabled_bugs(&bug.plan().faults) == [bug.name]));
         let recorded = RECORDED.lines().filter_map(|row| row.split_once(' '));
         for (name, _) in recorded {
-            assert!(BUGS.iter().any(|bug| bug.name == name), "{name} is recorded and no bug");
+            assert!(BUGS.iter().any(|bug| bug.name == name), "unknown recorded bug {name}");
         }
     }
 }

@@ -1,9 +1,8 @@
-//! What is to befall a cluster, drawn before anything runs: values in a list, so that
-//! a run can be given fewer of them and a failing seed be brought down to few.
+//! The fault schedule. Faults are drawn as a list before the run starts, so that a failing seed can
+//! be replayed with a subset of them.
 //!
-//! Each seed draws which kinds of fault it has at all and how dense they come
-//! (swarm testing: Groce et al., ISSTA 2012): a seed with everything hides what a
-//! seed with two things shows.
+//! Each seed also draws which kinds of fault it uses and how often they occur (swarm testing: Groce
+//! et al., ISSTA 2012), because using every kind at once hides bugs that a few kinds expose.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,201 +11,192 @@ use quorate_types::rng::Rng;
 
 use crate::knobs::{Knobs, Plan};
 
-/// Whom a fault strikes.
+/// The node that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Whom {
-    /// The node at this place, from 0.
-    Place(usize),
-    /// Whoever leads when it strikes, or else the node at this place.
+pub(crate) enum Target {
+    /// The node at this zero-based index.
+    Index(usize),
+    /// The current leader, or the node at this index if there is none.
     Leader(usize),
 }
 
-/// Which ways are cut.
+/// The links that a partition cuts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// To and from one node.
+    /// All links to and from one node.
     Isolated,
-    /// To one node.
+    /// All links to one node.
     Deaf,
-    /// From one node.
+    /// All links from one node.
     Mute,
-    /// Between one node and the next.
+    /// The links between one node and the next.
     Pair,
-    /// Between two halves, which both still reach one node.
+    /// The links between two halves, which both still reach one node.
     Bridge,
-    /// Between all but one node: it alone reaches the others.
+    /// All links except those of one node.
     Star,
 }
 
-/// How a disk fails.
+/// A way in which a disk fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failing {
-    /// Writes and syncs take this long.
-    Stalls,
-    /// Writes that would grow it fail.
+pub(crate) enum DiskFault {
+    /// Writes and syncs are very slow.
+    Stall,
+    /// Writes that need more space fail.
     Full,
     /// The next write fails.
     Write,
-    /// The next sync fails, and nothing before it is durable.
+    /// The next sync fails, and the writes before it never become durable.
     Sync,
-    /// Power goes, since who runs hardly reads; and after so many reads one fails.
+    /// A read fails after this many succeed. The node is restarted, because a running node rarely
+    /// reads.
     Read(u32),
 }
 
-/// What happens.
+/// The effect of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
-    /// Power goes; with an ambush, as soon as something is unsynced and so long after.
-    Crash {
-        /// Who loses it.
-        whom: Whom,
-        /// How long after the first unsynced write.
-        ambush: Option<Duration>,
-    },
-    /// Cut off for a while, and power goes when it is back: so long after others have put something
-    /// in the place of what it had written alone.
-    Relapse {
-        /// Who.
-        whom: Whom,
-        /// How long it is cut off.
-        cut: Duration,
-        /// How long after the end of its log went back.
-        after: Duration,
-    },
-    /// Power goes everywhere, in an ambush at the leader.
-    Blackout {
-        /// How long after the leader's first unsynced write.
-        ambush: Duration,
-    },
-    /// Ways are cut.
-    Cut(Whom, Shape),
-    /// A process is stopped and goes on later, like by SIGSTOP.
-    Freeze(Whom),
-    /// The ways to and from a node take so much longer.
-    Slow(Whom, Duration),
-    /// A wall clock is set by so many milliseconds.
-    Jump(Whom, i64),
-    /// The leader of a group is asked to hand it over, at this node's door.
-    HandOver {
-        /// Whose door.
-        whom: Whom,
-        /// To the node at this place, or to whom the leader finds.
-        to: Option<usize>,
-    },
-    /// A disk fails in this way.
-    Disk(Whom, Failing),
-    /// Bytes that were durable change while the power is off, by these draws.
-    Rot(Whom, u64),
-    /// The disk is emptied while the power is off.
-    Wipe(Whom),
-    /// The next write lands beside its place, by this draw.
-    Misdirect(Whom, u64),
+pub(crate) enum FaultKind {
+    /// A power loss: immediately, or `after_write` after the first unsynced write.
+    Crash { target: Target, after_write: Option<Duration> },
+    /// A partition for `cut`, then a power loss `after` the node truncates its uncommitted entries.
+    CrashOnRejoin { target: Target, cut: Duration, after: Duration },
+    /// A power loss on all nodes, `after_write` after the leader's first unsynced write.
+    Blackout { after_write: Duration },
+    /// A network partition.
+    Cut(Target, Shape),
+    /// The process is suspended and later resumed, as by SIGSTOP.
+    Freeze(Target),
+    /// The links to and from a node get this much extra latency.
+    Slow(Target, Duration),
+    /// The wall clock jumps by this many milliseconds.
+    ClockJump(Target, i64),
+    /// A leadership transfer, requested at `target`. Without an index `to`, the leader chooses.
+    TransferLeader { target: Target, to: Option<usize> },
+    /// A disk failure.
+    Disk(Target, DiskFault),
+    /// A durable bit flips while the power is off. The number seeds the choice of bit.
+    Rot(Target, u64),
+    /// The disk is erased while the power is off.
+    Wipe(Target),
+    /// The next write goes to a wrong offset, chosen by the number.
+    Misdirect(Target, u64),
 }
 
-/// One fault.
+/// One scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Blow {
-    /// When it strikes, since the run's start.
+pub(crate) struct Fault {
+    /// The virtual time of the injection.
     pub(crate) at: Duration,
-    /// What it does.
-    pub(crate) act: Act,
-    /// When it is put right, after that.
-    pub(crate) lasts: Duration,
+    pub(crate) kind: FaultKind,
+    /// The time until the fault is undone.
+    pub(crate) duration: Duration,
 }
 
-impl fmt::Display for Blow {
+impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {:.3} s for {:.3} s: ", self.at.as_secs_f64(), self.lasts.as_secs_f64())?;
-        match self.act {
-            Act::Crash { whom, ambush: None } => write!(f, "{whom} loses power"),
-            Act::Crash { whom, ambush: Some(_) } => write!(f, "{whom} loses power as it writes"),
-            Act::Relapse { whom, cut, .. } => {
-                write!(f, "{whom} is cut off for {cut:?} and loses power as it is put right")
+        write!(f, "at {:.3} s for {:.3} s: ", self.at.as_secs_f64(), self.duration.as_secs_f64())?;
+        match self.kind {
+            FaultKind::Crash { target, after_write: None } => write!(f, "{target} loses power"),
+            FaultKind::Crash { target, after_write: Some(_) } => {
+                write!(f, "{target} loses power during a write")
             }
-            Act::Blackout { .. } => f.write_str("all lose power as the leader writes"),
-            Act::Cut(whom, Shape::Isolated) => write!(f, "{whom} is cut off"),
-            Act::Cut(whom, Shape::Deaf) => write!(f, "{whom} hears nobody"),
-            Act::Cut(whom, Shape::Mute) => write!(f, "nobody hears {whom}"),
-            Act::Cut(whom, Shape::Pair) => write!(f, "{whom} and the next are cut apart"),
-            Act::Cut(whom, Shape::Bridge) => write!(f, "{whom} is a bridge between two halves"),
-            Act::Cut(whom, Shape::Star) => write!(f, "{whom} alone reaches the others"),
-            Act::Freeze(whom) => write!(f, "{whom} stands still"),
-            Act::Slow(whom, by) => write!(f, "{whom} is {by:?} further away"),
-            Act::Jump(whom, ms) => write!(f, "the clock of {whom} is set by {ms} ms"),
-            Act::HandOver { whom, to: None } => write!(f, "a lead is handed over, says {whom}"),
-            Act::HandOver { whom, to: Some(to) } => {
-                write!(f, "a lead is handed over to n{}, says {whom}", to + 1)
+            FaultKind::CrashOnRejoin { target, cut, .. } => {
+                write!(f, "{target} is isolated for {cut:?} and loses power while catching up")
             }
-            Act::Disk(whom, Failing::Stalls) => write!(f, "the disk of {whom} stalls"),
-            Act::Disk(whom, Failing::Full) => write!(f, "the disk of {whom} is full"),
-            Act::Disk(whom, Failing::Write) => write!(f, "a write of {whom} fails"),
-            Act::Disk(whom, Failing::Sync) => write!(f, "a sync of {whom} fails"),
-            Act::Disk(whom, Failing::Read(after)) => {
-                write!(f, "{whom} loses power, and a read fails after {after} more")
+            FaultKind::Blackout { .. } => {
+                f.write_str("all nodes lose power while the leader writes")
             }
-            Act::Rot(whom, _) => write!(f, "{whom} loses power and its disk rots"),
-            Act::Wipe(whom) => write!(f, "{whom} loses power and its disk is emptied"),
-            Act::Misdirect(whom, _) => write!(f, "a write of {whom} is misdirected"),
+            FaultKind::Cut(target, Shape::Isolated) => write!(f, "{target} is isolated"),
+            FaultKind::Cut(target, Shape::Deaf) => write!(f, "{target} cannot receive"),
+            FaultKind::Cut(target, Shape::Mute) => write!(f, "{target} cannot send"),
+            FaultKind::Cut(target, Shape::Pair) => {
+                write!(f, "{target} is partitioned from the next node")
+            }
+            FaultKind::Cut(target, Shape::Bridge) => {
+                write!(f, "{target} is a bridge between two halves")
+            }
+            FaultKind::Cut(target, Shape::Star) => {
+                write!(f, "{target} alone reaches the others")
+            }
+            FaultKind::Freeze(target) => write!(f, "{target} is paused"),
+            FaultKind::Slow(target, by) => write!(f, "{target} has {by:?} of extra latency"),
+            FaultKind::ClockJump(target, ms) => write!(f, "the clock of {target} jumps by {ms} ms"),
+            FaultKind::TransferLeader { target, to: None } => {
+                write!(f, "{target} requests a leader transfer")
+            }
+            FaultKind::TransferLeader { target, to: Some(to) } => {
+                write!(f, "{target} requests a leader transfer to n{}", to + 1)
+            }
+            FaultKind::Disk(target, DiskFault::Stall) => write!(f, "the disk of {target} stalls"),
+            FaultKind::Disk(target, DiskFault::Full) => write!(f, "the disk of {target} is full"),
+            FaultKind::Disk(target, DiskFault::Write) => write!(f, "a write of {target} fails"),
+            FaultKind::Disk(target, DiskFault::Sync) => write!(f, "a sync of {target} fails"),
+            FaultKind::Disk(target, DiskFault::Read(after)) => {
+                write!(f, "{target} loses power, and a read fails after {after} succeed")
+            }
+            FaultKind::Rot(target, _) => write!(f, "{target} loses power and suffers bit rot"),
+            FaultKind::Wipe(target) => write!(f, "{target} loses power and its disk is wiped"),
+            FaultKind::Misdirect(target, _) => write!(f, "a write of {target} is misdirected"),
         }
     }
 }
 
-impl fmt::Display for Whom {
+impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Place(place) => write!(f, "n{}", place + 1),
-            Self::Leader(place) => write!(f, "the leader (or n{})", place + 1),
+            Self::Index(index) => write!(f, "n{}", index + 1),
+            Self::Leader(index) => write!(f, "the leader (or n{})", index + 1),
         }
     }
 }
 
-/// A node that starts reads about as often.
+/// Roughly the number of reads that a node makes at startup.
 const READS: u64 = 40;
 
-/// The kinds of fault, and how often each is drawn against the others.
-const KINDS: [(Kind, u64); 14] = [
-    (Kind::Crash, 2),
-    (Kind::Ambush, 3),
-    (Kind::Blackout, 2),
-    (Kind::Relapse, 2),
-    (Kind::Isolate, 2),
-    (Kind::OneWay, 2),
-    (Kind::Partial, 2),
-    (Kind::Freeze, 1),
-    (Kind::Slow, 1),
-    (Kind::Jump, 1),
-    (Kind::HandOver, 1),
-    (Kind::Stall, 1),
-    (Kind::Full, 1),
-    (Kind::Error, 1),
+/// The kinds of fault, with their relative weights.
+const CATEGORIES: [(Category, u64); 14] = [
+    (Category::Crash, 2),
+    (Category::CrashOnWrite, 3),
+    (Category::Blackout, 2),
+    (Category::CrashOnRejoin, 2),
+    (Category::Isolate, 2),
+    (Category::OneWay, 2),
+    (Category::Partial, 2),
+    (Category::Freeze, 1),
+    (Category::Slow, 1),
+    (Category::ClockJump, 1),
+    (Category::TransferLeader, 1),
+    (Category::Stall, 1),
+    (Category::Full, 1),
+    (Category::Error, 1),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum Category {
     Crash,
-    Ambush,
+    CrashOnWrite,
     Blackout,
-    Relapse,
+    CrashOnRejoin,
     Isolate,
     OneWay,
     Partial,
     Freeze,
     Slow,
-    Jump,
-    HandOver,
+    ClockJump,
+    TransferLeader,
     Stall,
     Full,
     Error,
 }
 
-/// The kinds that a seed has: each with a chance of three in four, and never none.
-fn swarm(rng: &mut Rng) -> Vec<Kind> {
+/// Enables each kind with probability 3/4, and at least one. Each is repeated by its weight.
+fn swarm(rng: &mut Rng) -> Vec<Category> {
     loop {
-        let drawn = KINDS.iter().filter(|_| rng.chance(750_000));
-        let kinds: Vec<Kind> =
-            drawn.flat_map(|(kind, weight)| (0..*weight).map(|_| *kind)).collect();
-        if !kinds.is_empty() {
-            return kinds;
+        let drawn = CATEGORIES.iter().filter(|_| rng.chance(750_000));
+        let categories: Vec<Category> =
+            drawn.flat_map(|(category, weight)| (0..*weight).map(|_| *category)).collect();
+        if !categories.is_empty() {
+            return categories;
         }
     }
 }
@@ -226,104 +216,111 @@ impl Draw<'_> {
         Duration::from_millis(least + self.below(spread))
     }
 
-    fn place(&mut self) -> usize {
+    fn index(&mut self) -> usize {
         let nodes = self.nodes;
         usize::try_from(self.below(nodes)).unwrap_or(0)
     }
 
-    fn whom(&mut self) -> Whom {
-        let place = self.place();
-        if self.rng.chance(500_000) { Whom::Leader(place) } else { Whom::Place(place) }
+    fn target(&mut self) -> Target {
+        let index = self.index();
+        if self.rng.chance(500_000) { Target::Leader(index) } else { Target::Index(index) }
     }
 
-    fn ambush(&mut self) -> Duration {
+    fn after_write(&mut self) -> Duration {
         let most = self.sync_us_max;
         Duration::from_micros(self.below(most))
     }
 
-    fn act(&mut self, kind: Kind) -> (Act, Duration) {
-        let whom = self.whom();
-        match kind {
-            Kind::Crash => (Act::Crash { whom, ambush: None }, self.ms(5, 2_000)),
-            Kind::Ambush => (Act::Crash { whom, ambush: Some(self.ambush()) }, self.ms(5, 60)),
-            Kind::Blackout => (Act::Blackout { ambush: self.ambush() }, self.ms(5, 100)),
-            Kind::Relapse => {
-                let (cut, after) = (self.ms(100, 600), 3 * self.ambush());
-                (Act::Relapse { whom, cut, after }, self.ms(5, 60))
+    fn kind(&mut self, category: Category) -> (FaultKind, Duration) {
+        let target = self.target();
+        match category {
+            Category::Crash => (FaultKind::Crash { target, after_write: None }, self.ms(5, 2_000)),
+            Category::CrashOnWrite => {
+                (FaultKind::Crash { target, after_write: Some(self.after_write()) }, self.ms(5, 60))
             }
-            Kind::Isolate => (Act::Cut(whom, Shape::Isolated), self.ms(100, 5_000)),
-            Kind::OneWay => {
+            Category::Blackout => {
+                (FaultKind::Blackout { after_write: self.after_write() }, self.ms(5, 100))
+            }
+            Category::CrashOnRejoin => {
+                let (cut, after) = (self.ms(100, 600), 3 * self.after_write());
+                (FaultKind::CrashOnRejoin { target, cut, after }, self.ms(5, 60))
+            }
+            Category::Isolate => (FaultKind::Cut(target, Shape::Isolated), self.ms(100, 5_000)),
+            Category::OneWay => {
                 let shape = if self.rng.chance(500_000) { Shape::Deaf } else { Shape::Mute };
-                (Act::Cut(whom, shape), self.ms(100, 5_000))
+                (FaultKind::Cut(target, shape), self.ms(100, 5_000))
             }
-            Kind::Partial => {
+            Category::Partial => {
                 let shape = [Shape::Pair, Shape::Bridge, Shape::Star];
                 let drawn = usize::try_from(self.below(3)).unwrap_or(0);
-                (Act::Cut(whom, shape[drawn % 3]), self.ms(100, 5_000))
+                (FaultKind::Cut(target, shape[drawn % 3]), self.ms(100, 5_000))
             }
-            Kind::Freeze => (Act::Freeze(whom), self.ms(20, 3_500)),
-            Kind::Slow => {
+            Category::Freeze => (FaultKind::Freeze(target), self.ms(20, 3_500)),
+            Category::Slow => {
                 let by = self.ms(1, 120);
-                (Act::Slow(whom, by), self.ms(200, 5_000))
+                (FaultKind::Slow(target, by), self.ms(200, 5_000))
             }
-            Kind::Jump => {
+            Category::ClockJump => {
                 let most = [200, 5_000, 120_000][usize::try_from(self.below(3)).unwrap_or(0) % 3];
                 let by = i64::try_from(self.below(2 * most)).unwrap_or(0);
-                (Act::Jump(whom, by - i64::try_from(most).unwrap_or(0)), Duration::ZERO)
+                (
+                    FaultKind::ClockJump(target, by - i64::try_from(most).unwrap_or(0)),
+                    Duration::ZERO,
+                )
             }
-            Kind::HandOver => {
-                let to = self.rng.chance(500_000).then(|| self.place());
-                (Act::HandOver { whom, to }, Duration::ZERO)
+            Category::TransferLeader => {
+                let to = self.rng.chance(500_000).then(|| self.index());
+                (FaultKind::TransferLeader { target, to }, Duration::ZERO)
             }
-            Kind::Stall => (Act::Disk(whom, Failing::Stalls), self.ms(200, 4_000)),
-            Kind::Full => (Act::Disk(whom, Failing::Full), self.ms(200, 4_000)),
-            Kind::Error => {
+            Category::Stall => (FaultKind::Disk(target, DiskFault::Stall), self.ms(200, 4_000)),
+            Category::Full => (FaultKind::Disk(target, DiskFault::Full), self.ms(200, 4_000)),
+            Category::Error => {
                 let how = match self.below(3) {
-                    0 => Failing::Write,
-                    1 => Failing::Sync,
-                    _read => Failing::Read(u32::try_from(self.below(READS)).unwrap_or(0)),
+                    0 => DiskFault::Write,
+                    1 => DiskFault::Sync,
+                    _read => DiskFault::Read(u32::try_from(self.below(READS)).unwrap_or(0)),
                 };
-                (Act::Disk(whom, how), self.ms(100, 2_000))
+                (FaultKind::Disk(target, how), self.ms(100, 2_000))
             }
         }
     }
 }
 
-/// All faults of a run, in the order of their times.
-pub(crate) fn draw(plan: &Plan, knobs: &Knobs, rng: &mut Rng) -> Vec<Blow> {
+/// Draws all faults of a run, sorted by time.
+pub(crate) fn draw(plan: &Plan, knobs: &Knobs, rng: &mut Rng) -> Vec<Fault> {
     let Knobs { nodes, gap_ms, sync_us_max, .. } = *knobs;
-    let kinds = swarm(rng);
-    let mut blows = Vec::new();
+    let categories = swarm(rng);
+    let mut planned = Vec::new();
     let mut at_ms = 200 + rng.below(gap_ms);
     let mut draw = Draw { rng, nodes: nodes.max(1), sync_us_max };
     while at_ms < 1_000 * plan.seconds {
-        let drawn = draw.below(u64::try_from(kinds.len()).unwrap_or(1));
-        let kind = usize::try_from(drawn).ok().and_then(|at| kinds.get(at));
-        let (act, lasts) = draw.act(kind.copied().unwrap_or(Kind::Crash));
-        blows.push(Blow { at: Duration::from_millis(at_ms), act, lasts });
+        let drawn = draw.below(u64::try_from(categories.len()).unwrap_or(1));
+        let category = usize::try_from(drawn).ok().and_then(|at| categories.get(at));
+        let (kind, duration) = draw.kind(category.copied().unwrap_or(Category::Crash));
+        planned.push(Fault { at: Duration::from_millis(at_ms), kind, duration });
         at_ms += 50 + draw.below(2 * gap_ms);
     }
-    damage(&mut draw, plan, &mut blows);
-    blows.sort_by_key(|blow| blow.at);
-    blows
+    draw_corruption(&mut draw, plan, &mut planned);
+    planned.sort_by_key(|fault| fault.at);
+    planned
 }
 
-/// Some seeds have a minority whose disks change by themselves what was durable.
-fn damage(draw: &mut Draw<'_>, plan: &Plan, blows: &mut Vec<Blow>) {
+/// In some seeds, corrupts durable data on a minority of the nodes.
+fn draw_corruption(draw: &mut Draw<'_>, plan: &Plan, planned: &mut Vec<Fault>) {
     let most = usize::try_from((draw.nodes - 1) / 2).unwrap_or(0);
-    let first = draw.place();
-    for number in 0..most {
+    let first = draw.index();
+    for fault_index in 0..most {
         if !draw.rng.chance(300_000) {
             continue;
         }
-        let whom = Whom::Place(first + number);
+        let target = Target::Index(first + fault_index);
         let drawn = draw.rng.next_u64();
-        let act = match draw.below(3) {
-            0 => Act::Rot(whom, drawn),
-            1 => Act::Wipe(whom),
-            _misdirect => Act::Misdirect(whom, drawn),
+        let kind = match draw.below(3) {
+            0 => FaultKind::Rot(target, drawn),
+            1 => FaultKind::Wipe(target),
+            _misdirect => FaultKind::Misdirect(target, drawn),
         };
         let at = Duration::from_millis(draw.below(1_000 * plan.seconds.max(1)));
-        blows.push(Blow { at, act, lasts: draw.ms(5, 500) });
+        planned.push(Fault { at, kind, duration: draw.ms(5, 500) });
     }
 }

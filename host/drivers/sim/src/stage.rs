@@ -1,4 +1,4 @@
-//! A cluster that is set up by hand, for scenes in which a seed draws no faults.
+//! Scripted scenarios, which draw no random faults, and the cluster fixture that they share.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,65 +8,65 @@ use openraft_rt::AsyncRuntime as _;
 use quorate_types::rng::Rng;
 use quorate_types::{Faults, NodeId};
 
-use crate::chaos::Chaos;
-use crate::fleet::Fleet;
+use crate::chaos::FaultInjector;
+use crate::fleet::Cluster;
 use crate::knobs::Knobs;
-use crate::node::{Doors, SimNode, Site};
+use crate::node::{ClusterEnv, Handles, SimNode};
 use crate::runtime::SimRuntime;
-use crate::wire::Mesh;
-use crate::workload::Front;
+use crate::wire::SimNetwork;
+use crate::workload::Api;
 use crate::world::World;
 
-/// A cluster elects its first leader within this span.
-const BEGIN: Duration = Duration::from_secs(3);
+/// A cluster elects its first leader within this time.
+const STARTUP: Duration = Duration::from_secs(3);
 
-/// A cluster that has begun, and what it plays on.
-pub(crate) struct Stage {
-    pub(crate) site: Site,
-    pub(crate) fleet: Fleet,
-    pub(crate) chaos: Chaos,
+/// A running cluster and its environment.
+pub(crate) struct Fixture {
+    pub(crate) env: ClusterEnv,
+    pub(crate) cluster: Cluster,
+    pub(crate) chaos: FaultInjector,
     pub(crate) nodes: usize,
 }
 
-impl Stage {
-    /// A node for each of these programs: the feature level that it knows, or the newest one.
-    pub(crate) async fn set(
+impl Fixture {
+    /// Starts one node per entry of `levels`: its highest feature level, or `None` for the newest.
+    pub(crate) async fn start(
         world: World,
         rng: &mut Rng,
-        programs: &[Option<u32>],
+        levels: &[Option<u32>],
         knobs: Knobs,
     ) -> Self {
-        let mesh = Mesh::new(world.clone(), rng.next_u64(), &knobs);
-        let voters: BTreeSet<NodeId> = (1..).map(NodeId).take(programs.len()).collect();
-        let site = Site {
+        let network = SimNetwork::new(world.clone(), rng.next_u64(), &knobs);
+        let voters: BTreeSet<NodeId> = (1..).map(NodeId).take(levels.len()).collect();
+        let env = ClusterEnv {
             world,
-            mesh,
-            doors: Doors::default(),
-            back_doors: Doors::default(),
+            network,
+            handles: Handles::default(),
+            all_handles: Handles::default(),
             faults: Faults::none(),
             knobs,
-            founders: voters.clone(),
+            initial_voters: voters.clone(),
         };
-        let begin = |(id, program): (NodeId, &Option<u32>)| {
-            let mut node = SimNode::new(site.clone(), id, rng.fork());
-            node.run_program(*program);
+        let start_node = |(id, level): (NodeId, &Option<u32>)| {
+            let mut node = SimNode::new(env.clone(), id, rng.fork());
+            node.set_binary(*level);
             node.boot();
             node
         };
-        let fleet = Fleet::new(voters.into_iter().zip(programs).map(begin).collect());
-        let chaos = Chaos::new(site.clone(), fleet.clone());
-        SimRuntime::sleep(BEGIN).await;
-        Self { site, fleet, chaos, nodes: programs.len() }
+        let cluster = Cluster::new(voters.into_iter().zip(levels).map(start_node).collect());
+        let chaos = FaultInjector::new(env.clone(), cluster.clone());
+        SimRuntime::sleep(STARTUP).await;
+        Self { env, cluster, chaos, nodes: levels.len() }
     }
 
-    /// Whoever asks it something, for this long.
-    pub(crate) fn front(&self, span: Duration) -> Front {
-        Front::new(self.site.world.clone(), Arc::clone(&self.site.doors), span)
+    /// A client API for a workload that lasts for `duration`.
+    pub(crate) fn api(&self, duration: Duration) -> Api {
+        Api::new(self.env.world.clone(), Arc::clone(&self.env.handles), duration)
     }
 
     pub(crate) fn end(&mut self) {
         self.chaos.end();
-        self.site.mesh.end();
+        self.env.network.end();
     }
 }
 
@@ -76,20 +76,20 @@ mod tests {
 
     use super::*;
 
-    /// Each of three nodes would look at its clock a hundred times a second.
+    /// With a fixed tick, each of the three nodes would wake a hundred times per second.
     #[test]
-    fn no_clock_strikes_where_nothing_is_due() {
+    fn idle_node_does_not_tick() {
         let mut runtime = SimRuntime::with_seed(1);
         runtime.keep_steps();
         runtime.block_on(async {
             let world = World::new(false, BTreeSet::new());
             let knobs = Knobs::calm(Profile::Default);
-            let stage = Stage::set(world, &mut Rng::new(1), &[None; 3], knobs).await;
+            let fixture = Fixture::start(world, &mut Rng::new(1), &[None; 3], knobs).await;
             SimRuntime::sleep(Duration::from_secs(5)).await;
-            drop(stage);
+            drop(fixture);
         });
         let steps = runtime.take_steps();
-        let strikes: Vec<_> = steps.iter().filter(|step| step.contains("tick.rs")).collect();
-        assert!(steps.len() > 100 && strikes.is_empty(), "{strikes:#?}");
+        let ticks: Vec<_> = steps.iter().filter(|step| step.contains("tick.rs")).collect();
+        assert!(steps.len() > 100 && ticks.is_empty(), "{ticks:#?}");
     }
 }

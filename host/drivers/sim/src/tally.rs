@@ -1,13 +1,15 @@
-//! What a run got done. A run that does nothing breaks nothing, so it is counted.
+//! Counters of the work done in a run. An idle run violates nothing, so tests check these too.
 
 use std::fmt;
 use std::ops::AddAssign;
 
-/// What is counted here follows on faults that few seeds have.
+/// The names of the counters that depend on faults which few seeds draw.
+// RENAME: RARE_COUNTERS
 pub const RARE: [&str; 2] = ["nodes repaired", "nodes refused"];
 
-/// How often something was done and acknowledged.
+/// Counts of acknowledged operations and other notable events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME: Stats
 pub struct Tally {
     /// Submissions acknowledged.
     pub acks: u64,
@@ -15,48 +17,48 @@ pub struct Tally {
     pub completed: u64,
     /// Tasks that ended as dead letters.
     pub dead_letters: u64,
-    /// Attempts that were lost or had failed and were followed by another.
+    /// Lost or failed attempts that were retried.
     pub requeued: u64,
     /// Cancellations acknowledged.
     pub cancelled: u64,
-    /// Completions acknowledged to outside workers.
-    pub outside: u64,
+    /// Completions acknowledged to external workers.
+    pub external: u64,
     /// Calls answered with a reply.
     pub calls: u64,
-    /// Calls that ended in a typed refusal.
-    pub calls_refused: u64,
+    /// Calls that ended in a typed error.
+    pub calls_failed: u64,
     /// Blobs acknowledged.
     pub blobs: u64,
     /// Linearizable reads answered.
     pub reads: u64,
     /// Policies activated and adopted.
     pub swaps: u64,
-    /// Nodes that were let in.
+    /// Nodes that joined.
     pub joined: u64,
-    /// Changes of voters acknowledged.
-    pub revoted: u64,
+    /// Voter changes acknowledged.
+    pub voter_changes: u64,
     /// Members removed.
     pub removed: u64,
-    /// Acts on keys whose outcome is known.
+    /// KV operations with a known outcome.
     pub keys: u64,
-    /// And those of which nobody knows.
+    /// KV operations with an unknown outcome.
     pub keys_unknown: u64,
-    /// Seats that somebody was told to hold.
-    pub seats: u64,
-    /// Changes that watchers were shown.
+    /// Locks and elections acquired.
+    pub locks: u64,
+    /// Changes delivered to watchers.
     pub changes: u64,
-    /// Watches that were past what is kept, were told so and went on.
-    pub behind: u64,
-    /// Times that all groups were served again, and soon enough, after something had befallen them.
-    pub served: u64,
-    /// Nodes whose damaged log or snapshot was fetched anew.
+    /// Watches that got a compaction error and resumed.
+    pub watches_behind: u64,
+    /// Times that all groups served requests again within the bound after a fault.
+    pub recoveries: u64,
+    /// Nodes whose corrupt log or snapshot was fetched from peers.
     pub repaired: u64,
-    /// Nodes that were refused for what their disks had lost.
-    pub refused: u64,
+    /// Nodes that were rejected because they had lost data.
+    pub rejected: u64,
 }
 
 impl Tally {
-    /// The names and counts, in one order.
+    /// The counters in a fixed order. The names are part of the CLI's JSON output.
     pub fn counts(&self) -> [(&'static str, u64); 22] {
         let Self {
             acks,
@@ -64,23 +66,23 @@ impl Tally {
             dead_letters,
             requeued,
             cancelled,
-            outside,
+            external,
             calls,
-            calls_refused,
+            calls_failed,
             blobs,
             reads,
             swaps,
             joined,
-            revoted,
+            voter_changes,
             removed,
             keys,
             keys_unknown,
-            seats,
+            locks,
             changes,
-            behind,
-            served,
+            watches_behind,
+            recoveries,
             repaired,
-            refused,
+            rejected,
         } = *self;
         [
             ("acknowledgements", acks),
@@ -88,23 +90,23 @@ impl Tally {
             ("dead letters", dead_letters),
             ("requeued", requeued),
             ("cancelled", cancelled),
-            ("completed outside", outside),
+            ("completed outside", external),
             ("calls answered", calls),
-            ("calls refused", calls_refused),
+            ("calls refused", calls_failed),
             ("blobs", blobs),
             ("reads", reads),
             ("swaps", swaps),
             ("joined", joined),
-            ("changes of voters", revoted),
+            ("changes of voters", voter_changes),
             ("removed", removed),
             ("acts on keys", keys),
             ("acts without an outcome", keys_unknown),
-            ("seats held", seats),
+            ("seats held", locks),
             ("changes shown", changes),
-            ("watches that fell behind", behind),
-            ("recoveries in time", served),
+            ("watches that fell behind", watches_behind),
+            ("recoveries in time", recoveries),
             (RARE[0], repaired),
-            (RARE[1], refused),
+            (RARE[1], rejected),
         ]
     }
 }
@@ -116,23 +118,23 @@ impl AddAssign for Tally {
         self.dead_letters += other.dead_letters;
         self.requeued += other.requeued;
         self.cancelled += other.cancelled;
-        self.outside += other.outside;
+        self.external += other.external;
         self.calls += other.calls;
-        self.calls_refused += other.calls_refused;
+        self.calls_failed += other.calls_failed;
         self.blobs += other.blobs;
         self.reads += other.reads;
         self.swaps += other.swaps;
         self.joined += other.joined;
-        self.revoted += other.revoted;
+        self.voter_changes += other.voter_changes;
         self.removed += other.removed;
         self.keys += other.keys;
         self.keys_unknown += other.keys_unknown;
-        self.seats += other.seats;
+        self.locks += other.locks;
         self.changes += other.changes;
-        self.behind += other.behind;
-        self.served += other.served;
+        self.watches_behind += other.watches_behind;
+        self.recoveries += other.recoveries;
         self.repaired += other.repaired;
-        self.refused += other.refused;
+        self.rejected += other.rejected;
     }
 }
 

@@ -1,11 +1,11 @@
-//! What happened, folded into one number, and in lines where somebody reads them.
+//! The event trace of a run: a running hash, and optionally one line of text per event.
 
 use std::time::Duration;
 
 use quorate_types::rng::Rng;
 
-/// FNV-1a over words of eight bytes and then the length: to tell contents apart, not to resist
-/// anybody. Every event and every entry goes through it.
+/// FNV-1a over 8-byte words and then the length. Not cryptographic, but fast enough to run on every
+/// event and log entry.
 pub(crate) fn bytes_hash(bytes: &[u8]) -> u64 {
     const PRIME: u64 = 0x0100_0000_01b3;
     let fold = |hash: u64, word: u64| (hash ^ word).wrapping_mul(PRIME).rotate_left(23);
@@ -28,12 +28,12 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Lines are kept only where `keep` says so: a run has hundreds of thousands.
+    /// Lines are recorded only if `keep` is set, because a run has hundreds of thousands.
     pub(crate) fn new(keep: bool) -> Self {
         Self { hash: 0, events: 0, lines: keep.then(Vec::new) }
     }
 
-    /// One event: when, at which node, what, and two numbers that tell it from others.
+    /// Records an event at a node. `sizes` are two numbers that distinguish it from similar events.
     pub(crate) fn note(&mut self, at: Duration, node: u64, kind: &str, sizes: (u64, u64)) {
         self.count(at, node, kind, sizes);
         if let Some(lines) = &mut self.lines {
@@ -42,7 +42,7 @@ impl Trace {
         }
     }
 
-    /// One event of a group at a node.
+    /// Records an event of one group at a node.
     pub(crate) fn note_in(
         &mut self,
         at: Duration,
@@ -58,27 +58,27 @@ impl Trace {
         }
     }
 
-    fn count(&mut self, at: Duration, place: u64, kind: &str, sizes: (u64, u64)) {
+    fn count(&mut self, at: Duration, source: u64, kind: &str, sizes: (u64, u64)) {
         self.events += 1;
         let nanos = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
-        for word in [nanos, place, sizes.0, sizes.1] {
+        for word in [nanos, source, sizes.0, sizes.1] {
             self.fold(word);
         }
         self.fold(bytes_hash(kind.as_bytes()));
     }
 
-    /// Words for people, part of the hash by their length.
-    pub(crate) fn say(&mut self, at: Duration, what: &str) {
-        self.fold(u64::try_from(what.len()).unwrap_or(u64::MAX));
+    /// Records a message. Only its length enters the hash.
+    pub(crate) fn message(&mut self, at: Duration, text: &str) {
+        self.fold(u64::try_from(text.len()).unwrap_or(u64::MAX));
         if let Some(lines) = &mut self.lines {
-            lines.push(format!("{:>12.6} -- {what}", at.as_secs_f64()));
+            lines.push(format!("{:>12.6} -- {text}", at.as_secs_f64()));
         }
     }
 
-    /// Words for people alone, made only where they are kept.
-    pub(crate) fn tell(&mut self, at: Duration, what: impl FnOnce() -> String) {
+    /// Records a message that does not enter the hash, and is built only if lines are recorded.
+    pub(crate) fn annotate(&mut self, at: Duration, text: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
-            lines.push(format!("{:>12.6} -- {}", at.as_secs_f64(), what()));
+            lines.push(format!("{:>12.6} -- {}", at.as_secs_f64(), text()));
         }
     }
 

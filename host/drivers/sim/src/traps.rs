@@ -1,8 +1,7 @@
-//! Scenes without weather. In some a cut leaves a quorum connected and a naive leader
-//! election stuck for ever (`reference` measurements of bare openraft: ten of ten runs
-//! stuck for a whole minute); each is set up by hand and watched for a while, with
-//! writers who began before or with nobody. In one nothing happens at all, and nobody
-//! may be elected.
+//! Partitions that leave a quorum connected but can stall a naive leader election indefinitely:
+//! unmodified openraft stayed stuck for a whole minute in ten of ten runs. Each partition is
+//! observed for a while, with or without writers. Another scenario checks that an idle cluster
+//! holds no election.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,53 +13,53 @@ use quorate_types::rng::Rng;
 use quorate_types::{GroupId, NodeId, Payload, Reply, Request, Submission, TaskSpec, Term};
 
 use crate::knobs::{Knobs, Plan};
-use crate::law::{Complaint, Law};
-use crate::run::conduct;
+use crate::law::{Law, Violation};
+use crate::run::simulate;
 use crate::runtime::{SimRuntime, elapsed, spawn_at};
-use crate::schedule::{Shape, Whom};
-use crate::stage::Stage;
-use crate::wire::Mesh;
-use crate::workload::Front;
+use crate::schedule::{Shape, Target};
+use crate::stage::Fixture;
+use crate::wire::SimNetwork;
+use crate::workload::Api;
 use crate::world::{World, locked};
 
-/// Writers begin so long before the cut.
+/// Writers start this long before the partition.
 const BUSY: Duration = Duration::from_secs(1);
-/// The cut lasts so long.
+/// The duration of the partition.
 const HOLD: Duration = Duration::from_secs(8);
-/// A connected quorum is never without a leader for longer, nor are its writers without an answer.
+/// The longest time that a connected quorum may lack a leader or fail to acknowledge writes.
 pub const LEADERLESS_MAX: Duration = Duration::from_secs(2);
-/// Who leads is looked at so often.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Each door is asked with this deadline, and again so soon after.
-const WITHIN_MS: u64 = 400;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout of each write.
+const TIMEOUT_MS: u64 = 400;
 const PAUSE: Duration = Duration::from_millis(20);
 const IDLE_NODES: usize = 3;
 
-/// Who is cut from whom.
+/// A network partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: Partition
 pub enum Trap {
-    /// The leader speaks and hears nobody.
+    /// The leader can send but not receive.
     DeafLeader,
-    /// The leader hears all and is heard by nobody.
+    /// The leader can receive but not send.
     MuteLeader,
-    /// The leader is cut off.
+    /// The leader is isolated.
     LostLeader,
-    /// A follower hears nobody.
+    /// A follower cannot receive.
     DeafFollower,
-    /// A follower is heard by nobody.
+    /// A follower cannot send.
     MuteFollower,
-    /// The leader and one follower do not reach each other; all else do.
+    /// Only the link between the leader and one follower is cut.
     Pair,
-    /// Two halves reach each other over one follower only.
+    /// Two halves are connected only through one follower.
     Bridge,
-    /// One follower reaches all, and the others only it.
+    /// One follower reaches all nodes, and the others reach only that follower.
     Star,
-    /// The leader's frames and those of the others arrive, and are of two versions of the wire format.
+    /// Frames arrive, but the leader and the followers use different protocol versions.
     ForeignLeader,
 }
 
 impl Trap {
-    /// All of them.
+    /// All partitions.
     pub const ALL: [Self; 9] = [
         Self::DeafLeader,
         Self::MuteLeader,
@@ -87,165 +86,174 @@ impl Trap {
     }
 }
 
-/// A trap and the cluster in it.
+/// A partition and the cluster that it applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: PartitionScenario
 pub struct Scene {
-    /// The cut.
+    /// The partition.
+    // RENAME: partition
     pub trap: Trap,
-    /// Voters.
+    /// The number of voters.
     pub nodes: u64,
-    /// How fast they notice.
+    /// The Raft timing profile.
     pub profile: Profile,
-    /// Whether somebody writes, from before the cut on.
+    /// Whether clients write before and during the partition.
     pub busy: bool,
-    /// Draws delays and who is cut.
+    /// The seed for delays and for the choice of follower.
     pub seed: u64,
 }
 
-/// What was seen of a scene.
+/// The measurements of a partition scenario.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+// RENAME: PartitionReport
 pub struct Seen {
-    /// The longest time in which nobody led whom a quorum follows and can answer.
+    /// The longest time without a leader that a quorum follows and can reply to.
     pub leaderless: Duration,
-    /// The longest time without an acknowledged write; in an idle cluster somebody writes only after
-    /// all the rest.
+    /// The longest time without an acknowledged write. In an idle scenario, writes start only at
+    /// the end.
     pub unserved: Duration,
-    /// What the judges found wrong: nothing, where all is well.
-    pub complaints: Vec<Complaint>,
+    /// The violations found.
+    // RENAME: violations
+    pub complaints: Vec<Violation>,
 }
 
-/// Plays a scene.
-pub fn play_trap(scene: Scene) -> Seen {
-    let plan = Plan { nodes: Some(scene.nodes), ..Plan::default() };
-    let seen = Arc::new(Mutex::new(Seen::default()));
-    let found = Arc::clone(&seen);
+/// Runs a partition scenario.
+// RENAME: run_partition
+pub fn play_trap(scenario: Scene) -> Seen {
+    let plan = Plan { nodes: Some(scenario.nodes), ..Plan::default() };
+    let report = Arc::new(Mutex::new(Seen::default()));
+    let found = Arc::clone(&report);
     let (outcome, _lines) =
-        conduct(scene.seed, &plan, false, move |world| play(scene, world, found));
-    let seen = locked(&seen).clone();
-    Seen { complaints: outcome.complaints, ..seen }
+        simulate(scenario.seed, &plan, false, move |world| run(scenario, world, found));
+    let report = locked(&report).clone();
+    Seen { complaints: outcome.complaints, ..report }
 }
 
-/// How often three nodes that have nothing to do elect a leader in `span`, beside the first time,
-/// while frames take up to `jitter_us` microseconds; and what the judges found wrong.
+/// Runs three idle nodes for `duration`, with frame delays of up to `jitter_us` microseconds.
+/// Returns the number of elections after the first, and any violations.
 pub fn idle_elections(
     profile: Profile,
     jitter_us: u64,
     seed: u64,
-    span: Duration,
-) -> (u64, Vec<Complaint>) {
+    duration: Duration,
+) -> (u64, Vec<Violation>) {
     let plan = Plan { nodes: u64::try_from(IDLE_NODES).ok(), ..Plan::default() };
     let elections = Arc::new(Mutex::new(0));
     let found = Arc::clone(&elections);
     let idle = move |world: World| async move {
-        let knobs = Knobs { wire_us_max: jitter_us, ..Knobs::calm(profile) };
-        let mut stage = Stage::set(world, &mut Rng::new(seed), &[None; IDLE_NODES], knobs).await;
-        let first = stage.term();
-        SimRuntime::sleep(span).await;
-        *locked(&found) = stage.term().0 - first.0;
-        if !stage.is_led() {
-            stage.site.world.complain(Law::Liveness, "nobody leads at the end");
+        let knobs = Knobs { delay_us_max: jitter_us, ..Knobs::calm(profile) };
+        let mut fixture =
+            Fixture::start(world, &mut Rng::new(seed), &[None; IDLE_NODES], knobs).await;
+        let first = fixture.term();
+        SimRuntime::sleep(duration).await;
+        *locked(&found) = fixture.term().0 - first.0;
+        if !fixture.has_leader() {
+            fixture.env.world.report(Law::Liveness, "no leader at the end of the run");
         }
-        stage.end();
+        fixture.end();
     };
-    let (outcome, _lines) = conduct(seed, &plan, false, idle);
+    let (outcome, _lines) = simulate(seed, &plan, false, idle);
     let elections = *locked(&elections);
     (elections, outcome.complaints)
 }
 
-impl Stage {
-    fn standings(&self) -> Vec<(NodeId, GroupStatus)> {
-        let doors = self.fleet.doors().into_iter();
-        doors
+impl Fixture {
+    fn statuses(&self) -> Vec<(NodeId, GroupStatus)> {
+        let handles = self.cluster.handles().into_iter();
+        handles
             .filter_map(|(id, handle)| Some((id, handle?.groups().get(GroupId::SYSTEM)?.status())))
             .collect()
     }
 
     fn term(&self) -> Term {
-        self.standings().iter().map(|(_, status)| status.term).max().unwrap_or_default()
+        self.statuses().iter().map(|(_, status)| status.term).max().unwrap_or_default()
     }
 
-    /// Whether somebody leads whom a quorum follows, and can answer.
-    fn is_led(&self) -> bool {
-        let standings = self.standings();
+    /// Whether there is a leader that a quorum follows and can reply to.
+    fn has_leader(&self) -> bool {
+        let statuses = self.statuses();
         let leads = |(leader, own): &(NodeId, GroupStatus)| {
             let follows = |(node, status): &&(NodeId, GroupStatus)| {
                 let agrees = (status.leader, status.term) == (Some(*leader), own.term);
-                node == leader || agrees && self.site.mesh.is_whole((*leader, *node))
+                node == leader || agrees && self.env.network.is_healthy((*leader, *node))
             };
             let quorum = majority(self.nodes);
-            own.leads && standings.iter().filter(follows).count() >= quorum
+            own.leads && statuses.iter().filter(follows).count() >= quorum
         };
-        standings.iter().any(leads)
+        statuses.iter().any(leads)
     }
 }
 
-/// When a write was acknowledged last, and the longest time between two.
-type Acks = Arc<Mutex<(Duration, Duration)>>;
+/// The time of the last acknowledged write, and the longest gap between two.
+type AckGaps = Arc<Mutex<(Duration, Duration)>>;
 
-async fn play(scene: Scene, world: World, found: Arc<Mutex<Seen>>) {
-    let mut rng = Rng::new(scene.seed);
-    let programs: Vec<_> = (0..scene.nodes).map(|_node| None).collect();
-    let knobs = Knobs::calm(scene.profile);
-    let mut stage = Stage::set(world, &mut rng, &programs, knobs).await;
-    let acks = Acks::default();
-    if scene.busy {
-        write_everywhere(&stage, &acks, BUSY + HOLD);
+async fn run(scenario: Scene, world: World, found: Arc<Mutex<Seen>>) {
+    let mut rng = Rng::new(scenario.seed);
+    let levels: Vec<_> = (0..scenario.nodes).map(|_node| None).collect();
+    let knobs = Knobs::calm(scenario.profile);
+    let mut fixture = Fixture::start(world, &mut rng, &levels, knobs).await;
+    let acks = AckGaps::default();
+    if scenario.busy {
+        write_everywhere(&fixture, &acks, BUSY + HOLD);
         SimRuntime::sleep(BUSY).await;
     }
-    let (leads, shape) = scene.trap.shape();
-    let leader = stage.chaos.whom(Whom::Leader(0));
-    let drawn = rng.below(scene.nodes - 1);
-    let node = if leads { leader } else { NodeId(1 + (leader.0 + drawn) % scene.nodes) };
-    let part =
-        if scene.trap == Trap::ForeignLeader { Mesh::make_foreign } else { Mesh::cut_unnoticed };
-    part(&stage.site.mesh, &stage.chaos.ways(node, shape));
-    stage.site.world.fault(&format!("{:?} at {node}", scene.trap), 1);
+    let (leads, shape) = scenario.trap.shape();
+    let leader = fixture.chaos.target(Target::Leader(0));
+    let drawn = rng.below(scenario.nodes - 1);
+    let node = if leads { leader } else { NodeId(1 + (leader.0 + drawn) % scenario.nodes) };
+    let cut_links = if scenario.trap == Trap::ForeignLeader {
+        SimNetwork::make_incompatible
+    } else {
+        SimNetwork::cut_silently
+    };
+    cut_links(&fixture.env.network, &fixture.chaos.cut_links(node, shape));
+    fixture.env.world.fault(&format!("{:?} at {node}", scenario.trap), 1);
 
     let (cut, mut led, mut leaderless) = (elapsed(), elapsed(), Duration::ZERO);
     while elapsed() < cut + HOLD {
-        SimRuntime::sleep(LOOK_EVERY).await;
-        if stage.is_led() {
+        SimRuntime::sleep(POLL_INTERVAL).await;
+        if fixture.has_leader() {
             led = elapsed();
         }
         leaderless = leaderless.max(elapsed() - led);
     }
-    if !scene.busy {
-        write_everywhere(&stage, &acks, LEADERLESS_MAX + BUSY);
+    if !scenario.busy {
+        write_everywhere(&fixture, &acks, LEADERLESS_MAX + BUSY);
         SimRuntime::sleep(LEADERLESS_MAX + BUSY).await;
     }
     let (last, longest) = *locked(&acks);
     let unserved = longest.max(elapsed() - last);
     *locked(&found) = Seen { leaderless, unserved, complaints: Vec::new() };
     if leaderless > LEADERLESS_MAX {
-        let what = format!("a connected quorum was without a leader for {leaderless:?}: {scene:?}");
-        stage.site.world.complain(Law::Liveness, what);
+        let message = format!("a connected quorum had no leader for {leaderless:?}: {scenario:?}");
+        fixture.env.world.report(Law::Liveness, message);
     }
     if unserved > LEADERLESS_MAX {
-        let what = format!("no write was taken for {unserved:?} in {scene:?}");
-        stage.site.world.complain(Law::Liveness, what);
+        let message = format!("no write succeeded for {unserved:?} in {scenario:?}");
+        fixture.env.world.report(Law::Liveness, message);
     }
-    stage.end();
+    fixture.end();
 }
 
-/// Somebody writes at each door from now on.
-fn write_everywhere(stage: &Stage, acks: &Acks, span: Duration) {
+/// Starts one writer per node.
+fn write_everywhere(fixture: &Fixture, acks: &AckGaps, duration: Duration) {
     *locked(acks) = (elapsed(), Duration::ZERO);
-    let front = stage.front(span);
-    for node in stage.fleet.ids() {
-        drop(SimRuntime::spawn(write(front.clone(), node, Arc::clone(acks))));
+    let api = fixture.api(duration);
+    for node in fixture.cluster.ids() {
+        drop(SimRuntime::spawn(write(api.clone(), node, Arc::clone(acks))));
     }
 }
 
-/// Submits at one door, for ever; notes each acknowledgement.
-async fn write(front: Front, node: NodeId, acks: Acks) {
+/// Submits tasks at one node forever, and records each acknowledgement.
+async fn write(api: Api, node: NodeId, acks: AckGaps) {
     for count in 0_u64.. {
-        let Some(handle) = front.door(node) else { return };
+        let Some(handle) = api.handle(node) else { return };
         let input = Payload::Inline(format!("{node}-{count}").into_bytes().into());
         let spec =
             TaskSpec { capabilities: vec!["nobody".to_owned()], input, ..TaskSpec::default() };
         let request = Request::Submit(vec![Submission { spec, nonce: (0, 0, 0) }]);
-        let asked = spawn_at(node, quorate_types::Door::ask(&handle, request, WITHIN_MS));
-        if let Ok(Ok(Reply::Submitted(each))) = asked.await
+        let pending = spawn_at(node, quorate_types::Door::ask(&handle, request, TIMEOUT_MS));
+        if let Ok(Ok(Reply::Submitted(each))) = pending.await
             && each.iter().all(Result::is_ok)
         {
             let mut acks = locked(&acks);

@@ -1,4 +1,5 @@
-//! What all parts of a run share: the trace, the judges, and the logs that they read.
+//! The state that all parts of a run share: the trace, the counters and the checkers. Nodes, the
+//! network and clients report their observations here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,173 +11,178 @@ use quorate_storage::Log;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Digest, EventKind, GroupId, Index, Layout, NodeId, Term};
 
-use crate::checkers::{Court, Judges};
+use crate::checkers::{Checkers, GroupChecker};
 use crate::disk::SimDisk;
-use crate::law::{Breach, Complaint, Law, Verdict};
+use crate::law::{CheckError, Law, Verdict, Violation};
 use crate::tally::Tally;
 use crate::trace::Trace;
 
-/// A node's log, as the judges read it.
+/// A node's log on a simulated disk.
 pub(crate) type SimLog = Log<SimRuntime, SimDisk>;
 
-/// More complaints than these say nothing new.
-const COMPLAINTS_MAX: usize = 16;
+/// Further violations are dropped, because they add no information.
+const VIOLATIONS_MAX: usize = 16;
 
-/// What is written down.
-struct Record {
+/// The recorded output of a run.
+struct Journal {
     trace: Trace,
-    complaints: Vec<Complaint>,
+    violations: Vec<Violation>,
     faults: u64,
-    tally: Tally,
+    stats: Tally,
 }
 
-struct State {
-    record: Record,
-    judges: Judges,
-    /// One a group, from the first log that was opened on.
-    courts: BTreeMap<GroupId, Court>,
-    /// The voters that every group begins with.
-    founders: BTreeSet<NodeId>,
-    calm: Option<Calm>,
+struct WorldState {
+    journal: Journal,
+    checkers: Checkers,
+    /// One checker per group, created when the first log is opened.
+    groups: BTreeMap<GroupId, GroupChecker>,
+    /// The initial voters of every group.
+    initial_voters: BTreeSet<NodeId>,
+    stable: Option<StablePeriod>,
 }
 
-/// Nothing more befalls the cluster, and some doors reach a quorum of every group: there everybody
-/// is served soon.
+/// A period without new faults in which some nodes reach a quorum of every group. Those nodes must
+/// soon serve requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Calm {
-    /// Since when.
+pub(crate) struct StablePeriod {
     pub(crate) since: Duration,
-    /// Which doors.
-    pub(crate) doors: BTreeSet<NodeId>,
-    /// The sets of voters of then.
+    pub(crate) handles: BTreeSet<NodeId>,
+    /// The voter sets at the start of the period.
     voters: Vec<BTreeSet<NodeId>>,
 }
 
-/// A run's world. Clones share it.
+/// The shared state of a run. Clones share it.
 #[derive(Clone)]
-pub(crate) struct World(Arc<Mutex<State>>);
+pub(crate) struct World(Arc<Mutex<WorldState>>);
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl World {
-    pub(crate) fn new(keep_lines: bool, founders: BTreeSet<NodeId>) -> Self {
-        let record = Record {
+    pub(crate) fn new(keep_lines: bool, initial_voters: BTreeSet<NodeId>) -> Self {
+        let journal = Journal {
             trace: Trace::new(keep_lines),
-            complaints: Vec::new(),
+            violations: Vec::new(),
             faults: 0,
-            tally: Tally::default(),
+            stats: Tally::default(),
         };
-        let (judges, courts) = (Judges::default(), BTreeMap::new());
-        let state = State { record, judges, courts, founders, calm: None };
+        let (checkers, groups) = (Checkers::default(), BTreeMap::new());
+        let state = WorldState { journal, checkers, groups, initial_voters, stable: None };
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// Something happened at a disk or on the wire.
+    /// Traces a disk or network event.
     pub(crate) fn note(&self, node: NodeId, kind: &str, sizes: (u64, u64)) {
-        locked(&self.0).record.trace.note(elapsed(), node.0, kind, sizes);
+        locked(&self.0).journal.trace.note(elapsed(), node.0, kind, sizes);
     }
 
-    /// A fault, in words; `count` of them.
-    pub(crate) fn fault(&self, what: &str, count: u64) {
-        let record = &mut locked(&self.0).record;
-        record.faults += count;
-        record.trace.say(elapsed(), what);
+    /// Traces a fault, and adds `count` to the number of faults.
+    pub(crate) fn fault(&self, message: &str, count: u64) {
+        let journal = &mut locked(&self.0).journal;
+        journal.faults += count;
+        journal.trace.message(elapsed(), message);
     }
 
-    /// Words for who reads the trace.
-    pub(crate) fn tell(&self, what: impl FnOnce() -> String) {
-        locked(&self.0).record.trace.tell(elapsed(), what);
+    /// Adds a message to the trace, without affecting its hash.
+    pub(crate) fn annotate(&self, message: impl FnOnce() -> String) {
+        locked(&self.0).journal.trace.annotate(elapsed(), message);
     }
 
-    /// Something has befallen the cluster, and for now nothing more; these doors reach a quorum.
-    pub(crate) fn set_calm(&self, doors: BTreeSet<NodeId>) {
+    /// Starts a stable period in which `nodes` reach a quorum. An empty set ends the period.
+    pub(crate) fn set_stable(&self, handles: BTreeSet<NodeId>) {
         let voters = self.voters();
-        let calm = Calm { since: elapsed(), doors, voters };
-        locked(&self.0).calm = Some(calm).filter(|calm| !calm.doors.is_empty());
+        let stable = StablePeriod { since: elapsed(), handles, voters };
+        locked(&self.0).stable = Some(stable).filter(|stable| !stable.handles.is_empty());
     }
 
-    /// How calm it is; not at all where the voters have changed meanwhile.
-    pub(crate) fn calm(&self) -> Option<Calm> {
-        let calm = locked(&self.0).calm.clone()?;
-        (calm.voters == self.voters()).then_some(calm)
+    /// The current stable period, unless the voters have changed since it started.
+    pub(crate) fn stable_period(&self) -> Option<StablePeriod> {
+        let stable = locked(&self.0).stable.clone()?;
+        (stable.voters == self.voters()).then_some(stable)
     }
 
-    pub(crate) fn complain(&self, law: Law, what: impl Into<String>) {
-        self.judge(law.broken(what));
+    pub(crate) fn report(&self, invariant: Law, message: impl Into<String>) {
+        self.record(invariant.violated(message));
     }
 
-    /// What somebody found by himself.
-    pub(crate) fn judge(&self, verdict: Verdict) {
-        locked(&self.0).record.judge(verdict);
+    /// Records the result of a check that the caller made.
+    pub(crate) fn record(&self, verdict: Verdict) {
+        locked(&self.0).journal.record(verdict);
     }
 
-    /// Asks the judges, who may take note.
-    pub(crate) fn ask(&self, judge: impl FnOnce(&mut Judges) -> Verdict) {
+    /// Runs a check, and records its result.
+    pub(crate) fn check(&self, check: impl FnOnce(&mut Checkers) -> Verdict) {
         let mut state = locked(&self.0);
-        let verdict = judge(&mut state.judges);
-        state.record.judge(verdict);
+        let verdict = check(&mut state.checkers);
+        state.journal.record(verdict);
     }
 
-    /// Asks the judges what they know.
-    pub(crate) fn know<T>(&self, look: impl FnOnce(&Judges) -> T) -> T {
-        look(&locked(&self.0).judges)
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Checkers)) {
+        change(&mut locked(&self.0).checkers);
     }
 
-    /// The sets of voters of all groups that may have a say now.
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Checkers) -> T) -> T {
+        read(&locked(&self.0).checkers)
+    }
+
+    /// The voter sets that may be in effect, in all groups.
     pub(crate) fn voters(&self) -> Vec<BTreeSet<NodeId>> {
         let state = locked(&self.0);
-        state.courts.values().flat_map(|court| court.voters.configs().flatten()).cloned().collect()
+        state
+            .groups
+            .values()
+            .flat_map(|checker| checker.voters.configs().flatten())
+            .cloned()
+            .collect()
     }
 
-    /// A door says that these alone vote in a group.
+    /// Checks a node's reply that a group's voters are exactly `voters`.
     pub(crate) fn acknowledged(&self, group: GroupId, voters: &BTreeSet<NodeId>) {
-        self.in_court(group, |court, _record| [court.voters.acknowledged(voters)]);
+        self.with_group(group, |checker, _record| [checker.voters.acknowledged(voters)]);
     }
 
-    /// Something was done and acknowledged.
     pub(crate) fn count(&self, add: impl FnOnce(&mut Tally)) {
-        add(&mut locked(&self.0).record.tally);
+        add(&mut locked(&self.0).journal.stats);
     }
 
-    /// Looks at what a node's log has gained.
-    pub(crate) fn look(&self, node: NodeId) {
+    /// Checks the entries added to a node's log since the last call.
+    pub(crate) fn check_log(&self, node: NodeId) {
         let mut state = locked(&self.0);
         let state = &mut *state;
-        for court in state.courts.values_mut() {
-            let verdict = court.look(node);
-            state.record.judge_of(court.group(), verdict);
+        for checker in state.groups.values_mut() {
+            let verdict = checker.check_log(node);
+            state.journal.record_in(checker.group(), verdict);
         }
     }
 
-    /// Where a node's log of a group ends.
     pub(crate) fn last_entry(&self, node: NodeId, group: GroupId) -> Option<Index> {
-        locked(&self.0).courts.get(&group)?.last_entry(node)
+        locked(&self.0).groups.get(&group)?.last_entry(node)
     }
 
-    /// A node's life begins with this log.
+    /// Checks the log that a starting node recovered.
     pub(crate) fn opened(&self, node: NodeId, layout: Layout, log: &SimLog) {
         let mut state = locked(&self.0);
         let state = &mut *state;
         for group in layout.groups() {
-            let begin = || Court::new(group, state.founders.clone());
-            let verdict = state.courts.entry(group).or_insert_with(begin).opened(node, log.clone());
-            state.record.judge_of(group, verdict);
+            let create = || GroupChecker::new(group, state.initial_voters.clone());
+            let verdict =
+                state.groups.entry(group).or_insert_with(create).opened(node, log.clone());
+            state.journal.record_in(group, verdict);
         }
     }
 
-    /// A node's life begins in this term of a group, before it has heard of anything.
-    pub(crate) fn began(&self, node: NodeId, group: GroupId, term: Term) {
-        self.in_court(group, |court, _record| court.began(node, term));
+    /// Checks the term of a node that has started but not received any message yet.
+    pub(crate) fn started(&self, node: NodeId, group: GroupId, term: Term) {
+        self.with_group(group, |checker, _record| checker.started(node, term));
     }
 
-    pub(crate) fn ended(&self, node: NodeId) {
+    pub(crate) fn stopped(&self, node: NodeId) {
         let logs: Vec<_> = {
             let mut state = locked(&self.0);
-            state.courts.values_mut().map(|court| court.ended(node)).collect()
+            state.groups.values_mut().map(|checker| checker.stopped(node)).collect()
         };
-        drop(logs); // Outside the lock: the last handle ends a writer.
+        drop(logs); // Outside the lock: dropping the last handle stops the log writer.
     }
 
     pub(crate) fn applied(
@@ -186,21 +192,21 @@ impl World {
         events: &[EventKind],
         view: &Ledger,
     ) {
-        // Entries that were applied together are told with one state, which is judged with the last.
+        // A batch of entries is reported with one state, which is checked with its last entry.
         let state = (view.index() <= index).then(|| (view.index(), view.digest()));
-        self.hear(node, (group, index), events, view);
-        self.in_court(group, |court, record| {
-            let mark = state.map_or(0, |(_at, digest)| tell_apart(&digest));
-            record.note_in((node, group), "applied", (index.0, mark));
-            court.applied(node, index, state)
+        self.check_new_entries(node, (group, index), events, view);
+        self.with_group(group, |checker, journal| {
+            let mark = state.map_or(0, |(_at, digest)| digest_prefix(&digest));
+            journal.note_in((node, group), "applied", (index.0, mark));
+            checker.applied(node, index, state)
         });
     }
 
     pub(crate) fn restored(&self, node: NodeId, group: GroupId, index: Index, view: &Ledger) {
         let digest = view.digest();
-        self.in_court(group, |court, record| {
-            record.note_in((node, group), "restored", (index.0, tell_apart(&digest)));
-            [court.restored(node, index, (view.index(), digest))]
+        self.with_group(group, |checker, journal| {
+            journal.note_in((node, group), "restored", (index.0, digest_prefix(&digest)));
+            [checker.restored(node, index, (view.index(), digest))]
         });
     }
 
@@ -211,28 +217,28 @@ impl World {
         leader: Option<NodeId>,
         term: Term,
     ) {
-        self.in_court(group, |court, record| {
+        self.with_group(group, |checker, journal| {
             let sizes = (leader.map_or(0, |id| id.0), term.0);
-            record.note_in((node, group), "leader", sizes);
-            court.leadership(node, leader, term)
+            journal.note_in((node, group), "leader", sizes);
+            checker.leadership(node, leader, term)
         });
     }
 
-    fn in_court<const N: usize>(
+    fn with_group<const N: usize>(
         &self,
         group: GroupId,
-        hear: impl FnOnce(&mut Court, &mut Record) -> [Verdict; N],
+        check: impl FnOnce(&mut GroupChecker, &mut Journal) -> [Verdict; N],
     ) {
         let mut state = locked(&self.0);
         let state = &mut *state;
-        let Some(court) = state.courts.get_mut(&group) else { return };
-        for verdict in hear(court, &mut state.record) {
-            state.record.judge_of(group, verdict);
+        let Some(checker) = state.groups.get_mut(&group) else { return };
+        for verdict in check(checker, &mut state.journal) {
+            state.journal.record_in(group, verdict);
         }
     }
 
-    /// What entries brought: the same from every node, so heard once, in the log's order.
-    fn hear(
+    /// Checks entries and their events once, in log order, when the first node applies them.
+    fn check_new_entries(
         &self,
         node: NodeId,
         (group, index): (GroupId, Index),
@@ -240,63 +246,65 @@ impl World {
         view: &Ledger,
     ) {
         let mut state = locked(&self.0);
-        let State { record, judges, courts, .. } = &mut *state;
-        let news = courts.get_mut(&group).and_then(|court| court.news(node, index));
-        let Some(mut commands) = news else { return };
-        commands.iter().for_each(|(_at, command)| judges.keys.see(command));
+        let WorldState { journal, checkers, groups, .. } = &mut *state;
+        let take_new_commands =
+            groups.get_mut(&group).and_then(|checker| checker.take_new_commands(node, index));
+        let Some(mut commands) = take_new_commands else { return };
+        commands.iter().for_each(|(_at, command)| checkers.keys.observe(command));
         let newest = commands.pop_if(|(at, _)| *at == index).map(|(_, command)| command);
         for (at, command) in commands {
-            record.judge_of(group, judges.epochs.see(group, at, Some(&command), &[]));
+            journal.record_in(group, checkers.epochs.observe(group, at, Some(&command), &[]));
         }
-        record.judge_of(group, judges.epochs.see(group, index, newest.as_ref(), events));
-        judges.watches.forgets(group, view.kv_forgotten());
-        record.judge_of(group, judges.locks.follow(view, elapsed()));
-        // A state may be ahead of the entry that is told.
+        journal.record_in(group, checkers.epochs.observe(group, index, newest.as_ref(), events));
+        checkers.watches.compacted(group, view.kv_forgotten());
+        journal.record_in(group, checkers.locks.follow(view, elapsed()));
+        // The state may be ahead of the reported entry.
         if view.index() <= index {
-            record.judge_of(group, judges.epochs.compare(group, view));
+            journal.record_in(group, checkers.epochs.compare(group, view));
         }
         for event in events {
-            record.trace.tell(elapsed(), || format!("g{group} {index}: {event:?}"));
-            let verdict = judges.tasks.see(index, event, &mut record.tally);
-            record.judge(verdict);
-            record.judge_of(group, judges.policies.see(group, index, event));
+            journal.trace.annotate(elapsed(), || format!("g{group} {index}: {event:?}"));
+            let verdict = checkers.tasks.observe(index, event, &mut journal.stats);
+            journal.record(verdict);
+            journal.record_in(group, checkers.policies.observe(group, index, event));
         }
     }
 
-    /// Whether every acknowledged task has come to its end.
+    /// Whether every acknowledged task has finished.
     pub(crate) fn is_settled(&self) -> bool {
-        locked(&self.0).judges.tasks.is_settled()
+        locked(&self.0).checkers.tasks.is_settled()
     }
 
-    /// The last word on a node's states.
-    pub(crate) fn judge_end(&self, node: NodeId, views: &Views) {
+    /// Runs the final checks on a node's state.
+    pub(crate) fn check_final(&self, node: NodeId, views: &Views) {
         let counted = views.counts(NAMESPACE_DEFAULT).values().sum();
         let mut state = locked(&self.0);
         let state = &mut *state;
-        for (group, court) in &state.courts {
-            let verdict = views.group(*group).map_or(Ok(()), |view| court.end(node, view));
-            state.record.judge_of(*group, verdict);
+        for (group, checker) in &state.groups {
+            let verdict =
+                views.group(*group).map_or(Ok(()), |view| checker.check_final(node, view));
+            state.journal.record_in(*group, verdict);
         }
-        let verdict = state.judges.tasks.end(|task| views.task(task), counted);
-        state.record.judge(verdict);
+        let verdict = state.checkers.tasks.end(|task| views.task(task), counted);
+        state.journal.record(verdict);
     }
 
-    pub(crate) fn has_complaints(&self) -> bool {
-        !locked(&self.0).record.complaints.is_empty()
+    pub(crate) fn has_violations(&self) -> bool {
+        !locked(&self.0).journal.violations.is_empty()
     }
 
-    /// What is left of it; lets the logs go.
-    pub(crate) fn close(&self) -> Closed {
+    /// Ends the run: drops the logs and returns the results.
+    pub(crate) fn close(&self) -> RunResults {
         let mut state = locked(&self.0);
-        let logs: Vec<_> = state.courts.values_mut().map(Court::take_logs).collect();
-        let record = &mut state.record;
-        let closed = Closed {
-            hash: record.trace.hash(),
-            events: record.trace.events(),
-            lines: record.trace.take_lines(),
-            complaints: std::mem::take(&mut record.complaints),
-            faults: record.faults,
-            tally: record.tally,
+        let logs: Vec<_> = state.groups.values_mut().map(GroupChecker::take_logs).collect();
+        let journal = &mut state.journal;
+        let closed = RunResults {
+            hash: journal.trace.hash(),
+            events: journal.trace.events(),
+            lines: journal.trace.take_lines(),
+            violations: std::mem::take(&mut journal.violations),
+            faults: journal.faults,
+            stats: journal.stats,
         };
         drop(state);
         drop(logs);
@@ -304,31 +312,30 @@ impl World {
     }
 }
 
-/// What a world leaves.
-pub(crate) struct Closed {
+pub(crate) struct RunResults {
     pub(crate) hash: u64,
     pub(crate) events: u64,
     pub(crate) lines: Vec<String>,
-    pub(crate) complaints: Vec<Complaint>,
+    pub(crate) violations: Vec<Violation>,
     pub(crate) faults: u64,
-    pub(crate) tally: Tally,
+    pub(crate) stats: Tally,
 }
 
-impl Record {
-    fn judge(&mut self, verdict: Verdict) {
-        let Err(Breach { law, what }) = verdict else { return };
-        let complaint = Complaint { at: elapsed(), law, what };
-        self.trace.say(complaint.at, &format!("{law}: {}", complaint.what));
-        if self.complaints.len() < COMPLAINTS_MAX {
-            self.complaints.push(complaint);
+impl Journal {
+    fn record(&mut self, verdict: Verdict) {
+        let Err(CheckError { invariant, message }) = verdict else { return };
+        let violation = Violation { at: elapsed(), law: invariant, message };
+        self.trace.message(violation.at, &format!("{invariant}: {}", violation.message));
+        if self.violations.len() < VIOLATIONS_MAX {
+            self.violations.push(violation);
         }
     }
 
-    /// What was found out about one group.
-    fn judge_of(&mut self, group: GroupId, verdict: Verdict) {
-        self.judge(verdict.map_err(|breach| Breach {
-            what: format!("group {group}: {}", breach.what),
-            ..breach
+    /// Records a verdict, and names the group in any violation.
+    fn record_in(&mut self, group: GroupId, verdict: Verdict) {
+        self.record(verdict.map_err(|error| CheckError {
+            message: format!("group {group}: {}", error.message),
+            ..error
         }));
     }
 
@@ -337,7 +344,7 @@ impl Record {
     }
 }
 
-/// Eight bytes of a state's digest.
-fn tell_apart(digest: &Digest) -> u64 {
+/// The first eight bytes of a state digest.
+fn digest_prefix(digest: &Digest) -> u64 {
     digest.0.iter().take(8).fold(0, |word, byte| (word << 8) | u64::from(*byte))
 }

@@ -3,7 +3,7 @@
 //! Each sweep runs as a fixed sample in the default tier (`sample::`) and in full in
 //! `.ci/soak seeds` (`full::`). The tests run one at a time, because each uses every core.
 
-#![expect(clippy::print_stdout, reason = "what a batch came to is the proof that it ran")]
+#![expect(clippy::print_stdout, reason = "failing seeds are printed for replay")]
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -18,11 +18,11 @@ use quorate_sim::{
     Trap, idle_elections, play_failover, play_trap, play_updates, run_many, run_seed, shrink,
 };
 
-/// As in what ships.
+/// The allocator of the `quorate` binary.
 #[global_allocator]
-static MEMORY: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Threads of a batch: the cores that a test run is given.
+/// The threads per batch, equal to the cores of a test run.
 const THREADS: usize = 2;
 
 const PROFILES: [Profile; 2] = [Profile::Default, Profile::Lan];
@@ -74,31 +74,31 @@ sweeps! {
 }
 
 /// Held by each test, so that they run one after another.
-fn turn() -> MutexGuard<'static, ()> {
+fn serialize() -> MutexGuard<'static, ()> {
     static CORES: Mutex<()> = Mutex::new(());
     CORES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Past the test runner, which would keep what a passing test prints to itself.
-fn say(text: &str) {
-    // Where nobody reads it there is nothing to prove.
+/// Prints to stderr, bypassing the test runner's capture of passing tests.
+fn log(text: &str) {
+    // A closed stderr is not a test failure.
     writeln!(std::io::stderr(), "{text}").ok();
 }
 
-/// These seeds of this plan; none may fail.
+/// Runs `seeds` under `plan`, and asserts that none fails.
 fn run(seeds: Range<u64>, plan: &Plan) -> Summary {
-    let begun = Instant::now();
+    let started = Instant::now();
     let budget = Budget { wall: None, threads: THREADS };
     let summary = run_many(seeds, plan, budget, |summary| !summary.failed.is_empty());
-    say(&format!("{summary}, in {:.0} s of real time", begun.elapsed().as_secs_f64()));
+    log(&format!("{summary}, in {:.0} s of real time", started.elapsed().as_secs_f64()));
     assert_clean(&summary);
-    assert!(summary.repeated >= summary.seeds / 20, "too few were run twice: {summary}");
+    assert!(summary.repeated >= summary.seeds / 20, "too few repeated runs: {summary}");
     summary
 }
 
 /// Three kinds of seeds that take about equally long: all workloads, busy keys and quiet keys.
 fn no_seed_breaks_an_invariant(tier: Tier) {
-    let _turn = turn();
+    let _serial = serialize();
     // Every range holds a multiple of 20, a seed that runs twice to check determinism.
     let whole = run(tier.pick(17..21, 1..221), &Plan::default());
     for (name, count) in whole.tally.counts() {
@@ -118,7 +118,7 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     let all = [whole, busy, quiet];
     let simulated: Duration = all.iter().map(|one| one.simulated).sum();
     let faults: u64 = all.iter().map(|one| one.faults).sum();
-    say(&format!(
+    log(&format!(
         "in all {:.1} cluster-hours and {faults} faults",
         simulated.as_secs_f64() / 3_600.0
     ));
@@ -130,39 +130,42 @@ fn assert_clean(summary: &Summary) {
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
-    let _turn = turn();
+fn same_seed_gives_same_run() {
+    let _serial = serialize();
     let plan = Plan { seconds: 20, ..Plan::default() };
     let [first, second] = [(); 2].map(|()| run_seed(7, &plan));
     assert_eq!(first, second);
-    assert_ne!(first.hash, run_seed(8, &plan).hash, "another seed is another run");
+    assert_ne!(first.hash, run_seed(8, &plan).hash, "different seeds must differ");
 }
 
-/// Does this with each, on every core.
-fn with_each<T: Sync>(all: &[T], act: impl Fn(&T) + Sync) {
+/// Calls `op` on each item, in parallel.
+fn with_each<T: Sync>(all: &[T], op: impl Fn(&T) + Sync) {
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for _ in 0..THREADS {
             scope.spawn(|| {
                 while let Some(one) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    act(one);
+                    op(one);
                 }
             });
         }
     });
 }
 
-/// What to do where a bug is not seen at its seed.
-const AGAIN: &str = "what a seed does has moved: `quorate sim planted --record` records them anew";
+/// The remedy when a bug is not detected at its recorded seed.
+const RERECORD: &str = "the seed's run has changed; run `quorate sim planted --record`";
 
-/// That a bug shows at its recorded seed, and that the same seed without it is clean.
-fn see(bug: &Bug) -> Result<String, String> {
+/// Checks that a bug is detected at its recorded seed, and that the seed passes without the bug.
+fn check_detected(bug: &Bug) -> Result<String, String> {
     let Some(seed) = bug.seed() else {
         return Err(format!("{} is not recorded", bug.name));
     };
-    let complaints = run_seed(seed, &bug.plan()).complaints;
-    let Some(broken) = complaints.iter().find(|found| bug.laws.contains(&found.law)) else {
-        return Err(format!("{} breaks none of {:?} in seed {seed}; {AGAIN}", bug.name, bug.laws));
+    let violations = run_seed(seed, &bug.plan()).complaints;
+    let Some(broken) = violations.iter().find(|found| bug.laws.contains(&found.law)) else {
+        return Err(format!(
+            "{} violates none of {:?} in seed {seed}; {RERECORD}",
+            bug.name, bug.laws
+        ));
     };
     if let Some(found) = run_seed(seed, &bug.control()).complaints.first() {
         return Err(format!("seed {seed} without {}: {found}", bug.name));
@@ -171,12 +174,12 @@ fn see(bug: &Bug) -> Result<String, String> {
 }
 
 #[test]
-fn every_planted_bug_is_seen_at_its_seed_and_its_control_is_clean() {
-    let _turn = turn();
+fn injected_bugs_are_detected_at_recorded_seeds() {
+    let _serial = serialize();
     let missed = Mutex::new(Vec::new());
-    with_each(&BUGS, |bug| match see(bug) {
-        Ok(seen) => say(&seen),
-        Err(what) => missed.lock().unwrap_or_else(PoisonError::into_inner).push(what),
+    with_each(&BUGS, |bug| match check_detected(bug) {
+        Ok(seen) => log(&seen),
+        Err(message) => missed.lock().unwrap_or_else(PoisonError::into_inner).push(message),
     });
     let missed = missed.into_inner().unwrap_or_else(PoisonError::into_inner);
     assert!(missed.is_empty(), "{}", missed.join("\n"));
@@ -184,39 +187,46 @@ fn every_planted_bug_is_seen_at_its_seed_and_its_control_is_clean() {
 
 /// Partitions that stall a naive election. A connected quorum must soon have a leader that serves.
 fn no_partition_leaves_a_connected_quorum_without_a_leader(tier: Tier) {
-    let _turn = turn();
-    let mut scenes = Vec::new();
-    for (trap, nodes) in Trap::ALL.into_iter().flat_map(|trap| [3, 5, 7].map(|nodes| (trap, nodes)))
+    let _serial = serialize();
+    let mut scenarios = Vec::new();
+    for (partition, nodes) in
+        Trap::ALL.into_iter().flat_map(|partition| [3, 5, 7].map(|nodes| (partition, nodes)))
     {
         for (busy, profile) in
             [false, true].into_iter().flat_map(|busy| PROFILES.map(|profile| (busy, profile)))
         {
-            // A small cluster costs least, and its votes are split as easily.
+            // Three nodes are the cheapest, and split their votes just as easily.
             let seeds = if nodes == 3 { 1..=4 } else { 1..=1 };
-            scenes.extend(seeds.map(|seed| Scene { trap, nodes, profile, busy, seed }));
+            scenarios.extend(seeds.map(|seed| Scene {
+                trap: partition,
+                nodes,
+                profile,
+                busy,
+                seed,
+            }));
         }
     }
-    // Each trap has 24 scenes. A step coprime to that samples different ones for each trap.
-    let scenes: Vec<Scene> = scenes.into_iter().step_by(tier.pick(19, 1)).collect();
+    // Each partition has 24 scenarios. A step coprime to 24 samples different ones for each.
+    let scenarios: Vec<Scene> = scenarios.into_iter().step_by(tier.pick(19, 1)).collect();
     let worst = Mutex::new(BTreeMap::new());
-    with_each(&scenes, |scene| {
-        let Seen { leaderless, unserved, complaints } = play_trap(*scene);
-        assert_eq!(complaints, [], "{scene:?}");
+    with_each(&scenarios, |scenario| {
+        let Seen { leaderless, unserved, complaints: violations } = play_trap(*scenario);
+        assert_eq!(violations, [], "{scenario:?}");
         let mut worst = worst.lock().unwrap_or_else(PoisonError::into_inner);
-        let so_far = worst.entry(format!("{:?}", scene.trap)).or_insert([Duration::ZERO; 2]);
+        let so_far = worst.entry(format!("{:?}", scenario.trap)).or_insert([Duration::ZERO; 2]);
         *so_far = [leaderless.max(so_far[0]), unserved.max(so_far[1])];
     });
     let worst = worst.into_inner().unwrap_or_else(PoisonError::into_inner);
-    say(&format!("longest without a leader and without a write, by trap: {worst:?}"));
+    log(&format!("longest time without a leader and without a write: {worst:?}"));
     assert!(worst.values().flatten().all(|longest| *longest <= LEADERLESS_MAX));
 }
 
-/// Voters, how many of them are down already, and seeds: fewer where each costs more.
+/// (voters, voters already down, seeds). Larger clusters cost more and get fewer seeds.
 const CLUSTERS: [(u64, u64, u64); 3] = [(3, 0, 40), (5, 1, 12), (7, 2, 8)];
 
-/// For how long puts stand still in the seeds of these clusters: the median, and the longest.
+/// The median and the longest stall of puts over the seeds of these clusters.
 fn gaps(tier: Tier, exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) -> [Duration; 2] {
-    let scenes = clusters.iter().flat_map(|&(nodes, down, seeds)| {
+    let scenarios = clusters.iter().flat_map(|&(nodes, down, seeds)| {
         (1..=tier.pick(seeds / 4, seeds)).map(move |seed| Failover {
             exit,
             nodes,
@@ -226,77 +236,77 @@ fn gaps(tier: Tier, exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) 
         })
     });
     let gaps = Mutex::new(Vec::new());
-    with_each(&Vec::from_iter(scenes), |scene| {
-        let (gap, complaints) = play_failover(*scene);
-        assert_eq!(complaints, [], "{scene:?}");
-        gaps.lock().unwrap_or_else(PoisonError::into_inner).push((gap, *scene));
+    with_each(&Vec::from_iter(scenarios), |scenario| {
+        let (gap, violations) = play_failover(*scenario);
+        assert_eq!(violations, [], "{scenario:?}");
+        gaps.lock().unwrap_or_else(PoisonError::into_inner).push((gap, *scenario));
     });
     let mut gaps = gaps.into_inner().unwrap_or_else(PoisonError::into_inner);
     gaps.sort_by_key(|(gap, _scene)| *gap);
     let ((median, _), (longest, worst)) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
-    say(&format!("puts stand still for {median:.1?}, and for {longest:.1?} in {worst:?}"));
+    log(&format!("puts stall for {median:.1?} (median), {longest:.1?} in {worst:?}"));
     [median, longest]
 }
 
 /// The preferred successor may lack the last entries, or be down itself.
 fn killed_leader_is_replaced_without_an_election_timeout(tier: Tier) {
-    let _turn = turn();
+    let _serial = serialize();
     let [median, longest] = gaps(tier, Exit::Killed, Profile::Default, &CLUSTERS);
     assert!(median <= Duration::from_millis(20) && longest <= Duration::from_millis(100));
 }
 
 fn graceful_leader_exit_barely_interrupts_writes(tier: Tier) {
-    let _turn = turn();
+    let _serial = serialize();
     for exit in [Exit::Transferred, Exit::Stopped] {
         let [_median, longest] = gaps(tier, exit, Profile::Default, &CLUSTERS[..2]);
         assert!(longest <= Duration::from_millis(20));
     }
 }
 
-/// The longest election timeout twice, and a moment to vote; also where two campaign at once.
+/// The bound is twice the longest election timeout plus a vote, even with two candidates.
 fn silent_leader_is_replaced_after_one_election(tier: Tier) {
-    let _turn = turn();
-    for (profile, within_ms) in PROFILES.into_iter().zip([700, 340]) {
+    let _serial = serialize();
+    for (profile, bound_ms) in PROFILES.into_iter().zip([700, 340]) {
         let [_median, longest] = gaps(tier, Exit::Silent, profile, &[(3, 0, 60)]);
-        assert!(longest <= Duration::from_millis(within_ms));
+        assert!(longest <= Duration::from_millis(bound_ms));
     }
 }
 
 fn jitter_causes_no_election_in_an_idle_cluster(tier: Tier) {
-    let _turn = turn();
-    let (span, jitter_ms) = (Duration::from_secs(tier.pick(120, 3_600)), 20);
+    let _serial = serialize();
+    let (duration, jitter_ms) = (Duration::from_secs(tier.pick(120, 3_600)), 20);
     std::thread::scope(|scope| {
         for profile in PROFILES {
             scope.spawn(move || {
-                let (elections, complaints) = idle_elections(profile, 1_000 * jitter_ms, 1, span);
-                say(&format!(
-                    "{profile:?}: {elections} false elections in {span:?} with {jitter_ms} ms of jitter"
+                let (elections, violations) = idle_elections(profile, 1_000 * jitter_ms, 1, duration);
+                log(&format!(
+                    "{profile:?}: {elections} false elections in {duration:?} with {jitter_ms} ms of jitter"
                 ));
-                assert_eq!((elections, complaints), (0, Vec::new()), "{profile:?}");
+                assert_eq!((elections, violations), (0, Vec::new()), "{profile:?}");
             });
         }
     });
 }
 
 #[test]
-fn a_failing_schedule_is_brought_down_to_few_faults() {
-    let _turn = turn();
+fn shrinking_keeps_few_faults() {
+    let _serial = serialize();
     let Some(bug) = BUGS.iter().find(|bug| bug.name == "ignored-fence") else {
-        panic!("the table has it")
+        panic!("`ignored-fence` is missing from BUGS")
     };
-    let Some(seed) = bug.seed() else { panic!("it is recorded") };
-    let Some(shrunk) = shrink(seed, &bug.plan(), Duration::MAX) else { panic!("{AGAIN}") };
-    say(&format!("{shrunk:?}"));
+    let Some(seed) = bug.seed() else { panic!("no recorded seed") };
+    let Some(shrunk) = shrink(seed, &bug.plan(), Duration::MAX) else { panic!("{RERECORD}") };
+    log(&format!("{shrunk:?}"));
     assert!(bug.laws.contains(&shrunk.law) && 4 * shrunk.kept.len() <= shrunk.faults, "{shrunk:?}");
     assert!(shrunk.faults > shrunk.kept.len() && shrunk.command.contains("--only"));
     let only = shrunk.kept.iter().map(|(number, _)| *number).collect();
     let again = run_seed(seed, &Plan { only: Some(only), ..bug.plan() });
-    assert!(again.complaints.iter().any(|complaint| complaint.law == shrunk.law));
+    assert!(again.complaints.iter().any(|violation| violation.law == shrunk.law));
 }
 
 #[test]
-fn programs_of_several_levels_have_one_state_and_agree_on_what_all_of_them_know() {
-    let _turn = turn();
+fn rolling_upgrade_keeps_state_and_raises_feature_level() {
+    let _serial = serialize();
     for (known, first) in [([Some(1), None, Some(1)], 1), ([None; 3], FEATURE_LEVEL_KNOWN)] {
         let seen = play_updates(known);
         assert_eq!((&seen.complaints, seen.levels), (&vec![], [first, FEATURE_LEVEL_KNOWN]));
@@ -305,7 +315,7 @@ fn programs_of_several_levels_have_one_state_and_agree_on_what_all_of_them_know(
 }
 
 fn five_nodes_break_no_invariant(tier: Tier) {
-    let _turn = turn();
+    let _serial = serialize();
     let plan = Plan { nodes: Some(5), seconds: 30, ..Plan::default() };
     let seeds = tier.pick(2, 8);
     assert_eq!(run(1..seeds + 1, &plan).seeds, seeds);

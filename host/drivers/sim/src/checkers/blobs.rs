@@ -1,4 +1,4 @@
-//! Acknowledged content can be read at any node once all is healed.
+//! Checks that every node can read acknowledged blobs after all faults are healed.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use quorate_types::{Digest, NodeId, Refusal};
 
 use crate::law::{Law, Verdict};
 
-/// Of what was acknowledged, so many are read at the end.
+/// How many acknowledged blobs are read at the end of a run.
 const READ_MAX: usize = 12;
 
 #[derive(Default)]
@@ -17,17 +17,21 @@ impl Blobs {
         self.0.insert(digest);
     }
 
-    /// Digests are random: the first few are a sample.
+    /// Digests are uniformly distributed, so the first few are a random sample.
     pub(crate) fn sample(&self) -> Vec<Digest> {
         self.0.iter().take(READ_MAX).copied().collect()
     }
 
-    /// What a node gave for an acknowledged blob.
+    /// Checks the result of reading an acknowledged blob from `node`.
     pub(crate) fn read(&self, node: NodeId, of: Digest, got: Result<Digest, Refusal>) -> Verdict {
         match got {
             Ok(digest) if digest == of => Ok(()),
-            Ok(_other) => Law::Blob.broken(format!("{node} gave other content for blob {of}")),
-            Err(why) => Law::Blob.broken(format!("{node} has lost the acknowledged {of}: {why}")),
+            Ok(_other) => {
+                Law::Blob.violated(format!("{node} returned wrong content for blob {of}"))
+            }
+            Err(error) => {
+                Law::Blob.violated(format!("{node} lost acknowledged blob {of}: {error}"))
+            }
         }
     }
 }
@@ -35,16 +39,16 @@ impl Blobs {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::law::assert_violates;
 
     #[test]
-    fn a_lost_or_wrong_blob_is_seen() {
-        let law = |verdict: Verdict| verdict.err().map(|breach| breach.law);
-        let (mut judge, a, b) = (Blobs::default(), Digest::of(b"a"), Digest::of(b"b"));
-        judge.stored(a);
-        assert_eq!(judge.sample(), [a]);
-        assert_eq!(judge.read(NodeId(1), a, Ok(a)), Ok(()));
-        assert_eq!(law(judge.read(NodeId(1), a, Ok(b))), Some(Law::Blob));
+    fn detects_lost_or_wrong_blob() {
+        let (mut checker, a, b) = (Blobs::default(), Digest::of(b"a"), Digest::of(b"b"));
+        checker.stored(a);
+        assert_eq!(checker.sample(), [a]);
+        assert_eq!(checker.read(NodeId(1), a, Ok(a)), Ok(()));
+        assert_violates(checker.read(NodeId(1), a, Ok(b)), Law::Blob);
         let gone = Err(Refusal::NotFound("it".to_owned()));
-        assert_eq!(law(judge.read(NodeId(1), a, gone)), Some(Law::Blob));
+        assert_violates(checker.read(NodeId(1), a, gone), Law::Blob);
     }
 }

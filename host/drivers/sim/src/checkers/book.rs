@@ -1,4 +1,4 @@
-//! A group's log as the judges read it.
+//! Read-only access to one Raft group's log, for the checkers.
 
 use std::ops::Range;
 
@@ -7,20 +7,20 @@ use quorate_types::{GroupId, Index, Term};
 
 use crate::world::SimLog;
 
-/// A node's own log, or one that a test has written by hand.
-pub(crate) trait Book {
+/// A node's log, or a fake one in a test.
+pub(crate) trait LogView {
     fn last(&self) -> Option<(Index, Term)>;
     fn purged(&self) -> Option<(Index, Term)>;
     fn read(&self, range: Range<Index>) -> Vec<Record>;
 }
 
-/// What a node's log has of one group.
-pub(crate) struct Volume {
+/// One group's part of a node's log.
+pub(crate) struct GroupLog {
     pub(crate) group: GroupId,
     pub(crate) log: SimLog,
 }
 
-impl Book for Volume {
+impl LogView for GroupLog {
     fn last(&self) -> Option<(Index, Term)> {
         self.log.last(self.group)
     }
@@ -40,24 +40,23 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Written by hand: what was cut off, then each entry.
     #[derive(Clone, Default)]
-    pub(crate) struct Pages {
+    pub(crate) struct FakeLog {
         pub(crate) purged: Option<(Index, Term)>,
         pub(crate) entries: Vec<Record>,
     }
 
-    /// A log of these (index, term, content).
-    pub(crate) fn pages(entries: &[(u64, u64, &'static str)]) -> Pages {
+    /// Builds a log from (index, term, payload) triples.
+    pub(crate) fn fake_log(entries: &[(u64, u64, &'static str)]) -> FakeLog {
         let entries = entries.iter().map(|(index, term, content)| Record {
             index: Index(*index),
             term: Term(*term),
             payload: Bytes::from_static(content.as_bytes()),
         });
-        Pages { purged: None, entries: entries.collect() }
+        FakeLog { purged: None, entries: entries.collect() }
     }
 
-    impl Book for Pages {
+    impl LogView for FakeLog {
         fn last(&self) -> Option<(Index, Term)> {
             self.entries.last().map(|record| (record.index, record.term)).or(self.purged)
         }

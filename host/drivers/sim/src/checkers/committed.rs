@@ -1,36 +1,33 @@
-//! State machine safety, leader completeness and durability: what one node has
-//! applied at an index is what all apply there, every later leader has it, and a
-//! quorum keeps it whatever is switched off.
+//! Checks state machine safety, leader completeness and durability: all nodes apply the same entry
+//! at each index, every later leader has that entry, and a quorum retains it through any crash.
 //!
-//! A node is held to the entries that it applied *out of its log*: those above the
-//! snapshot that it began from. Up to a snapshot's index nothing of the log is
-//! applied: there may still lie what another leader of an earlier term left, which
-//! is purged a moment later and was never committed (the paper, section 7, lets a
-//! follower discard it). That this loses no violation: the content of a snapshot is
-//! a state, and `states` compares its digest with that of every node that applied
-//! its way to the same index; whoever took it was one of them. For the same reason
-//! a node counts as having an entry that its snapshot covers: the snapshot was
-//! durable before it was put in place, and a node that comes back without it is
-//! complained of.
+//! Only the entries that a node applied *from its log* are compared, which are those above its
+//! snapshot. Below the snapshot index the log may still hold uncommitted entries from an earlier
+//! leader, which are about to be purged (section 7 of the Raft paper lets a follower discard them).
+//! Skipping them hides no violation: `states` compares the snapshot's digest with that of every
+//! node that reached the index by applying entries, including the node that took the snapshot.
+//!
+//! For the same reason, a node counts as having every entry that its snapshot covers. A snapshot is
+//! durable before it is installed, and restarting without it is a violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::{Index, NodeId, Term};
 
-use super::Book;
+use super::LogView;
 use super::voters::{Voters, voters_in};
 use crate::law::{Law, Verdict};
 use crate::trace::bytes_hash;
 
-/// Of what is committed, the newest so many are looked for in a log.
+/// How many of the newest committed entries are looked up in a log.
 const NEWEST: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct Committed {
     entries: BTreeMap<Index, (Term, u64)>,
-    /// How far each node that lives has applied.
+    /// The last applied index of each running node.
     applied: BTreeMap<NodeId, Index>,
-    /// The newest snapshot that each node has on its disk, as far as is known.
+    /// The index of the newest snapshot known to be on each node's disk.
     covered: BTreeMap<NodeId, Index>,
 }
 
@@ -39,34 +36,35 @@ impl Committed {
         self.applied.remove(&node);
     }
 
-    /// A snapshot took the place of everything up to `index`.
+    /// Records that `node` installed a snapshot at `index`.
     pub(crate) fn restored(&mut self, node: NodeId, index: Index) {
         self.applied.insert(node, index);
         let covered = self.covered.entry(node).or_insert(index);
         *covered = index.max(*covered);
     }
 
-    /// A node is up on what its disk held, and has heard of nothing yet.
-    pub(crate) fn began(&self, node: NodeId) -> Verdict {
+    /// Checks a node that has just recovered from its disk and has not received any message yet.
+    pub(crate) fn started(&self, node: NodeId) -> Verdict {
         let (Some(covered), applied) = (self.covered.get(&node), self.applied.get(&node)) else {
             return Ok(());
         };
         match applied {
             Some(applied) if applied >= covered => Ok(()),
             Some(_) | None => Law::Durability
-                .broken(format!("{node} came back without its snapshot of {covered}")),
+                .violated(format!("{node} restarted without its snapshot at index {covered}")),
         }
     }
 
-    /// A node has applied everything up to `index`; where it was the first to, `voters` hear.
-    pub(crate) fn see(
+    /// Checks the entries that `node` applied up to `index`, and passes new voter changes to
+    /// `voters`.
+    pub(crate) fn observe(
         &mut self,
         node: NodeId,
         index: Index,
-        log: &impl Book,
+        log: &impl LogView,
         voters: &mut Voters,
     ) -> Verdict {
-        // A life without a snapshot applies from the log's beginning.
+        // An incarnation without a snapshot applies from the start of the log.
         let before = self.applied.insert(node, index).unwrap_or(Index(0));
         for record in log.read(Index(before.0 + 1)..Index(index.0 + 1)) {
             let entry = (record.term, bytes_hash(&record.payload));
@@ -76,18 +74,18 @@ impl Committed {
             let first = *self.entries.entry(record.index).or_insert(entry);
             if first != entry {
                 let at = record.index;
-                let what = format!("{node} applied another entry at {at}");
-                return Law::StateMachineSafety.broken(what);
+                let message = format!("{node} applied a different entry at index {at}");
+                return Law::StateMachineSafety.violated(message);
             }
         }
         Ok(())
     }
 
-    /// A leader has every entry committed in terms before its own.
-    pub(crate) fn leads(&self, node: NodeId, term: Term, log: &impl Book) -> Verdict {
+    /// Checks that a leader has the entries committed in earlier terms.
+    pub(crate) fn check_leader(&self, node: NodeId, term: Term, log: &impl LogView) -> Verdict {
         for (index, (committed_in, _)) in self.entries.iter().rev().take(NEWEST) {
             if *committed_in < term && !self.has(node, log, *index, *committed_in) {
-                return Law::LeaderCompleteness.broken(format!(
+                return Law::LeaderCompleteness.violated(format!(
                     "{node} leads term {term} without entry {index} of term {committed_in}"
                 ));
             }
@@ -95,26 +93,30 @@ impl Committed {
         Ok(())
     }
 
-    /// A quorum has what was just applied; a node that is down is believed.
-    pub(crate) fn kept<B: Book>(
+    /// Checks that a quorum has the entry at `index`. A node that is down is assumed to have it.
+    pub(crate) fn check_durable<B: LogView>(
         &self,
         index: Index,
         logs: &BTreeMap<NodeId, B>,
         voters: &Voters,
     ) -> Verdict {
         match self.entries.get(&index) {
-            Some((term, _)) => self.is_kept(index, *term, logs, voters),
+            Some((term, _)) => self.check_quorum_has(index, *term, logs, voters),
             None => Ok(()),
         }
     }
 
-    /// A quorum has the newest committed entries; a node that is down is believed.
-    pub(crate) fn all_kept<B: Book>(&self, logs: &BTreeMap<NodeId, B>, voters: &Voters) -> Verdict {
+    /// Runs the same check for the newest committed entries.
+    pub(crate) fn check_all_durable<B: LogView>(
+        &self,
+        logs: &BTreeMap<NodeId, B>,
+        voters: &Voters,
+    ) -> Verdict {
         let mut newest = self.entries.iter().rev().take(NEWEST);
-        newest.try_for_each(|(index, (term, _))| self.is_kept(*index, *term, logs, voters))
+        newest.try_for_each(|(index, (term, _))| self.check_quorum_has(*index, *term, logs, voters))
     }
 
-    fn is_kept<B: Book>(
+    fn check_quorum_has<B: LogView>(
         &self,
         index: Index,
         term: Term,
@@ -127,18 +129,18 @@ impl Committed {
         if voters.have_quorum_without(&lacking) {
             return Ok(());
         }
-        let what = format!("{lacking:?} are without the committed entry {index}, and no quorum");
-        Law::Durability.broken(format!("{what} of the voters has it"))
+        let message = format!("committed entry {index} is missing on {lacking:?}");
+        Law::Durability.violated(format!("{message}, so no quorum has it"))
     }
 
-    /// In its log, or in the state that a snapshot gave it.
-    fn has(&self, node: NodeId, log: &impl Book, index: Index, term: Term) -> bool {
+    /// Whether the entry is in the node's log, applied state or snapshot.
+    fn has(&self, node: NodeId, log: &impl LogView, index: Index, term: Term) -> bool {
         let reaches = |known: &BTreeMap<NodeId, Index>| known.get(&node) >= Some(&index);
         reaches(&self.applied) || reaches(&self.covered) || holds(log, index, term)
     }
 }
 
-fn holds(log: &impl Book, index: Index, term: Term) -> bool {
+fn holds(log: &impl LogView, index: Index, term: Term) -> bool {
     if log.purged().is_some_and(|(purged, _)| purged >= index) {
         return true;
     }
@@ -148,96 +150,101 @@ fn holds(log: &impl Book, index: Index, term: Term) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::book::tests::{Pages, pages};
+    use super::super::book::tests::{FakeLog, fake_log};
     use super::*;
+    use crate::law::assert_violates;
 
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);
     const N3: NodeId = NodeId(3);
 
-    fn law(verdict: Verdict) -> Option<Law> {
-        verdict.err().map(|breach| breach.law)
-    }
-
     fn three() -> Voters {
         Voters::new([N1, N2, N3].into())
     }
 
-    /// Three nodes, of which the first has applied two entries.
-    fn two_applied() -> (Committed, Pages) {
-        let mut judge = Committed::default();
-        let log = pages(&[(1, 1, "a"), (2, 1, "b")]);
-        assert_eq!(judge.see(N1, Index(2), &log, &mut three()), Ok(()));
-        (judge, log)
+    /// A checker for three nodes, of which the first has applied two entries.
+    fn two_applied() -> (Committed, FakeLog) {
+        let mut checker = Committed::default();
+        let log = fake_log(&[(1, 1, "a"), (2, 1, "b")]);
+        assert_eq!(checker.observe(N1, Index(2), &log, &mut three()), Ok(()));
+        (checker, log)
     }
 
     #[test]
-    fn another_entry_at_an_applied_index_is_seen() {
-        let (mut judge, log) = two_applied();
-        assert_eq!(judge.see(N2, Index(2), &log, &mut three()), Ok(()));
-        // The first of a batch counts as much as its last.
-        let other = pages(&[(1, 1, "x"), (2, 1, "b")]);
-        assert_eq!(
-            law(judge.see(N3, Index(2), &other, &mut three())),
-            Some(Law::StateMachineSafety)
+    fn detects_different_entry_at_applied_index() {
+        let (mut checker, log) = two_applied();
+        assert_eq!(checker.observe(N2, Index(2), &log, &mut three()), Ok(()));
+        // The first entry of a batch is checked like the last.
+        let other = fake_log(&[(1, 1, "x"), (2, 1, "b")]);
+        assert_violates(
+            checker.observe(N3, Index(2), &other, &mut three()),
+            Law::StateMachineSafety,
         );
-        let later = pages(&[(1, 1, "a"), (2, 2, "b")]);
-        judge.forget(N3);
-        assert_eq!(
-            law(judge.see(N3, Index(2), &later, &mut three())),
-            Some(Law::StateMachineSafety)
-        );
-    }
-
-    #[test]
-    fn leftovers_beneath_a_snapshot_are_not_applied_and_what_follows_is() {
-        let (mut judge, _log) = two_applied();
-        judge.restored(N2, Index(2));
-        let beside = pages(&[(1, 1, "a"), (2, 0, "left over"), (3, 1, "c")]);
-        assert_eq!(judge.see(N2, Index(3), &beside, &mut three()), Ok(()));
-        let other = pages(&[(1, 1, "a"), (2, 1, "b"), (3, 1, "x")]);
-        assert_eq!(
-            law(judge.see(N1, Index(3), &other, &mut three())),
-            Some(Law::StateMachineSafety)
+        let later = fake_log(&[(1, 1, "a"), (2, 2, "b")]);
+        checker.forget(N3);
+        assert_violates(
+            checker.observe(N3, Index(2), &later, &mut three()),
+            Law::StateMachineSafety,
         );
     }
 
     #[test]
-    fn a_leader_without_a_committed_entry_is_seen() {
-        let (judge, log) = two_applied();
-        assert_eq!(judge.leads(N2, Term(2), &log), Ok(()));
-        let short = pages(&[(1, 1, "a")]);
-        assert_eq!(law(judge.leads(N2, Term(2), &short)), Some(Law::LeaderCompleteness));
-        assert_eq!(judge.leads(N2, Term(1), &short), Ok(()), "of its own term it may lack some");
-        let cut = Pages { purged: Some((Index(2), Term(1))), ..Pages::default() };
-        assert_eq!(judge.leads(N2, Term(2), &cut), Ok(()));
+    fn checks_only_entries_above_snapshot() {
+        let (mut checker, _log) = two_applied();
+        checker.restored(N2, Index(2));
+        let stale = fake_log(&[(1, 1, "a"), (2, 0, "left over"), (3, 1, "c")]);
+        assert_eq!(checker.observe(N2, Index(3), &stale, &mut three()), Ok(()));
+        let other = fake_log(&[(1, 1, "a"), (2, 1, "b"), (3, 1, "x")]);
+        assert_violates(
+            checker.observe(N1, Index(3), &other, &mut three()),
+            Law::StateMachineSafety,
+        );
     }
 
     #[test]
-    fn an_entry_that_a_quorum_has_lost_is_seen() {
-        let (mut judge, log) = two_applied();
-        let short = pages(&[(1, 1, "a")]);
-        let logs = |third: &Pages| {
+    fn detects_leader_missing_committed_entry() {
+        let (checker, log) = two_applied();
+        assert_eq!(checker.check_leader(N2, Term(2), &log), Ok(()));
+        let short = fake_log(&[(1, 1, "a")]);
+        assert_violates(checker.check_leader(N2, Term(2), &short), Law::LeaderCompleteness);
+        assert_eq!(
+            checker.check_leader(N2, Term(1), &short),
+            Ok(()),
+            "entries of the leader's own term are exempt"
+        );
+        let cut = FakeLog { purged: Some((Index(2), Term(1))), ..FakeLog::default() };
+        assert_eq!(checker.check_leader(N2, Term(2), &cut), Ok(()));
+    }
+
+    #[test]
+    fn detects_entry_lost_by_quorum() {
+        let (mut checker, log) = two_applied();
+        let short = fake_log(&[(1, 1, "a")]);
+        let logs = |third: &FakeLog| {
             BTreeMap::from([(N1, log.clone()), (N2, short.clone()), (N3, third.clone())])
         };
-        assert_eq!(judge.all_kept(&logs(&log), &three()), Ok(()));
-        assert_eq!(law(judge.all_kept(&logs(&short), &three())), Some(Law::Durability));
-        assert_eq!(law(judge.kept(Index(2), &logs(&short), &three())), Some(Law::Durability));
-        assert_eq!(judge.kept(Index(1), &logs(&short), &three()), Ok(()));
-        judge.restored(N3, Index(2));
-        assert_eq!(judge.all_kept(&logs(&short), &three()), Ok(()), "its snapshot has it");
+        assert_eq!(checker.check_all_durable(&logs(&log), &three()), Ok(()));
+        assert_violates(checker.check_all_durable(&logs(&short), &three()), Law::Durability);
+        assert_violates(checker.check_durable(Index(2), &logs(&short), &three()), Law::Durability);
+        assert_eq!(checker.check_durable(Index(1), &logs(&short), &three()), Ok(()));
+        checker.restored(N3, Index(2));
+        assert_eq!(
+            checker.check_all_durable(&logs(&short), &three()),
+            Ok(()),
+            "the snapshot covers the entry"
+        );
     }
 
     #[test]
-    fn a_snapshot_that_did_not_outlive_a_power_loss_is_seen() {
-        let mut judge = Committed::default();
-        judge.restored(N1, Index(7));
-        assert_eq!(judge.began(N1), Ok(()));
-        judge.forget(N1);
-        assert_eq!(law(judge.began(N1)), Some(Law::Durability));
-        judge.restored(N1, Index(6));
-        assert_eq!(law(judge.began(N1)), Some(Law::Durability));
-        judge.restored(N1, Index(8));
-        assert_eq!((judge.began(N1), judge.began(N2)), (Ok(()), Ok(())));
+    fn detects_snapshot_lost_in_power_loss() {
+        let mut checker = Committed::default();
+        checker.restored(N1, Index(7));
+        assert_eq!(checker.started(N1), Ok(()));
+        checker.forget(N1);
+        assert_violates(checker.started(N1), Law::Durability);
+        checker.restored(N1, Index(6));
+        assert_violates(checker.started(N1), Law::Durability);
+        checker.restored(N1, Index(8));
+        assert_eq!((checker.started(N1), checker.started(N2)), (Ok(()), Ok(())));
     }
 }

@@ -1,4 +1,4 @@
-//! One group's judges, and what each node's log has of the group.
+//! The checkers of one Raft group, together with each node's log of that group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,12 +7,12 @@ use quorate_raft::{LogEntry, log_entry};
 use quorate_storage::Record;
 use quorate_types::{Digest, GroupId, Index, NodeId, Term};
 
-use super::{Book as _, Volume, committed, entries, leaders, states, terms, voters};
+use super::{GroupLog, LogView as _, committed, entries, leaders, states, terms, voters};
 use crate::law::Verdict;
 use crate::world::SimLog;
 
-/// Over all nodes and all their lives.
-pub(crate) struct Court {
+/// Checks one group across all nodes and restarts.
+pub(crate) struct GroupChecker {
     group: GroupId,
     committed: committed::Committed,
     entries: entries::Entries,
@@ -20,14 +20,13 @@ pub(crate) struct Court {
     states: states::States,
     terms: terms::Terms,
     pub(crate) voters: voters::Voters,
-    logs: BTreeMap<NodeId, Volume>,
-    /// Up to here events were heard, from whichever node applied them first.
-    heard: Index,
+    logs: BTreeMap<NodeId, GroupLog>,
+    /// The highest index that any node has applied.
+    applied: Index,
 }
 
-impl Court {
-    /// Over a group that begins with these voters.
-    pub(crate) fn new(group: GroupId, founders: BTreeSet<NodeId>) -> Self {
+impl GroupChecker {
+    pub(crate) fn new(group: GroupId, initial_voters: BTreeSet<NodeId>) -> Self {
         Self {
             group,
             committed: committed::Committed::default(),
@@ -35,62 +34,64 @@ impl Court {
             leaders: leaders::Leaders::default(),
             states: states::States::default(),
             terms: terms::Terms::default(),
-            voters: voters::Voters::new(founders),
+            voters: voters::Voters::new(initial_voters),
             logs: BTreeMap::new(),
-            heard: Index(0),
+            applied: Index(0),
         }
     }
 
-    /// Whose.
     pub(crate) const fn group(&self) -> GroupId {
         self.group
     }
 
-    /// Looks at what a node's log has gained.
-    pub(crate) fn look(&mut self, node: NodeId) -> Verdict {
-        let verdict = self.logs.get(&node).map_or(Ok(()), |log| self.entries.see(node, log));
+    /// Checks the entries added to a node's log since the last call.
+    pub(crate) fn check_log(&mut self, node: NodeId) -> Verdict {
+        let verdict = self.logs.get(&node).map_or(Ok(()), |log| self.entries.observe(node, log));
         for (at, sets) in self.entries.take_voters() {
-            self.voters.noted(at, sets);
+            self.voters.appended(at, sets);
         }
         verdict
     }
 
-    /// Where a node's log ends.
     pub(crate) fn last_entry(&self, node: NodeId) -> Option<Index> {
         self.logs.get(&node)?.last().map(|(index, _)| index)
     }
 
-    /// A node's life begins with this log.
+    /// Checks the log that a starting node recovered.
     pub(crate) fn opened(&mut self, node: NodeId, log: SimLog) -> Verdict {
-        self.logs.insert(node, Volume { group: self.group, log });
-        // At once: a leader soon puts right what a start has brought back.
-        self.look(node)?;
-        self.committed.all_kept(&self.logs, &self.voters)
+        self.logs.insert(node, GroupLog { group: self.group, log });
+        // Check immediately, because a leader soon overwrites what recovery got wrong.
+        self.check_log(node)?;
+        self.committed.check_all_durable(&self.logs, &self.voters)
     }
 
-    /// A node's life begins in this term, before it has heard of anything.
-    pub(crate) fn began(&self, node: NodeId, term: Term) -> [Verdict; 2] {
-        [self.terms.began(node, term), self.committed.began(node)]
+    /// Checks the term and snapshot of a node that has started but not received any message yet.
+    pub(crate) fn started(&self, node: NodeId, term: Term) -> [Verdict; 2] {
+        [self.terms.started(node, term), self.committed.started(node)]
     }
 
-    /// A node's life ends; its log is let go by whoever takes it.
-    pub(crate) fn ended(&mut self, node: NodeId) -> Option<Volume> {
+    /// Forgets a stopped node, and returns its log for the caller to drop.
+    pub(crate) fn stopped(&mut self, node: NodeId) -> Option<GroupLog> {
         self.entries.forget(node);
         self.committed.forget(node);
         self.logs.remove(&node)
     }
 
-    /// The entries up to `index` that are heard of for the first time, as this node has them;
-    /// none where all were heard of. Of commands those alone that a judge reads.
-    pub(crate) fn news(&mut self, node: NodeId, index: Index) -> Option<Vec<(Index, Command)>> {
-        let from = self.heard;
+    /// The commands up to `index` that no node applied before, limited to the kinds that checkers
+    /// read. `None` if another node has already applied `index`.
+    pub(crate) fn take_new_commands(
+        &mut self,
+        node: NodeId,
+        index: Index,
+    ) -> Option<Vec<(Index, Command)>> {
+        let from = self.applied;
         if index <= from {
             return None;
         }
-        self.heard = index;
+        self.applied = index;
         let log = self.logs.get(&node)?;
         let fresh = log.read(Index(from.0 + 1)..Index(index.0 + 1)).into_iter();
-        Some(fresh.filter_map(|record| Some((record.index, judged(record)?))).collect())
+        Some(fresh.filter_map(|record| Some((record.index, decode_checked(record)?))).collect())
     }
 
     pub(crate) fn applied(
@@ -99,12 +100,12 @@ impl Court {
         index: Index,
         state: Option<(Index, Digest)>,
     ) -> [Verdict; 2] {
-        let state = state.map_or(Ok(()), |(at, digest)| self.states.see(node, at, digest));
-        let seen = self.look(node);
+        let state = state.map_or(Ok(()), |(at, digest)| self.states.observe(node, at, digest));
+        let seen = self.check_log(node);
         let log = self.logs.get(&node).map_or(Ok(()), |log| {
             seen?;
-            self.committed.see(node, index, log, &mut self.voters)?;
-            self.committed.kept(index, &self.logs, &self.voters)
+            self.committed.observe(node, index, log, &mut self.voters)?;
+            self.committed.check_durable(index, &self.logs, &self.voters)
         });
         [state, log]
     }
@@ -116,7 +117,7 @@ impl Court {
         (at, digest): (Index, Digest),
     ) -> Verdict {
         self.committed.restored(node, index);
-        self.states.see(node, at, digest)
+        self.states.observe(node, at, digest)
     }
 
     pub(crate) fn leadership(
@@ -125,33 +126,32 @@ impl Court {
         leader: Option<NodeId>,
         term: Term,
     ) -> [Verdict; 2] {
-        self.terms.heard(node, term);
+        self.terms.observe(node, term);
         let Some(leader) = leader else { return [Ok(()), Ok(())] };
-        let one = self.leaders.see(term, leader);
-        let seen = self.look(node);
+        let one = self.leaders.observe(term, leader);
+        let seen = self.check_log(node);
         let whole = match self.logs.get(&node) {
             Some(log) if leader == node => seen
-                .and_then(|()| self.voters.leads(node, term))
-                .and_then(|()| self.committed.leads(node, term, log)),
+                .and_then(|()| self.voters.check_leader(node, term))
+                .and_then(|()| self.committed.check_leader(node, term, log)),
             Some(_) | None => seen,
         };
         [one, whole]
     }
 
-    /// The last word on a node's state: its digest is the one computed anew.
-    pub(crate) fn end(&self, node: NodeId, view: &Ledger) -> Verdict {
+    /// The final check: the incremental digest of the state equals the recomputed one.
+    pub(crate) fn check_final(&self, node: NodeId, view: &Ledger) -> Verdict {
         self.states.recompute(node, view.digest(), view.recompute_digest())
     }
 
-    /// Lets the logs go.
-    pub(crate) fn take_logs(&mut self) -> Vec<Volume> {
+    pub(crate) fn take_logs(&mut self) -> Vec<GroupLog> {
         std::mem::take(&mut self.logs).into_values().collect()
     }
 }
 
-/// The command in a record, if it may give leases, adopt or act on keys; most others are larger, and
-/// concern nobody here.
-fn judged(record: Record) -> Option<Command> {
+/// Decodes a record if it is an assignment, adoption or KV command. Most other commands are larger,
+/// and no checker reads them.
+fn decode_checked(record: Record) -> Option<Command> {
     const ASSIGN: u16 = 102;
     const KV: u16 = 110;
     const ADOPT: [u16; 2] = [107, 108];

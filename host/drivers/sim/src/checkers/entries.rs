@@ -1,16 +1,16 @@
-//! Log matching: an (index, term) is one entry with one predecessor, on every
-//! node and for ever (Raft paper, figure 3), also where it was never committed.
+//! Checks log matching (Raft paper, figure 3): an (index, term) pair always identifies the same
+//! entry with the same predecessor on every node, even if the entry never commits.
 
 use std::collections::BTreeMap;
 
 use quorate_types::{Index, NodeId, Term};
 
-use super::Book;
+use super::LogView;
 use super::voters::{Sets, voters_in};
 use crate::law::{Law, Verdict};
 use crate::trace::bytes_hash;
 
-/// A cut may reach so far behind what was last seen of a log.
+/// How many entries are checked again when a log may have been truncated.
 const LOOK_BACK: u64 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ struct Entry {
 pub(crate) struct Entries {
     known: BTreeMap<(Index, Term), Entry>,
     seen: BTreeMap<NodeId, (Index, Term)>,
-    /// Entries that set voters, since somebody asked.
+    /// The voter changes seen since the last `take_voters`.
     voters: Vec<((Index, Term), Sets)>,
 }
 
@@ -32,12 +32,11 @@ impl Entries {
         self.seen.remove(&node);
     }
 
-    /// The entries that were seen since this was asked and set voters.
     pub(crate) fn take_voters(&mut self) -> Vec<((Index, Term), Sets)> {
         std::mem::take(&mut self.voters)
     }
 
-    pub(crate) fn see(&mut self, node: NodeId, log: &impl Book) -> Verdict {
+    pub(crate) fn observe(&mut self, node: NodeId, log: &impl LogView) -> Verdict {
         let Some(last) = log.last() else { return Ok(()) };
         let seen = self.seen.insert(node, last);
         if seen == Some(last) {
@@ -50,13 +49,13 @@ impl Entries {
         };
         let mut before: Option<(Index, Term)> = log.purged();
         for record in log.read(Index(from)..Index(last.0.0 + 1)) {
-            let follows = |(index, _): &(Index, Term)| index.0 + 1 == record.index.0;
-            let previous = before.filter(follows).map(|(_, term)| term);
+            let is_previous = |(index, _): &(Index, Term)| index.0 + 1 == record.index.0;
+            let previous = before.filter(is_previous).map(|(_, term)| term);
             if let Some(before) = previous.filter(|before| *before > record.term) {
                 let (index, term) = (record.index, record.term);
-                let what =
-                    format!("{node} has entry {index} of term {term} behind one of {before}");
-                return Law::LogMatching.broken(what);
+                let message =
+                    format!("{node} has entry {index} of term {term} after term {before}");
+                return Law::LogMatching.violated(message);
             }
             before = Some((record.index, record.term));
             let key = (record.index, record.term);
@@ -65,13 +64,13 @@ impl Entries {
             let first = self.known.entry(key).or_insert(entry);
             let (index, term) = key;
             if first.hash != entry.hash {
-                let what = format!("{node} has another entry {index} of term {term}");
-                return Law::LogMatching.broken(what);
+                let message = format!("{node} has a different entry {index} of term {term}");
+                return Law::LogMatching.violated(message);
             }
             match (first.previous, entry.previous) {
                 (Some(one), Some(other)) if one != other => {
-                    return Law::LogMatching.broken(format!(
-                        "before entry {index} of term {term} {node} has term {other}, others {one}"
+                    return Law::LogMatching.violated(format!(
+                        "entry {index} of term {term} follows term {other} on {node}, {one} elsewhere"
                     ));
                 }
                 (None, Some(_)) => first.previous = entry.previous,
@@ -84,42 +83,42 @@ impl Entries {
 
 #[cfg(test)]
 mod tests {
-    use super::super::book::tests::pages;
+    use super::super::book::tests::fake_log;
     use super::*;
+    use crate::law::assert_violates;
 
-    fn law(verdict: Verdict) -> Option<Law> {
-        verdict.err().map(|breach| breach.law)
+    #[test]
+    fn detects_two_payloads_at_same_index_and_term() {
+        let mut checker = Entries::default();
+        assert_eq!(checker.observe(NodeId(1), &fake_log(&[(1, 1, "a"), (2, 1, "b")])), Ok(()));
+        assert_eq!(checker.observe(NodeId(2), &fake_log(&[(1, 1, "a"), (2, 2, "x")])), Ok(()));
+        let other = fake_log(&[(1, 1, "a"), (2, 1, "x")]);
+        assert_violates(checker.observe(NodeId(3), &other), Law::LogMatching);
     }
 
     #[test]
-    fn one_index_and_term_with_two_contents_is_seen() {
-        let mut judge = Entries::default();
-        assert_eq!(judge.see(NodeId(1), &pages(&[(1, 1, "a"), (2, 1, "b")])), Ok(()));
-        assert_eq!(judge.see(NodeId(2), &pages(&[(1, 1, "a"), (2, 2, "x")])), Ok(()));
-        let other = pages(&[(1, 1, "a"), (2, 1, "x")]);
-        assert_eq!(law(judge.see(NodeId(3), &other)), Some(Law::LogMatching));
+    fn detects_entry_with_two_predecessors() {
+        let mut checker = Entries::default();
+        assert_eq!(checker.observe(NodeId(1), &fake_log(&[(1, 1, "a"), (2, 3, "b")])), Ok(()));
+        let other = fake_log(&[(1, 2, "c"), (2, 3, "b")]);
+        assert_violates(checker.observe(NodeId(2), &other), Law::LogMatching);
     }
 
     #[test]
-    fn one_entry_after_two_others_is_seen() {
-        let mut judge = Entries::default();
-        assert_eq!(judge.see(NodeId(1), &pages(&[(1, 1, "a"), (2, 3, "b")])), Ok(()));
-        let other = pages(&[(1, 2, "c"), (2, 3, "b")]);
-        assert_eq!(law(judge.see(NodeId(2), &other)), Some(Law::LogMatching));
+    fn detects_decreasing_terms_in_one_log() {
+        let left = fake_log(&[(1, 1, "a"), (2, 3, "b"), (3, 2, "old")]);
+        assert_violates(Entries::default().observe(NodeId(1), &left), Law::LogMatching);
     }
 
     #[test]
-    fn an_older_entry_left_behind_newer_ones_is_seen_though_nobody_else_had_it() {
-        let left = pages(&[(1, 1, "a"), (2, 3, "b"), (3, 2, "old")]);
-        assert_eq!(law(Entries::default().see(NodeId(1), &left)), Some(Law::LogMatching));
-    }
-
-    #[test]
-    fn what_a_node_writes_over_its_own_entry_is_seen() {
-        let mut judge = Entries::default();
-        assert_eq!(judge.see(NodeId(1), &pages(&[(1, 1, "a"), (2, 1, "b"), (3, 1, "c")])), Ok(()));
-        // Cut to the first and written again in the same term.
-        let again = pages(&[(1, 1, "a"), (2, 1, "x")]);
-        assert_eq!(law(judge.see(NodeId(1), &again)), Some(Law::LogMatching));
+    fn detects_entry_rewritten_in_same_term() {
+        let mut checker = Entries::default();
+        assert_eq!(
+            checker.observe(NodeId(1), &fake_log(&[(1, 1, "a"), (2, 1, "b"), (3, 1, "c")])),
+            Ok(())
+        );
+        // The log is truncated to its first entry and rewritten in the same term.
+        let again = fake_log(&[(1, 1, "a"), (2, 1, "x")]);
+        assert_violates(checker.observe(NodeId(1), &again), Law::LogMatching);
     }
 }

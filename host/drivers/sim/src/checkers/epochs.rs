@@ -1,15 +1,14 @@
-//! Acts across groups: the system group decides which life of an agent lives, and
-//! each shard adopts that with an entry of its own, fenced by the index that it was
-//! read at (DESIGN, section 4).
+//! Checks adoption across groups. The system group decides which incarnation of an agent is live.
+//! Each shard adopts that decision in an entry of its own, fenced by the system index it was read
+//! at.
 //!
-//! The judge reads the entries themselves. It keeps the system group's decisions by
-//! their index and each shard's record by the rules written again, and holds that
+//! The checker reads the log entries, keeps its own model of both sides, and verifies that:
 //!
-//! * what a shard adopts is what the system group had decided at the index that the
-//!   entry names, and an older word never takes the place of a newer one;
-//! * from such an entry on no lease of another life is left, and none is given;
-//! * no policy is adopted that was not activated;
-//! * the state that came of it agrees.
+//! * a shard adopts what the system group had decided at the index named in the entry, and an older
+//!   decision never replaces a newer one;
+//! * after an adoption, no other incarnation of the agent holds or receives a lease;
+//! * only activated policies are adopted;
+//! * the shard's state agrees with the model.
 
 use std::collections::BTreeMap;
 
@@ -20,34 +19,34 @@ use quorate_types::{
 
 use crate::law::{Law, Verdict};
 
-/// An agent's newest life, and whether it goes on.
+/// An agent's newest incarnation, and whether it is live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Life {
+struct AgentState {
     incarnation: Incarnation,
     live: bool,
 }
 
 #[derive(Default)]
-struct Shard {
-    /// The system group's index that was adopted from last.
+struct ShardModel {
+    /// The system index of the last adoption.
     from: Index,
-    lives: BTreeMap<AgentId, Life>,
+    agents: BTreeMap<AgentId, AgentState>,
     leases: BTreeMap<TaskId, (AgentId, Incarnation)>,
-    /// Whether something was adopted since the record was compared with the state.
+    /// Whether anything was adopted since the model was last compared with the state.
     is_new: bool,
 }
 
 #[derive(Default)]
 pub(crate) struct Epochs {
-    /// What the system group decided of each agent, from which index on.
-    decided: BTreeMap<AgentId, BTreeMap<Index, Life>>,
+    /// The system group's decisions about each agent, by log index.
+    decided: BTreeMap<AgentId, BTreeMap<Index, AgentState>>,
     activated: PolicyEpoch,
-    shards: BTreeMap<GroupId, Shard>,
+    shards: BTreeMap<GroupId, ShardModel>,
 }
 
 impl Epochs {
-    /// An entry of any group, in its log's order, once, with what came of it.
-    pub(crate) fn see(
+    /// Checks one entry and its events. Called once per entry, in each group's log order.
+    pub(crate) fn observe(
         &mut self,
         group: GroupId,
         index: Index,
@@ -72,8 +71,8 @@ impl Epochs {
                 ShardCommand::AdoptAgents { .. } => shard.is_new = true,
                 ShardCommand::AdoptPolicy(policy) if policy.epoch > self.activated => {
                     let (epoch, newest) = (policy.epoch, self.activated);
-                    return Law::Adoption.broken(format!(
-                        "epoch {epoch} is adopted at {index}, and {newest} is the newest activated"
+                    return Law::Adoption.violated(format!(
+                        "epoch {epoch} was adopted at {index}, but the newest activated is {newest}"
                     ));
                 }
                 ShardCommand::Assign(assignments) => chosen = assignments,
@@ -105,21 +104,22 @@ impl Epochs {
             }
             EventKind::Task { .. } => return,
         };
-        self.decided.entry(agent).or_default().insert(index, Life { incarnation, live });
+        self.decided.entry(agent).or_default().insert(index, AgentState { incarnation, live });
     }
 
-    /// A group's state after all that was seen of it.
+    /// Compares a group's state with the model.
     pub(crate) fn compare(&mut self, group: GroupId, view: &Ledger) -> Verdict {
         let Some(shard) = self.shards.get_mut(&group).filter(|shard| shard.is_new) else {
             return Ok(());
         };
         shard.is_new = false;
-        for (agent, life) in &shard.lives {
-            let (right, got) = (life.live.then_some(life.incarnation), view.assignable(*agent));
-            if right != got {
+        for (agent, state) in &shard.agents {
+            let (expected, got) =
+                (state.live.then_some(state.incarnation), view.assignable(*agent));
+            if expected != got {
                 let at = view.index();
-                return Law::Adoption.broken(format!(
-                    "{agent} may hold leases in life {got:?} at {at}, and was adopted as {right:?}"
+                return Law::Adoption.violated(format!(
+                    "{agent} is assignable as incarnation {got:?} at {at}, but was adopted as {expected:?}"
                 ));
             }
         }
@@ -127,39 +127,41 @@ impl Epochs {
     }
 }
 
-impl Shard {
+impl ShardModel {
     fn adopt(
         &mut self,
-        decided: &BTreeMap<AgentId, BTreeMap<Index, Life>>,
+        decided: &BTreeMap<AgentId, BTreeMap<Index, AgentState>>,
         (index, from): (Index, Index),
         adoption: &AgentAdoption,
     ) -> Verdict {
         let agent = adoption.agent;
         let history = decided.get(&agent);
-        let right =
-            history.and_then(|lives| lives.range(..=from).next_back()).map(|(_, life)| *life);
-        let told = match adoption.standing {
-            Standing::Live => Some(Life { incarnation: adoption.incarnation, live: true }),
-            Standing::Retired => Some(Life { incarnation: adoption.incarnation, live: false }),
+        let expected =
+            history.and_then(|agents| agents.range(..=from).next_back()).map(|(_, state)| *state);
+        let adopted = match adoption.standing {
+            Standing::Live => Some(AgentState { incarnation: adoption.incarnation, live: true }),
+            Standing::Retired => {
+                Some(AgentState { incarnation: adoption.incarnation, live: false })
+            }
             Standing::Forgotten => None,
         };
-        if told != right {
-            return Law::Adoption.broken(format!(
-                "{agent} is adopted at {index} as {told:?}; the system group had {right:?} at {from}"
+        if adopted != expected {
+            return Law::Adoption.violated(format!(
+                "{agent} is adopted at {index} as {adopted:?}; the system group had {expected:?} at {from}"
             ));
         }
-        let Some(life) = told else {
-            self.lives.remove(&agent);
+        let Some(state) = adopted else {
+            self.agents.remove(&agent);
             return Ok(());
         };
-        let before = self.lives.insert(agent, life);
-        let goes_back = before.is_some_and(|before| {
-            let ended = before.incarnation == life.incarnation && !before.live && life.live;
-            before.incarnation > life.incarnation || ended
+        let before = self.agents.insert(agent, state);
+        let regresses = before.is_some_and(|before| {
+            let ended = before.incarnation == state.incarnation && !before.live && state.live;
+            before.incarnation > state.incarnation || ended
         });
-        if goes_back {
+        if regresses {
             return Law::Adoption
-                .broken(format!("{agent} goes back at {index} from {before:?} to {life:?}"));
+                .violated(format!("{agent} regressed at {index} from {before:?} to {state:?}"));
         }
         Ok(())
     }
@@ -170,32 +172,33 @@ impl Shard {
             self.leases.remove(task);
             return Ok(());
         };
-        let is_it = |one: &&Assignment| one.task == *task && one.agent == *agent;
-        let Some(incarnation) = chosen.iter().find(is_it).map(|one| one.incarnation) else {
-            let what = format!("{task} is leased to {agent} at {index}, and nobody assigned it");
-            return Law::Adoption.broken(what);
+        let matches_lease = |one: &&Assignment| one.task == *task && one.agent == *agent;
+        let Some(incarnation) = chosen.iter().find(matches_lease).map(|one| one.incarnation) else {
+            let message = format!("{task} was leased to {agent} at {index} without an assignment");
+            return Law::Adoption.violated(message);
         };
-        let recorded = self.lives.get(agent).copied();
-        if recorded != Some(Life { incarnation, live: true }) {
-            return Law::Adoption.broken(format!(
-                "{task} is leased at {index} to {agent} in life {incarnation}; adopted is {recorded:?}"
+        let recorded = self.agents.get(agent).copied();
+        if recorded != Some(AgentState { incarnation, live: true }) {
+            return Law::Adoption.violated(format!(
+                "{task} was leased at {index} to {agent} as {incarnation}, not {recorded:?}"
             ));
         }
         self.leases.insert(*task, (*agent, incarnation));
         Ok(())
     }
 
-    /// No lease of another life is left.
+    /// Checks that no other incarnation of `agent` still holds a lease.
     fn is_fenced(&self, index: Index, agent: AgentId) -> Verdict {
-        let covered = self.lives.get(&agent).filter(|life| life.live).map(|life| life.incarnation);
+        let covered =
+            self.agents.get(&agent).filter(|state| state.live).map(|state| state.incarnation);
         let stray = self
             .leases
             .iter()
-            .find(|(_, (holder, life))| *holder == agent && Some(*life) != covered);
+            .find(|(_, (holder, state))| *holder == agent && Some(*state) != covered);
         match stray {
             None => Ok(()),
-            Some((task, (_, life))) => Law::Adoption.broken(format!(
-                "{task} is still leased to {agent} in life {life} after {covered:?} was adopted at \
+            Some((task, (_, state))) => Law::Adoption.violated(format!(
+                "{task} is still leased to {agent} as {state} after {covered:?} was adopted at \
                  {index}"
             )),
         }

@@ -1,12 +1,10 @@
-//! Keys: what callers saw of the keys under one first segment is linearizable, the
-//! segment being one object, as ranges and transactions are about several keys.
+//! Checks that KV histories are linearizable, and that a key has only one value at each revision.
+//! All keys with the same first segment form one object, because ranges and transactions span keys.
 //!
-//! The model is the few rules that a key has, written again. Besides, a revision is
-//! one value for ever.
-//!
-//! An outage leaves dozens of requests unanswered, and to try every choice of them is too
-//! dear. So an order is first looked for without those that no log was seen to apply.
-//! That is a guess and no more: where it leads to no order, all of them are tried.
+//! An outage leaves dozens of requests unanswered, and trying every subset of them is too
+//! expensive. The first search therefore omits the unanswered requests that no log was seen to
+//! apply. That is only a heuristic: if it finds no linearization, a second search includes all
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,91 +12,91 @@ use quorate_ledger::{Command, ShardCommand};
 use quorate_types::kv::{ClientId, Nonce, Revision};
 
 use crate::law::{Law, Verdict};
-use crate::linear::{Model, Operation, Stuck, check_within};
+use crate::linear::{Counterexample, Model, Operation, check_within};
 
-/// Keys of a segment.
+/// The number of keys per segment.
 pub(crate) const KEYS: usize = 3;
-/// A search that takes longer than this is given up, and its seed fails. A good history takes a few steps
-/// an operation.
+/// A search that takes more steps is abandoned and fails its seed. A linearizable history takes a
+/// few steps per operation.
 const STEPS_MAX: u64 = 2_000_000;
 
-/// What a key holds, and how often it was put since it came to be.
+/// A key's value and version (the number of puts since its creation).
 pub(crate) type Cell = Option<(u64, u64)>;
-/// A segment's keys.
+/// The keys of one segment.
 pub(crate) type Cells = [Cell; KEYS];
 
-/// What must be true of a key.
+/// A condition on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Is {
+pub(crate) enum Condition {
     Absent,
     Present,
     Version(u64),
     Value(u64),
 }
 
-/// An act on a key, by its number.
+/// An operation on a key, which is identified by its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum KeyOp {
     Get(usize),
-    Put(usize, u64, Option<Is>),
-    Delete(usize, Option<Is>),
+    Put(usize, u64, Option<Condition>),
+    Delete(usize, Option<Condition>),
     DeleteAll,
 }
 
-/// What is done as one.
+/// An atomic action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
-    One(Ask),
-    Txn { compare: Vec<(usize, Is)>, then: Vec<Ask>, otherwise: Vec<Ask> },
+pub(crate) enum Action {
+    One(KeyOp),
+    Txn { compare: Vec<(usize, Condition)>, then: Vec<KeyOp>, otherwise: Vec<KeyOp> },
     Range,
 }
 
-/// What came of an act on a key.
+/// The result of a [`KeyOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum OpResult {
     Got(Cell),
-    /// The version.
+    /// The new version.
     Put(u64),
-    /// How many.
+    /// The number of deleted keys.
     Deleted(u64),
 }
 
-/// What came of an act.
+/// The result of an [`Action`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    One(Told),
+    One(OpResult),
     Txn {
         held: bool,
-        results: Vec<Told>,
+        results: Vec<OpResult>,
     },
     Range(Cells),
-    /// A key was not as expected; nothing was changed.
+    /// A condition failed, and nothing changed.
     Conflict,
 }
 
-/// Acts done together, in order, with what came of each where that is known.
+/// Actions that execute together and in order, with their results if known.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
-    pub(crate) acts: Vec<Act>,
+pub(crate) struct Batch {
+    pub(crate) actions: Vec<Action>,
     pub(crate) answers: Option<Vec<Answer>>,
 }
 
-/// A segment as one caller alone sees it.
-pub(crate) struct Segment;
+/// The sequential model of a segment.
+pub(crate) struct SegmentModel;
 
-impl Model for Segment {
+impl Model for SegmentModel {
     type State = Cells;
-    type Act = Seen;
+    type Act = Batch;
 
     fn initial() -> Cells {
         [None; KEYS]
     }
 
-    fn step(state: &Cells, seen: &Seen) -> Option<Cells> {
+    fn step(state: &Cells, seen: &Batch) -> Option<Cells> {
         let mut after = *state;
-        for (at, act) in seen.acts.iter().enumerate() {
-            let answer = perform(&mut after, act);
-            if seen.answers.as_ref().is_some_and(|told| told.get(at) != Some(&answer)) {
+        for (at, action) in seen.actions.iter().enumerate() {
+            let answer = perform(&mut after, action);
+            if seen.answers.as_ref().is_some_and(|reply| reply.get(at) != Some(&answer)) {
                 return None;
             }
         }
@@ -106,16 +104,16 @@ impl Model for Segment {
     }
 }
 
-fn perform(cells: &mut Cells, act: &Act) -> Answer {
-    match act {
-        Act::Range => Answer::Range(*cells),
-        Act::One(ask) => perform_one(cells, *ask).map_or(Answer::Conflict, Answer::One),
-        Act::Txn { compare, then, otherwise } => {
-            let held = compare.iter().all(|(key, is)| holds(cells[*key], *is));
-            let asks = if held { then } else { otherwise };
+fn perform(cells: &mut Cells, action: &Action) -> Answer {
+    match action {
+        Action::Range => Answer::Range(*cells),
+        Action::One(op) => perform_one(cells, *op).map_or(Answer::Conflict, Answer::One),
+        Action::Txn { compare, then, otherwise } => {
+            let held = compare.iter().all(|(key, condition)| holds(cells[*key], *condition));
+            let ops = if held { then } else { otherwise };
             let mut after = *cells;
-            let results: Option<Vec<Told>> =
-                asks.iter().map(|ask| perform_one(&mut after, *ask)).collect();
+            let results: Option<Vec<OpResult>> =
+                ops.iter().map(|op| perform_one(&mut after, *op)).collect();
             let Some(results) = results else { return Answer::Conflict };
             *cells = after;
             Answer::Txn { held, results }
@@ -123,83 +121,95 @@ fn perform(cells: &mut Cells, act: &Act) -> Answer {
     }
 }
 
-/// None where the key is not as expected.
-fn perform_one(cells: &mut Cells, ask: Ask) -> Option<Told> {
-    let expected = |cell: Cell, is: Option<Is>| is.is_none_or(|is| holds(cell, is));
-    match ask {
-        Ask::Get(key) => Some(Told::Got(cells[key])),
-        Ask::Put(key, value, is) => expected(cells[key], is).then(|| {
+/// Returns `None` if the operation's condition fails.
+fn perform_one(cells: &mut Cells, op: KeyOp) -> Option<OpResult> {
+    let expected = |cell: Cell, condition: Option<Condition>| {
+        condition.is_none_or(|condition| holds(cell, condition))
+    };
+    match op {
+        KeyOp::Get(key) => Some(OpResult::Got(cells[key])),
+        KeyOp::Put(key, value, condition) => expected(cells[key], condition).then(|| {
             let version = cells[key].map_or(0, |(_, version)| version) + 1;
             cells[key] = Some((value, version));
-            Told::Put(version)
+            OpResult::Put(version)
         }),
-        Ask::Delete(key, is) => {
-            expected(cells[key], is).then(|| Told::Deleted(u64::from(cells[key].take().is_some())))
-        }
-        Ask::DeleteAll => {
+        KeyOp::Delete(key, condition) => expected(cells[key], condition)
+            .then(|| OpResult::Deleted(u64::from(cells[key].take().is_some()))),
+        KeyOp::DeleteAll => {
             let gone = cells.iter_mut().filter_map(Option::take).count();
-            Some(Told::Deleted(u64::try_from(gone).unwrap_or(u64::MAX)))
+            Some(OpResult::Deleted(u64::try_from(gone).unwrap_or(u64::MAX)))
         }
     }
 }
 
-fn holds(cell: Cell, is: Is) -> bool {
-    match is {
-        Is::Absent => cell.is_none(),
-        Is::Present => cell.is_some(),
-        Is::Version(version) => cell.map_or(0, |(_, version)| version) == version,
-        Is::Value(value) => cell.is_some_and(|(held, _)| held == value),
+fn holds(cell: Cell, condition: Condition) -> bool {
+    match condition {
+        Condition::Absent => cell.is_none(),
+        Condition::Present => cell.is_some(),
+        Condition::Version(version) => cell.map_or(0, |(_, version)| version) == version,
+        Condition::Value(value) => cell.is_some_and(|(held, _)| held == value),
     }
 }
 
-/// An operation with the number of its request, if it has one.
-type Numbered = (Operation<Seen>, Option<Nonce>);
+/// An operation with its request id, if it has one.
+type HistoryEntry = (Operation<Batch>, Option<Nonce>);
 
-/// All segments.
+/// The histories of all segments.
 #[derive(Default)]
 pub(crate) struct Keys {
-    histories: BTreeMap<String, Vec<Numbered>>,
-    /// The requests that were applied.
+    histories: BTreeMap<String, Vec<HistoryEntry>>,
+    /// The ids of the requests that were applied.
     applied: BTreeSet<(ClientId, u64)>,
     values: BTreeMap<(String, usize, Revision), u64>,
 }
 
 impl Keys {
-    /// Something was done, or may have been, to one segment.
-    pub(crate) fn done(&mut self, segment: &str, operation: Operation<Seen>, nonce: Option<Nonce>) {
-        let reads = |act: &Act| matches!(act, Act::Range | Act::One(Ask::Get(_)));
-        // What was only to be read, and was not, says nothing.
-        if operation.end.is_some() || !operation.act.acts.iter().all(reads) {
+    /// Adds an operation, answered or not, to a segment's history.
+    pub(crate) fn done(
+        &mut self,
+        segment: &str,
+        operation: Operation<Batch>,
+        nonce: Option<Nonce>,
+    ) {
+        let reads = |action: &Action| matches!(action, Action::Range | Action::One(KeyOp::Get(_)));
+        // An unanswered read constrains nothing.
+        if operation.end.is_some() || !operation.act.actions.iter().all(reads) {
             self.histories.entry(segment.to_owned()).or_default().push((operation, nonce));
         }
     }
 
-    /// A command was applied.
-    pub(crate) fn see(&mut self, command: &Command) {
+    /// Records the request ids in an applied command.
+    pub(crate) fn observe(&mut self, command: &Command) {
         if let Command::Shard(ShardCommand::Kv(requests)) = command {
             let nonces = requests.iter().filter_map(|request| request.nonce);
             self.applied.extend(nonces.map(|nonce| (nonce.client, nonce.seq)));
         }
     }
 
-    /// A door says that the key had this value from this revision on.
-    pub(crate) fn held(&mut self, segment: &str, key: usize, at: Revision, value: u64) -> Verdict {
+    /// Checks a node's report that the key had `value` at revision `at`.
+    pub(crate) fn observe_value(
+        &mut self,
+        segment: &str,
+        key: usize,
+        at: Revision,
+        value: u64,
+    ) -> Verdict {
         let first = *self.values.entry((segment.to_owned(), key, at)).or_insert(value);
         if first == value {
             return Ok(());
         }
         Law::Linearizable
-            .broken(format!("{segment}/{key} had {first} and {value} since revision {at}"))
+            .violated(format!("{segment}/{key} has both {first} and {value} at revision {at}"))
     }
 
-    /// The segments that somebody has touched.
+    /// The segments that have a history.
     pub(crate) fn segments(&self) -> Vec<String> {
         self.histories.keys().cloned().collect()
     }
 
-    /// The last word on all of them: one that is refuted comes before one that cannot be judged.
+    /// Checks all histories. A non-linearizable history takes precedence over an abandoned search.
     pub(crate) fn end(&mut self) -> Verdict {
-        let is_likely = |(operation, nonce): &Numbered| {
+        let is_likely = |(operation, nonce): &HistoryEntry| {
             let is_applied = |nonce: Nonce| self.applied.contains(&(nonce.client, nonce.seq));
             operation.end.is_some() || nonce.is_none_or(is_applied)
         };
@@ -208,9 +218,9 @@ impl Keys {
             let (likely, others): (Vec<_>, Vec<_>) = history.into_iter().partition(is_likely);
             let guessed = likely.len();
             let all: Vec<_> = likely.into_iter().chain(others).map(|(one, _nonce)| one).collect();
-            match order(&segment, &all, guessed) {
+            match search(&segment, &all, guessed) {
                 Ok(()) => {}
-                Err(breach) if breach.law == Law::Judged => verdict = Err(breach),
+                Err(error) if error.invariant == Law::Checkable => verdict = Err(error),
                 refuted => return refuted,
             }
         }
@@ -218,111 +228,136 @@ impl Keys {
     }
 }
 
-/// Looks for an order of the first so many operations, and then of all: the others are unanswered.
-fn order(segment: &str, all: &[Operation<Seen>], guessed: usize) -> Verdict {
-    let check = |operations| check_within::<Segment>(operations, STEPS_MAX);
+/// Searches the first `guessed` operations, then all of them. The rest are unanswered.
+fn search(segment: &str, all: &[Operation<Batch>], guessed: usize) -> Verdict {
+    let check = |operations| check_within::<SegmentModel>(operations, STEPS_MAX);
     let guess = check(&all[..guessed]);
-    let is_last_word = guess == Some(Ok(())) || guessed == all.len();
-    match if is_last_word { guess.clone() } else { check(all) } {
+    let is_conclusive = guess == Some(Ok(())) || guessed == all.len();
+    match if is_conclusive { guess.clone() } else { check(all) } {
         Some(Ok(())) => Ok(()),
-        Some(Err(stuck)) => Law::Linearizable.broken(refutation(segment, all, &stuck)),
+        Some(Err(stuck)) => Law::Linearizable.violated(describe_failure(segment, all, &stuck)),
         None => {
-            let mut what = format!("no order of `{segment}` is found in {STEPS_MAX} steps");
+            let mut message = format!("search of `{segment}` abandoned after {STEPS_MAX} steps");
             if let Some(Err(stuck)) = guess {
-                what += &format!("; of what was applied: {}", refutation(segment, all, &stuck));
+                message += &format!(
+                    "; applied operations only: {}",
+                    describe_failure(segment, all, &stuck)
+                );
             }
-            Law::Judged.broken(what)
+            Law::Checkable.violated(message)
         }
     }
 }
 
-/// What was before, and what cannot have come then.
-fn refutation(segment: &str, operations: &[Operation<Seen>], stuck: &Stuck) -> String {
+/// Describes the operation that cannot be linearized, and the last few before it.
+fn describe_failure(
+    segment: &str,
+    operations: &[Operation<Batch>],
+    stuck: &Counterexample,
+) -> String {
     const SHOWN: usize = 4;
-    let said = |number: &usize| {
-        operations.get(*number).map(|Operation { begin, end, act }| {
+    let describe = |number: &usize| {
+        operations.get(*number).map(|Operation { begin: start, end, act: action }| {
             let ms = |at: u64| at / 1_000_000;
             let end = end.map_or_else(|| "?".to_owned(), |end| ms(end).to_string());
-            format!("{}..{end} ms {:?} -> {:?}", ms(*begin), act.acts, act.answers)
+            format!("{}..{end} ms {:?} -> {:?}", ms(*start), action.actions, action.answers)
         })
     };
     let from = stuck.order.len().saturating_sub(SHOWN);
-    let before: Vec<String> = stuck.order.iter().skip(from).filter_map(said).collect();
-    let on = said(&stuck.on).unwrap_or_default();
-    format!("of `{segment}`: {on} fits nowhere, after {before:?}")
+    let before: Vec<String> = stuck.order.iter().skip(from).filter_map(describe).collect();
+    let rejected = describe(&stuck.on).unwrap_or_default();
+    format!("`{segment}` is not linearizable: {rejected} cannot follow {before:?}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn done(begin: u64, end: u64, act: Act, answer: Answer) -> Operation<Seen> {
-        let act = Seen { acts: vec![act], answers: Some(vec![answer]) };
-        Operation { begin, end: Some(end), act }
+    fn done(start: u64, end: u64, action: Action, answer: Answer) -> Operation<Batch> {
+        let action = Batch { actions: vec![action], answers: Some(vec![answer]) };
+        Operation { begin: start, end: Some(end), act: action }
     }
 
-    fn law(operations: &[Operation<Seen>]) -> Option<Law> {
-        let mut judge = Keys::default();
-        operations.iter().for_each(|operation| judge.done("s", operation.clone(), None));
-        judge.end().err().map(|breach| breach.law)
+    fn violated(operations: &[Operation<Batch>]) -> Option<Law> {
+        let mut checker = Keys::default();
+        operations.iter().for_each(|operation| checker.done("s", operation.clone(), None));
+        checker.end().err().map(|error| error.invariant)
     }
 
     #[test]
-    fn a_stale_range_and_a_put_that_happened_twice_are_seen() {
-        let put = |begin, value, version| {
-            let (act, told) = (Ask::Put(0, value, None), Told::Put(version));
-            done(begin, begin + 1, Act::One(act), Answer::One(told))
+    fn detects_stale_range_and_duplicate_put() {
+        let put = |start, value, version| {
+            let (action, reply) = (KeyOp::Put(0, value, None), OpResult::Put(version));
+            done(start, start + 1, Action::One(action), Answer::One(reply))
         };
         let range =
-            |begin, cell| done(begin, begin + 1, Act::Range, Answer::Range([cell, None, None]));
-        assert_eq!(law(&[put(1, 7, 1), range(3, Some((7, 1)))]), None);
-        assert_eq!(law(&[put(1, 7, 1), range(3, None)]), Some(Law::Linearizable));
-        assert_eq!(law(&[put(1, 7, 1), put(3, 8, 3)]), Some(Law::Linearizable));
-        let maybe = Seen { acts: vec![Act::One(Ask::Put(0, 9, None))], answers: None };
+            |start, cell| done(start, start + 1, Action::Range, Answer::Range([cell, None, None]));
+        assert_eq!(violated(&[put(1, 7, 1), range(3, Some((7, 1)))]), None);
+        assert_eq!(violated(&[put(1, 7, 1), range(3, None)]), Some(Law::Linearizable));
+        assert_eq!(violated(&[put(1, 7, 1), put(3, 8, 3)]), Some(Law::Linearizable));
+        let maybe = Batch { actions: vec![Action::One(KeyOp::Put(0, 9, None))], answers: None };
         let maybe = Operation { begin: 2, end: None, act: maybe };
-        assert_eq!(law(&[put(1, 7, 1), maybe.clone(), put(3, 8, 3)]), None, "it may have been");
-        assert_eq!(law(&[put(1, 7, 1), maybe, range(9, Some((7, 1)))]), None, "or not");
+        assert_eq!(
+            violated(&[put(1, 7, 1), maybe.clone(), put(3, 8, 3)]),
+            None,
+            "the put may have happened"
+        );
+        assert_eq!(
+            violated(&[put(1, 7, 1), maybe, range(9, Some((7, 1)))]),
+            None,
+            "the put may have been lost"
+        );
     }
 
     #[test]
-    fn what_expects_otherwise_changes_nothing() {
-        let compare = vec![(0, Is::Version(0)), (1, Is::Absent)];
-        let then = vec![Ask::Put(0, 1, None), Ask::Put(1, 2, Some(Is::Present))];
-        let txn = Act::Txn { compare, then, otherwise: vec![Ask::DeleteAll] };
-        let get = |value| done(3, 4, Act::One(Ask::Get(0)), Answer::One(Told::Got(value)));
+    fn failed_condition_changes_nothing() {
+        let compare = vec![(0, Condition::Version(0)), (1, Condition::Absent)];
+        let then = vec![KeyOp::Put(0, 1, None), KeyOp::Put(1, 2, Some(Condition::Present))];
+        let txn = Action::Txn { compare, then, otherwise: vec![KeyOp::DeleteAll] };
+        let get = |value| done(3, 4, Action::One(KeyOp::Get(0)), Answer::One(OpResult::Got(value)));
         let refused = done(1, 2, txn.clone(), Answer::Conflict);
-        assert_eq!(law(&[refused.clone(), get(None)]), None);
-        assert_eq!(law(&[refused, get(Some((1, 1)))]), Some(Law::Linearizable));
-        let put = done(1, 2, Act::One(Ask::Put(0, 5, Some(Is::Absent))), Answer::One(Told::Put(1)));
-        let results = vec![Told::Deleted(1)];
+        assert_eq!(violated(&[refused.clone(), get(None)]), None);
+        assert_eq!(violated(&[refused, get(Some((1, 1)))]), Some(Law::Linearizable));
+        let put = done(
+            1,
+            2,
+            Action::One(KeyOp::Put(0, 5, Some(Condition::Absent))),
+            Answer::One(OpResult::Put(1)),
+        );
+        let results = vec![OpResult::Deleted(1)];
         let other = done(3, 4, txn, Answer::Txn { held: false, results });
-        assert_eq!(law(&[put, other]), None);
+        assert_eq!(violated(&[put, other]), None);
     }
 
-    /// Forty puts that no log was seen to apply, and a read of what the first key holds then.
+    /// Checks forty puts that no log was seen to apply, then a read of `cell` from the first key.
     fn after_an_outage(cell: Cell) -> Option<Law> {
-        let mut judge = Keys::default();
+        let mut checker = Keys::default();
         for (seq, key) in (1..=40).zip((0..KEYS).cycle()) {
-            let act = Seen { acts: vec![Act::One(Ask::Put(key, seq, None))], answers: None };
+            let action =
+                Batch { actions: vec![Action::One(KeyOp::Put(key, seq, None))], answers: None };
             let nonce = Nonce { client: ClientId(1), seq, below: seq };
-            judge.done("s", Operation { begin: seq, end: None, act }, Some(nonce));
+            checker.done("s", Operation { begin: seq, end: None, act: action }, Some(nonce));
         }
-        judge.done("s", done(50, 51, Act::One(Ask::Get(0)), Answer::One(Told::Got(cell))), None);
-        judge.end().err().map(|breach| breach.law)
+        checker.done(
+            "s",
+            done(50, 51, Action::One(KeyOp::Get(0)), Answer::One(OpResult::Got(cell))),
+            None,
+        );
+        checker.end().err().map(|error| error.invariant)
     }
 
     #[test]
-    fn what_was_seen_applied_is_a_guess_and_a_search_that_is_given_up_no_proof() {
-        assert_eq!(after_an_outage(None), None, "none of them happened");
-        assert_eq!(after_an_outage(Some((40, 14))), None, "all did, whatever logs were seen to do");
-        assert_eq!(after_an_outage(Some((99, 1))), Some(Law::Judged));
+    fn retries_with_all_requests_and_reports_abandoned_search() {
+        assert_eq!(after_an_outage(None), None, "no put happened");
+        assert_eq!(after_an_outage(Some((40, 14))), None, "the second search includes all puts");
+        assert_eq!(after_an_outage(Some((99, 1))), Some(Law::Checkable));
     }
 
     #[test]
-    fn a_revision_with_two_values_is_seen() {
-        let mut judge = Keys::default();
-        assert_eq!(judge.held("s", 0, Revision::default(), 1), Ok(()));
-        assert_eq!(judge.held("s", 1, Revision::default(), 2), Ok(()));
-        assert!(judge.held("s", 0, Revision::default(), 2).is_err());
+    fn detects_two_values_at_one_revision() {
+        let mut checker = Keys::default();
+        assert_eq!(checker.observe_value("s", 0, Revision::default(), 1), Ok(()));
+        assert_eq!(checker.observe_value("s", 1, Revision::default(), 2), Ok(()));
+        assert!(checker.observe_value("s", 0, Revision::default(), 2).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Election safety: at most one leader a term (Raft paper, figure 3).
+//! Checks election safety: at most one leader per term (Raft paper, figure 3).
 
 use std::collections::BTreeMap;
 
@@ -10,26 +10,27 @@ use crate::law::{Law, Verdict};
 pub(crate) struct Leaders(BTreeMap<Term, NodeId>);
 
 impl Leaders {
-    pub(crate) fn see(&mut self, term: Term, leader: NodeId) -> Verdict {
+    pub(crate) fn observe(&mut self, term: Term, leader: NodeId) -> Verdict {
         let first = *self.0.entry(term).or_insert(leader);
         if first == leader {
             return Ok(());
         }
-        Law::ElectionSafety.broken(format!("{first} and {leader} both lead term {term}"))
+        Law::ElectionSafety.violated(format!("{first} and {leader} both lead term {term}"))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::law::assert_violates;
 
     #[test]
-    fn two_leaders_of_one_term_are_seen() {
-        let mut judge = Leaders::default();
-        assert_eq!(judge.see(Term(1), NodeId(1)), Ok(()));
-        assert_eq!(judge.see(Term(1), NodeId(1)), Ok(()));
-        assert_eq!(judge.see(Term(2), NodeId(2)), Ok(()));
-        let second = judge.see(Term(1), NodeId(2));
-        assert_eq!(second.err().map(|breach| breach.law), Some(Law::ElectionSafety));
+    fn detects_two_leaders_in_one_term() {
+        let mut checker = Leaders::default();
+        assert_eq!(checker.observe(Term(1), NodeId(1)), Ok(()));
+        assert_eq!(checker.observe(Term(1), NodeId(1)), Ok(()));
+        assert_eq!(checker.observe(Term(2), NodeId(2)), Ok(()));
+        let second = checker.observe(Term(1), NodeId(2));
+        assert_violates(second, Law::ElectionSafety);
     }
 }

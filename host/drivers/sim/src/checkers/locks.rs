@@ -1,10 +1,9 @@
-//! Locks and elections: a seat has one holder at a time, tokens grow with each, a
-//! lease lives on for its time after each sign of life that was acknowledged, and
-//! while it lives nobody else comes to its seat.
+//! Checks locks and elections: a lock has one holder at a time, each new holder gets a larger
+//! fencing token, and a lease and its lock last for the TTL after each acknowledged keepalive.
 //!
-//! The judge follows the seats themselves: every change of theirs, at the moment when
-//! the first node has it. What a door tells a contender must be one of these, and what
-//! hangs on a holder's lease was written while it held the seat.
+//! The checker records each change of holder when the first node applies it. Replies to contenders
+//! must match these records, and a write attached to a holder's lease must happen while it holds
+//! the lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,73 +15,70 @@ use quorate_types::{GroupId, Token};
 
 use crate::law::{Law, Verdict};
 
-/// All that anybody contends for.
-pub(crate) const SEATS: [(SeatKind, &str); 2] =
+/// The lock and the election that the workload contends for.
+pub(crate) const LOCK_NAMES: [(SeatKind, &str); 2] =
     [(SeatKind::Lock, "m0/lock"), (SeatKind::Election, "m1/chair")];
 
-/// Of a lease's time so much may be missing: how far a leader's clock can be off its rate, one part
-/// in so many,
+/// A lease may end early by its TTL divided by this, to allow for the leader's clock skew.
 const SLACK_PART: u32 = 32;
-/// and its rounding.
+/// An additional allowance for rounding.
 const SLACK: Duration = Duration::from_millis(20);
 
-/// Who has a seat.
 type Holder = (LeaseId, Token);
 
 #[derive(Default)]
-struct Seat {
-    /// Who had it from which change on.
+struct LockState {
+    /// The holder after each change.
     holders: BTreeMap<Revision, Option<Holder>>,
-    /// Up to here they are not known: there were more changes at once than are kept.
+    /// Holders up to this revision are unknown, because the change log overflowed.
     unknown: Revision,
     /// The newest token.
     token: Token,
-    /// What was written under which token by those who looked first.
+    /// The token of each write whose writer first checked for a newer token.
     written: BTreeMap<Revision, Token>,
 }
 
-/// What is known of a lease.
 #[derive(Default)]
-struct Life {
-    /// Until then it lives at least.
+struct LeaseState {
+    /// The lease must last at least until this time.
     until: Duration,
-    /// When the first node was without it.
-    gone: Option<Duration>,
-    /// Its holder may have given it, or its seat, up.
-    left: bool,
+    /// When the first node removed the lease.
+    ended_at: Option<Duration>,
+    /// Whether the holder may have revoked the lease or released its lock.
+    released: bool,
 }
 
 pub(crate) struct Locks {
-    seats: BTreeMap<&'static str, Seat>,
+    locks: BTreeMap<&'static str, LockState>,
     watches: [(&'static str, KvWatch); 2],
-    /// How far each group's changes were looked at.
+    /// The last revision checked in each group.
     seen: BTreeMap<GroupId, Revision>,
-    leases: BTreeMap<LeaseId, Life>,
-    /// Those that were not seen to go.
+    leases: BTreeMap<LeaseId, LeaseState>,
+    /// The leases that have not been seen to end.
     live: BTreeSet<LeaseId>,
 }
 
 impl Default for Locks {
     fn default() -> Self {
-        let watches = SEATS.map(|(kind, name)| {
+        let watches = LOCK_NAMES.map(|(kind, name)| {
             let subject = Subject::Seat(kind, name.to_owned());
             (name, KvWatch { namespace: NAMESPACE_DEFAULT.to_owned(), subject, after: None })
         });
-        let seats = SEATS.map(|(_, name)| (name, Seat::default())).into();
+        let locks = LOCK_NAMES.map(|(_, name)| (name, LockState::default())).into();
         let (seen, leases, live) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { seats, watches, seen, leases, live }
+        Self { locks, watches, seen, leases, live }
     }
 }
 
 impl Locks {
-    /// A group's state, as the first node has it at `now`.
+    /// Checks a group's state, which the first node reached at `now`.
     pub(crate) fn follow(&mut self, view: &Ledger, now: Duration) -> Verdict {
         let group = view.group();
         let is_gone = |lease: &LeaseId| {
             u32::from(lease.shard()) == group.0 && view.kv_lease_ttl(*lease).is_none()
         };
-        let gone: Vec<LeaseId> = self.live.iter().copied().filter(is_gone).collect();
-        gone.into_iter().try_for_each(|lease| self.goes(lease, now))?;
+        let ended_at: Vec<LeaseId> = self.live.iter().copied().filter(is_gone).collect();
+        ended_at.into_iter().try_for_each(|lease| self.expired(lease, now))?;
         let newest = view.kv_newest().unwrap_or_default();
         let seen = self.seen.entry(group).or_default();
         if newest <= *seen {
@@ -95,7 +91,7 @@ impl Locks {
             match view.kv_changes(watch, usize::MAX) {
                 Ok(changes) => found.extend(changes.changes.into_iter().map(|one| (*name, one))),
                 Err(_forgotten) => {
-                    self.seats.insert(*name, Seat { unknown: newest, ..Seat::default() });
+                    self.locks.insert(*name, LockState { unknown: newest, ..LockState::default() });
                 }
             }
         }
@@ -108,13 +104,13 @@ impl Locks {
         })
     }
 
-    /// A sign of life was sent at `begin` and acknowledged for so long.
-    pub(crate) fn kept(&mut self, lease: LeaseId, begin: Duration, ttl: Duration) -> Verdict {
-        let until = (begin + ttl).saturating_sub(ttl / SLACK_PART + SLACK);
-        let life = self.leases.entry(lease).or_default();
-        life.until = until.max(life.until);
-        match life.gone {
-            Some(gone) => life.may_end(lease, gone),
+    /// Records an acknowledged keepalive that was sent at `start`.
+    pub(crate) fn renewed(&mut self, lease: LeaseId, start: Duration, ttl: Duration) -> Verdict {
+        let until = (start + ttl).saturating_sub(ttl / SLACK_PART + SLACK);
+        let state = self.leases.entry(lease).or_default();
+        state.until = until.max(state.until);
+        match state.ended_at {
+            Some(ended_at) => state.check_end(lease, ended_at),
             None => {
                 self.live.insert(lease);
                 Ok(())
@@ -122,20 +118,20 @@ impl Locks {
         }
     }
 
-    /// Its holder gives a lease or its seat up, and may not hear whether it has.
-    pub(crate) fn leaves(&mut self, lease: LeaseId) {
-        self.leases.entry(lease).or_default().left = true;
+    /// Records that the holder is revoking the lease or releasing its lock. The reply may be lost.
+    pub(crate) fn released(&mut self, lease: LeaseId) {
+        self.leases.entry(lease).or_default().released = true;
     }
 
-    /// A lease has gone by `now`, as a state or a door says.
-    pub(crate) fn goes(&mut self, lease: LeaseId, now: Duration) -> Verdict {
+    /// Checks a lease that has ended by `now`, according to a state or a reply.
+    pub(crate) fn expired(&mut self, lease: LeaseId, now: Duration) -> Verdict {
         self.live.remove(&lease);
-        let life = self.leases.entry(lease).or_default();
-        life.gone.get_or_insert(now);
-        life.may_end(lease, now)
+        let state = self.leases.entry(lease).or_default();
+        state.ended_at.get_or_insert(now);
+        state.check_end(lease, now)
     }
 
-    /// From this change on the seat has this holder, or none; the first node has it at `now`.
+    /// Checks a change of holder, which the first node applied at `now`.
     fn changes(
         &mut self,
         name: &'static str,
@@ -143,14 +139,14 @@ impl Locks {
         holder: Option<Holder>,
         now: Duration,
     ) -> Verdict {
-        let seat = self.seats.entry(name).or_default();
-        let before = seat.holders.last_key_value().and_then(|(_, holder)| *holder);
-        seat.holders.insert(at, holder);
+        let lock = self.locks.entry(name).or_default();
+        let before = lock.holders.last_key_value().and_then(|(_, holder)| *holder);
+        lock.holders.insert(at, holder);
         if let Some((lease, token)) = holder {
-            let newest = std::mem::replace(&mut seat.token, token);
+            let newest = std::mem::replace(&mut lock.token, token);
             if token <= newest {
                 return Law::Lock
-                    .broken(format!("{name} has {lease} under token {token} after {newest}"));
+                    .violated(format!("{name} went to {lease} with token {token} after {newest}"));
             }
         }
         let Some((earlier, _)) =
@@ -158,60 +154,63 @@ impl Locks {
         else {
             return Ok(());
         };
-        self.leases.get(&earlier).map_or(Ok(()), |life| life.may_end(earlier, now)).map_err(
-            |breach| {
-                let what = format!("{name} has {holder:?}: {}", breach.what);
-                crate::law::Breach { what, ..breach }
+        self.leases.get(&earlier).map_or(Ok(()), |state| state.check_end(earlier, now)).map_err(
+            |error| {
+                let message = format!("{name} went to {holder:?}: {}", error.message);
+                crate::law::CheckError { message, ..error }
             },
         )
     }
 
-    /// A door says that this lease came to the seat by this change.
+    /// Checks a node's reply that `holder` acquired the lock at revision `since`.
     pub(crate) fn holds(&self, name: &str, holder: Holder, since: Revision) -> Verdict {
-        let Some(seat) = self.seats.get(name).filter(|seat| since > seat.unknown) else {
+        let Some(lock) = self.locks.get(name).filter(|lock| since > lock.unknown) else {
             return Ok(());
         };
-        match seat.holders.get(&since) {
+        match lock.holders.get(&since) {
             Some(Some(known)) if *known == holder => Ok(()),
-            other => Law::Lock.broken(format!("{holder:?} is told to have {name}: {other:?} has")),
+            other => {
+                Law::Lock.violated(format!("{holder:?} was granted {name}, held by {other:?}"))
+            }
         }
     }
 
-    /// What hangs on a holder's lease was written under this token.
+    /// Checks that a write attached to a lease happened while `token` held the lock.
     pub(crate) fn guarded(&self, name: &str, token: Token, at: Revision) -> Verdict {
-        let Some(seat) = self.seats.get(name).filter(|seat| at > seat.unknown) else {
+        let Some(lock) = self.locks.get(name).filter(|lock| at > lock.unknown) else {
             return Ok(());
         };
-        match seat.holders.range(..at).next_back() {
+        match lock.holders.range(..at).next_back() {
             Some((_, Some((_, holds)))) if *holds == token => Ok(()),
-            other => Law::Lock.broken(format!(
-                "what {name} guards was written under {token} at {at}, where {other:?} had it"
+            other => Law::Lock.violated(format!(
+                "a write guarded by {name} used token {token} at {at}, but the holder was {other:?}"
             )),
         }
     }
 
-    /// What the seat guards was written under this token, by one that looked for newer ones first.
+    /// Checks that tokens never decrease among writers that first check for a newer token.
     pub(crate) fn written(&mut self, name: &'static str, token: Token, at: Revision) -> Verdict {
-        let written = &mut self.seats.entry(name).or_default().written;
+        let written = &mut self.locks.entry(name).or_default().written;
         let before = written.range(..at).next_back().is_some_and(|(_, other)| *other > token);
         let after = written.range(at..).next().is_some_and(|(_, other)| *other < token);
         written.insert(at, token);
         if before || after {
-            let what = format!("what {name} guards was written under {token} at {at}, out of turn");
-            return Law::Lock.broken(what);
+            let message =
+                format!("a write guarded by {name} used token {token} out of order at {at}");
+            return Law::Lock.violated(message);
         }
         Ok(())
     }
 }
 
-impl Life {
-    /// Whether its end at `now` is in order.
-    fn may_end(&self, lease: LeaseId, now: Duration) -> Verdict {
-        if self.left || self.until <= now {
+impl LeaseState {
+    /// Checks that the lease is allowed to end at `now`.
+    fn check_end(&self, lease: LeaseId, now: Duration) -> Verdict {
+        if self.released || self.until <= now {
             return Ok(());
         }
         let (now, until) = (now.as_secs_f64(), self.until.as_secs_f64());
-        Law::Lock.broken(format!("lease {lease} ends at {now:.3} s, and was to live to {until:.3}"))
+        Law::Lock.violated(format!("lease {lease} ended at {now:.3} s, before {until:.3} s"))
     }
 }
 
@@ -220,10 +219,11 @@ mod tests {
     use quorate_types::Index;
 
     use super::*;
+    use crate::law::assert_violates;
 
     const A: LeaseId = LeaseId(1);
     const B: LeaseId = LeaseId(2);
-    const LOCK: &str = SEATS[0].1;
+    const LOCK: &str = LOCK_NAMES[0].1;
 
     fn at(index: u64) -> Revision {
         Revision { index: Index(index), ordinal: 0 }
@@ -233,62 +233,58 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    fn law(verdict: Verdict) -> Option<Law> {
-        verdict.err().map(|breach| breach.law)
+    #[test]
+    fn detects_takeover_during_lease_and_reused_token() {
+        let mut checker = Locks::default();
+        assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
+        assert_eq!(checker.changes(LOCK, at(1), Some((A, Token(1))), secs(10)), Ok(()));
+        assert_violates(checker.changes(LOCK, at(2), Some((B, Token(2))), secs(12)), Law::Lock);
+        let mut checker = Locks::default();
+        assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
+        assert_eq!(checker.changes(LOCK, at(1), Some((A, Token(1))), secs(10)), Ok(()));
+        assert_eq!(checker.changes(LOCK, at(2), Some((B, Token(2))), secs(13)), Ok(()));
+        assert_violates(checker.changes(LOCK, at(3), Some((A, Token(2))), secs(14)), Law::Lock);
     }
 
     #[test]
-    fn another_holder_while_a_lease_lives_is_seen_whoever_hears_of_it() {
-        let mut judge = Locks::default();
-        assert_eq!(judge.kept(A, secs(10), secs(3)), Ok(()));
-        assert_eq!(judge.changes(LOCK, at(1), Some((A, Token(1))), secs(10)), Ok(()));
-        assert_eq!(law(judge.changes(LOCK, at(2), Some((B, Token(2))), secs(12))), Some(Law::Lock));
-        let mut judge = Locks::default();
-        assert_eq!(judge.kept(A, secs(10), secs(3)), Ok(()));
-        assert_eq!(judge.changes(LOCK, at(1), Some((A, Token(1))), secs(10)), Ok(()));
-        assert_eq!(judge.changes(LOCK, at(2), Some((B, Token(2))), secs(13)), Ok(()));
-        assert_eq!(law(judge.changes(LOCK, at(3), Some((A, Token(2))), secs(14))), Some(Law::Lock));
+    fn detects_early_expiry_even_if_keepalive_is_reported_late() {
+        let mut checker = Locks::default();
+        assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
+        assert_violates(checker.expired(A, secs(12)), Law::Lock);
+        let mut checker = Locks::default();
+        assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
+        assert_eq!(checker.expired(A, secs(13)), Ok(()));
+        assert_violates(checker.renewed(A, secs(11), secs(3)), Law::Lock);
+        checker.released(A);
+        assert_eq!(checker.expired(A, secs(11)), Ok(()), "the holder may have revoked the lease");
     }
 
     #[test]
-    fn a_lease_that_goes_before_its_time_is_seen_also_when_its_renewal_is_heard_late() {
-        let mut judge = Locks::default();
-        assert_eq!(judge.kept(A, secs(10), secs(3)), Ok(()));
-        assert_eq!(law(judge.goes(A, secs(12))), Some(Law::Lock));
-        let mut judge = Locks::default();
-        assert_eq!(judge.kept(A, secs(10), secs(3)), Ok(()));
-        assert_eq!(judge.goes(A, secs(13)), Ok(()));
-        assert_eq!(law(judge.kept(A, secs(11), secs(3))), Some(Law::Lock));
-        judge.leaves(A);
-        assert_eq!(judge.goes(A, secs(11)), Ok(()), "its holder may have ended it");
+    fn detects_grant_missing_from_state() {
+        let mut checker = Locks::default();
+        assert_eq!(checker.changes(LOCK, at(4), Some((A, Token(2))), secs(1)), Ok(()));
+        assert_eq!(checker.holds(LOCK, (A, Token(2)), at(4)), Ok(()));
+        assert_violates(checker.holds(LOCK, (B, Token(2)), at(4)), Law::Lock);
+        assert_violates(checker.holds(LOCK, (A, Token(2)), at(5)), Law::Lock);
     }
 
     #[test]
-    fn a_door_that_gives_a_seat_away_by_itself_is_seen() {
-        let mut judge = Locks::default();
-        assert_eq!(judge.changes(LOCK, at(4), Some((A, Token(2))), secs(1)), Ok(()));
-        assert_eq!(judge.holds(LOCK, (A, Token(2)), at(4)), Ok(()));
-        assert_eq!(law(judge.holds(LOCK, (B, Token(2)), at(4))), Some(Law::Lock));
-        assert_eq!(law(judge.holds(LOCK, (A, Token(2)), at(5))), Some(Law::Lock));
+    fn detects_write_by_non_holder() {
+        let mut checker = Locks::default();
+        assert_eq!(checker.changes(LOCK, at(1), Some((A, Token(1))), secs(1)), Ok(()));
+        assert_eq!(checker.changes(LOCK, at(5), Some((B, Token(2))), secs(2)), Ok(()));
+        assert_eq!(checker.guarded(LOCK, Token(1), at(4)), Ok(()));
+        assert_eq!(checker.guarded(LOCK, Token(2), at(6)), Ok(()));
+        assert_violates(checker.guarded(LOCK, Token(1), at(6)), Law::Lock);
+        assert_violates(checker.guarded(LOCK, Token(1), at(1)), Law::Lock);
     }
 
     #[test]
-    fn a_write_of_one_that_does_not_hold_the_seat_is_seen() {
-        let mut judge = Locks::default();
-        assert_eq!(judge.changes(LOCK, at(1), Some((A, Token(1))), secs(1)), Ok(()));
-        assert_eq!(judge.changes(LOCK, at(5), Some((B, Token(2))), secs(2)), Ok(()));
-        assert_eq!(judge.guarded(LOCK, Token(1), at(4)), Ok(()));
-        assert_eq!(judge.guarded(LOCK, Token(2), at(6)), Ok(()));
-        assert_eq!(law(judge.guarded(LOCK, Token(1), at(6))), Some(Law::Lock));
-        assert_eq!(law(judge.guarded(LOCK, Token(1), at(1))), Some(Law::Lock));
-    }
-
-    #[test]
-    fn a_write_under_an_older_token_after_a_newer_one_is_seen() {
-        let mut judge = Locks::default();
-        assert_eq!(judge.written(LOCK, Token(1), at(1)), Ok(()));
-        assert_eq!(judge.written(LOCK, Token(2), at(3)), Ok(()));
-        assert_eq!(judge.written(LOCK, Token(1), at(2)), Ok(()), "told late");
-        assert_eq!(law(judge.written(LOCK, Token(1), at(4))), Some(Law::Lock));
+    fn detects_write_with_stale_token() {
+        let mut checker = Locks::default();
+        assert_eq!(checker.written(LOCK, Token(1), at(1)), Ok(()));
+        assert_eq!(checker.written(LOCK, Token(2), at(3)), Ok(()));
+        assert_eq!(checker.written(LOCK, Token(1), at(2)), Ok(()), "a late report is valid");
+        assert_violates(checker.written(LOCK, Token(1), at(4)), Law::Lock);
     }
 }

@@ -1,25 +1,24 @@
-//! The judges: one file, one invariant. Each notes what it sees and says what must not be.
-//! Those of one group sit in its `court`, with the logs that they read; the others
-//! look at all groups.
+//! The invariant checkers, one per file. Each records what it observes and returns a verdict. A
+//! [`GroupChecker`] holds the checkers of one Raft group; [`Checkers`] holds the cluster-wide ones.
 //!
-//! | when | who looks |
+//! | Event | Checkers |
 //! |---|---|
-//! | a file is written, cut, synced, renamed or removed, a directory is synced | `entries` at the node's log |
-//! | a frame is sent or delivered, a peer comes or goes | `entries` at the sender's or receiver's log |
-//! | entries are applied | `entries`, `committed` (what was applied, and that a quorum has it), `states`, `tasks`, `policies`, `epochs`, `locks` |
-//! | a snapshot is put in place | `states`, `committed` |
-//! | leadership or term changes | `leaders`, `terms`; `committed` at a new leader's log |
-//! | a node comes back | `committed` at all logs, before it hears of anything; `terms`, `committed` once it is up |
-//! | an entry of voters is seen or applied, a leader is told | `voters` |
-//! | a door answers | `tasks`, `policies`, `calls`, `blobs`; the workload itself holds deadlines |
-//! | an agent begins a call | `calls` |
-//! | a client of the store is answered, or gives up | `keys`, which looks at the end |
-//! | a contender is told of its lease or seat, or has written what it guards | `locks` |
-//! | a watch is shown changes, or that it is behind what is kept | `watches` |
-//! | the end, all healed | `states` (the digest anew), `tasks`, `keys`, `watches`, `blobs` |
+//! | a file is written, truncated, synced, renamed or removed, or a directory is synced | `entries`, on the node's log |
+//! | a frame is sent or delivered, or a peer connects or disconnects | `entries`, on the sender's or receiver's log |
+//! | entries are applied | `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks` |
+//! | a snapshot is installed | `states`, `committed` |
+//! | the leader or term changes | `leaders`, `terms`; `committed`, on a new leader's log |
+//! | a node restarts | `committed`, on all logs before any message arrives; `terms` and `committed` once the node is up |
+//! | a voter change is appended or applied, or a leader is elected | `voters` |
+//! | a node replies to a request | `tasks`, `policies`, `calls`, `blobs`; the workload checks deadlines |
+//! | an agent starts a call | `calls` |
+//! | a KV client gets a reply or gives up | `keys`, which checks the history at the end |
+//! | a contender gets a lease or a lock, or writes a guarded key | `locks` |
+//! | a watch receives changes or a compaction error | `watches` |
+//! | the run ends with all faults healed | `states` (recomputed digest), `tasks`, `keys`, `watches`, `blobs` |
 //!
-//! An ack that leaves before its fsync is seen where it matters: at the next
-//! power loss, when the log that comes back lacks what was committed.
+//! An acknowledgement sent before its fsync is detected at the next power loss, when the recovered
+//! log lacks a committed entry.
 
 mod blobs;
 mod book;
@@ -38,14 +37,14 @@ mod terms;
 mod voters;
 mod watches;
 
-pub(crate) use book::{Book, Volume};
+pub(crate) use book::{GroupLog, LogView};
 pub(crate) use calls::{AGAIN, ONCE};
-pub(crate) use court::Court;
-pub(crate) use locks::SEATS;
+pub(crate) use court::GroupChecker;
+pub(crate) use locks::LOCK_NAMES;
 
-/// Those over all groups, all nodes and all their lives.
+/// The checkers that span all groups, nodes and restarts.
 #[derive(Default)]
-pub(crate) struct Judges {
+pub(crate) struct Checkers {
     pub(crate) blobs: blobs::Blobs,
     pub(crate) calls: calls::Calls,
     pub(crate) epochs: epochs::Epochs,

@@ -1,4 +1,4 @@
-//! A policy is adopted by each shard at one index of its log; no assignment after it carries an
+//! Checks that each shard adopts a policy at one log index, and that no later assignment uses an
 //! older epoch.
 
 use std::collections::BTreeMap;
@@ -13,16 +13,16 @@ pub(crate) struct Policies {
 }
 
 impl Policies {
-    /// One event of a group, in its log's order, once.
-    pub(crate) fn see(&mut self, group: GroupId, index: Index, event: &EventKind) -> Verdict {
+    /// Checks one event. Called once per event, in each group's log order.
+    pub(crate) fn observe(&mut self, group: GroupId, index: Index, event: &EventKind) -> Verdict {
         let adopted = self.adopted.entry(group).or_default();
         match event {
             EventKind::Policy { epoch, step, .. } if step == "adopted" => {
                 if *epoch <= *adopted {
-                    let what = format!(
-                        "epoch {epoch} is adopted by group {group} at {index} after {adopted}"
+                    let message = format!(
+                        "group {group} adopted epoch {epoch} at {index}, after epoch {adopted}"
                     );
-                    return Law::PolicyEpoch.broken(what);
+                    return Law::PolicyEpoch.violated(message);
                 }
                 *adopted = *epoch;
                 Ok(())
@@ -32,8 +32,8 @@ impl Policies {
                 state: quorate_types::TaskState::Leased,
                 policy_epoch: Some(epoch),
                 ..
-            } if epoch != adopted => Law::PolicyEpoch.broken(format!(
-                "{task} is assigned at {index} under epoch {epoch}, and {adopted} is adopted"
+            } if epoch != adopted => Law::PolicyEpoch.violated(format!(
+                "{task} was assigned at {index} under epoch {epoch}, but {adopted} is adopted"
             )),
             EventKind::Policy { .. }
             | EventKind::Task { .. }
@@ -42,7 +42,7 @@ impl Policies {
         }
     }
 
-    /// A door says that this epoch is activated and adopted by all of these.
+    /// Checks a node's reply that all `shards` have adopted `epoch`.
     pub(crate) fn applied(
         &self,
         epoch: PolicyEpoch,
@@ -51,8 +51,8 @@ impl Policies {
         let adopted = |group| self.adopted.get(&group).copied().unwrap_or_default();
         match shards.find(|group| adopted(*group) < epoch) {
             None => Ok(()),
-            Some(group) => Law::ReadYourWrites.broken(format!(
-                "epoch {epoch} was acknowledged and group {group} has adopted {}",
+            Some(group) => Law::ReadYourWrites.violated(format!(
+                "epoch {epoch} was acknowledged, but group {group} has adopted {}",
                 adopted(group)
             )),
         }
@@ -64,6 +64,7 @@ mod tests {
     use quorate_types::{AgentId, TaskId, TaskState, Token};
 
     use super::*;
+    use crate::law::assert_violates;
 
     const G: GroupId = GroupId::SYSTEM;
 
@@ -93,18 +94,21 @@ mod tests {
     }
 
     #[test]
-    fn an_assignment_under_an_old_epoch_is_seen() {
-        let law = |verdict: Verdict| verdict.err().map(|breach| breach.law);
-        let mut judge = Policies::default();
-        assert_eq!(judge.see(G, Index(1), &leased(0)), Ok(()));
-        assert_eq!(law(judge.applied(PolicyEpoch(2), [G].into_iter())), Some(Law::ReadYourWrites));
-        assert_eq!(judge.see(G, Index(2), &adopted(2)), Ok(()));
-        assert_eq!(judge.applied(PolicyEpoch(2), [G].into_iter()), Ok(()));
+    fn detects_assignment_under_old_epoch() {
+        let mut checker = Policies::default();
+        assert_eq!(checker.observe(G, Index(1), &leased(0)), Ok(()));
+        assert_violates(checker.applied(PolicyEpoch(2), [G].into_iter()), Law::ReadYourWrites);
+        assert_eq!(checker.observe(G, Index(2), &adopted(2)), Ok(()));
+        assert_eq!(checker.applied(PolicyEpoch(2), [G].into_iter()), Ok(()));
         let both = [G, GroupId(1)].into_iter();
-        assert_eq!(law(judge.applied(PolicyEpoch(2), both)), Some(Law::ReadYourWrites));
-        assert_eq!(judge.see(GroupId(1), Index(2), &leased(0)), Ok(()), "it goes its own way");
-        assert_eq!(judge.see(G, Index(3), &leased(2)), Ok(()));
-        assert_eq!(law(judge.see(G, Index(4), &leased(1))), Some(Law::PolicyEpoch));
-        assert_eq!(law(judge.see(G, Index(5), &adopted(2))), Some(Law::PolicyEpoch));
+        assert_violates(checker.applied(PolicyEpoch(2), both), Law::ReadYourWrites);
+        assert_eq!(
+            checker.observe(GroupId(1), Index(2), &leased(0)),
+            Ok(()),
+            "groups are independent"
+        );
+        assert_eq!(checker.observe(G, Index(3), &leased(2)), Ok(()));
+        assert_violates(checker.observe(G, Index(4), &leased(1)), Law::PolicyEpoch);
+        assert_violates(checker.observe(G, Index(5), &adopted(2)), Law::PolicyEpoch);
     }
 }

@@ -1,4 +1,4 @@
-//! Equal prefixes of the log make equal states.
+//! Checks that nodes which applied the same log prefix have the same state digest.
 
 use std::collections::BTreeMap;
 
@@ -10,37 +10,42 @@ use crate::law::{Law, Verdict};
 pub(crate) struct States(BTreeMap<Index, Digest>);
 
 impl States {
-    /// A node's state after the entry at `index`, applied or out of a snapshot.
-    pub(crate) fn see(&mut self, node: NodeId, index: Index, digest: Digest) -> Verdict {
+    /// Checks a node's state at `index`, whether applied or restored from a snapshot.
+    pub(crate) fn observe(&mut self, node: NodeId, index: Index, digest: Digest) -> Verdict {
         let first = *self.0.entry(index).or_insert(digest);
         if first == digest {
             return Ok(());
         }
-        Law::StateDigest.broken(format!("{node} has another state than others at {index}"))
+        Law::StateDigest.violated(format!("the state of {node} diverges at index {index}"))
     }
 
-    /// The digest that is kept up to date is the one computed anew.
-    pub(crate) fn recompute(&self, node: NodeId, kept: Digest, anew: Digest) -> Verdict {
-        if kept == anew {
+    /// Checks that the incremental digest equals the recomputed one.
+    pub(crate) fn recompute(
+        &self,
+        node: NodeId,
+        incremental: Digest,
+        recomputed: Digest,
+    ) -> Verdict {
+        if incremental == recomputed {
             return Ok(());
         }
-        Law::StateDigest.broken(format!("the digest of {node} is not that of its state"))
+        Law::StateDigest.violated(format!("the digest of {node} does not match its state"))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::law::assert_violates;
 
     #[test]
-    fn two_states_at_one_index_are_seen() {
-        let (mut judge, a, b) = (States::default(), Digest::of(b"a"), Digest::of(b"b"));
-        assert_eq!(judge.see(NodeId(1), Index(1), a), Ok(()));
-        assert_eq!(judge.see(NodeId(1), Index(2), b), Ok(()));
-        assert_eq!(judge.see(NodeId(2), Index(2), b), Ok(()));
-        let law = |verdict: Verdict| verdict.err().map(|breach| breach.law);
-        assert_eq!(law(judge.see(NodeId(2), Index(1), b)), Some(Law::StateDigest));
-        assert_eq!(judge.recompute(NodeId(1), a, a), Ok(()));
-        assert_eq!(law(judge.recompute(NodeId(1), a, b)), Some(Law::StateDigest));
+    fn detects_two_states_at_one_index() {
+        let (mut checker, a, b) = (States::default(), Digest::of(b"a"), Digest::of(b"b"));
+        assert_eq!(checker.observe(NodeId(1), Index(1), a), Ok(()));
+        assert_eq!(checker.observe(NodeId(1), Index(2), b), Ok(()));
+        assert_eq!(checker.observe(NodeId(2), Index(2), b), Ok(()));
+        assert_violates(checker.observe(NodeId(2), Index(1), b), Law::StateDigest);
+        assert_eq!(checker.recompute(NodeId(1), a, a), Ok(()));
+        assert_violates(checker.recompute(NodeId(1), a, b), Law::StateDigest);
     }
 }

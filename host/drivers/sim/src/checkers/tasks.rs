@@ -1,10 +1,8 @@
-//! Conservation of tasks: an acknowledged task exists in exactly one state, comes
-//! to one end, is completed at most once and under the token of its lease, and has
-//! the result of its input.
+//! Checks task conservation: an acknowledged task is in exactly one state, ends once, completes
+//! only under its lease's token, and has the result that matches its input.
 //!
-//! The judge follows the events with a model of its own, the few transitions that
-//! a task has; what doors acknowledge must be in the model already, since an ack
-//! follows the apply.
+//! The checker follows task events in its own model of the state machine. An acknowledgement
+//! follows the apply, so whatever a node acknowledges must already be in the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,25 +14,25 @@ use crate::law::{Law, Verdict};
 use crate::tally::Tally;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Place {
+struct TaskEntry {
     state: TaskState,
-    /// Of its newest lease; 0 before the first.
+    /// The token of the newest lease, or 0 before the first.
     token: Token,
 }
 
 #[derive(Default)]
 pub(crate) struct Tasks {
-    places: BTreeMap<TaskId, Place>,
-    /// The newest token of each shard, by its number in the ids of its tasks.
+    entries: BTreeMap<TaskId, TaskEntry>,
+    /// The newest token of each shard, by the shard number in its task ids.
     newest: BTreeMap<u16, Token>,
     acknowledged: BTreeMap<String, TaskId>,
     expected: BTreeMap<TaskId, Payload>,
-    /// Those that nothing should hold up, since when, until they end.
+    /// Unfinished tasks that should finish promptly, with the time of their acknowledgement.
     awaited: BTreeMap<TaskId, Duration>,
 }
 
-/// Whether a task that stands there may go there, the lease's end included.
-const fn follows(from: TaskState, to: TaskState) -> bool {
+/// Whether a task may go from state `from` to state `to`.
+const fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
     use TaskState::{Cancelled, Completed, DeadLetter, Leased, Queued, Retrying};
     match (from, to) {
         (Queued | Retrying, Leased | DeadLetter | Cancelled)
@@ -49,12 +47,12 @@ const fn follows(from: TaskState, to: TaskState) -> bool {
 }
 
 impl Tasks {
-    /// One event, in the log's order, once.
-    pub(crate) fn see(&mut self, at: Index, event: &EventKind, tally: &mut Tally) -> Verdict {
+    /// Checks one event. Called once per event, in log order.
+    pub(crate) fn observe(&mut self, at: Index, event: &EventKind, stats: &mut Tally) -> Verdict {
         let EventKind::Task { task, state, token, .. } = event else { return Ok(()) };
         let (task, state) = (*task, *state);
-        let Some(before) = self.places.get(&task).copied() else {
-            self.places.insert(task, Place { state, token: Token(0) });
+        let Some(before) = self.entries.get(&task).copied() else {
+            self.entries.insert(task, TaskEntry { state, token: Token(0) });
             return match state {
                 TaskState::Queued => Ok(()),
                 TaskState::Leased
@@ -62,139 +60,141 @@ impl Tasks {
                 | TaskState::Completed
                 | TaskState::DeadLetter
                 | TaskState::Cancelled => {
-                    Law::Conservation.broken(format!("{task} begins at {at} as {state}"))
+                    Law::Conservation.violated(format!("{task} first appears at {at} as {state}"))
                 }
             };
         };
-        if !follows(before.state, state) {
+        if !is_valid_transition(before.state, state) {
             let was = before.state;
-            return Law::Conservation.broken(format!("{task} was {was} and is {state} at {at}"));
+            return Law::Conservation
+                .violated(format!("{task} went from {was} to {state} at {at}"));
         }
         let named = token.unwrap_or_default();
         if state == TaskState::Leased {
             let newest = self.newest.entry(task.shard()).or_default();
             if named <= *newest {
-                let what = format!("{task} is leased at {at} under {named}, after token {newest}");
-                return Law::Fencing.broken(what);
+                let message =
+                    format!("{task} is leased at {at} under {named}, after token {newest}");
+                return Law::Fencing.violated(message);
             }
             *newest = named;
         } else if before.state == TaskState::Leased && named != before.token {
             let held = before.token;
-            let what =
+            let message =
                 format!("{task} is {state} at {at} by token {named}; it was leased as {held}");
-            return Law::Fencing.broken(what);
+            return Law::Fencing.violated(message);
         }
         if state.is_final() {
             self.awaited.remove(&task);
         }
         match state {
-            TaskState::Completed => tally.completed += 1,
-            TaskState::DeadLetter => tally.dead_letters += 1,
-            TaskState::Queued | TaskState::Retrying => tally.requeued += 1,
+            TaskState::Completed => stats.completed += 1,
+            TaskState::DeadLetter => stats.dead_letters += 1,
+            TaskState::Queued | TaskState::Retrying => stats.requeued += 1,
             TaskState::Leased | TaskState::Cancelled => {}
         }
         let token = if state == TaskState::Leased { named } else { before.token };
-        self.places.insert(task, Place { state, token });
+        self.entries.insert(task, TaskEntry { state, token });
         Ok(())
     }
 
-    /// A door says that this key is this task; its result, should it complete, is this one. The
-    /// same key is the same task whenever it was acknowledged.
+    /// Checks an acknowledged submission, and records its expected result. An idempotency key must
+    /// always map to the same task.
     pub(crate) fn acknowledged(&mut self, key: &str, task: TaskId, result: Payload) -> Verdict {
         let first = *self.acknowledged.entry(key.to_owned()).or_insert(task);
         if first != task {
-            return Law::Idempotency.broken(format!("key {key} is {first} and {task}"));
+            return Law::Idempotency.violated(format!("key {key} maps to {first} and {task}"));
         }
         self.expected.insert(task, result);
-        if self.places.contains_key(&task) {
+        if self.entries.contains_key(&task) {
             return Ok(());
         }
-        Law::ReadYourWrites.broken(format!("{task} was acknowledged and is not in the log"))
+        Law::ReadYourWrites.violated(format!("{task} was acknowledged but is not in the log"))
     }
 
-    /// Nothing should hold this task up, from now on.
+    /// Records that the task should finish promptly.
     pub(crate) fn awaits(&mut self, task: TaskId, now: Duration) {
         if self.state(task).is_none_or(|state| !state.is_final()) {
             self.awaited.entry(task).or_insert(now);
         }
     }
 
-    /// One that was awaited at that time and has not ended yet.
-    pub(crate) fn held_up(&self, since: Duration) -> Option<(TaskId, Option<TaskState>)> {
-        let held_up = self.awaited.iter().find(|(_, at)| **at <= since);
-        held_up.map(|(task, _)| (*task, self.state(*task)))
+    /// A task that was awaited at `since` and is still unfinished.
+    pub(crate) fn stalled(&self, since: Duration) -> Option<(TaskId, Option<TaskState>)> {
+        let stalled = self.awaited.iter().find(|(_, at)| **at <= since);
+        stalled.map(|(task, _)| (*task, self.state(*task)))
     }
 
-    /// A door says that this lease completed the task.
+    /// Checks a node's reply that `token` completed the task.
     pub(crate) fn completed(&self, task: TaskId, token: Token) -> Verdict {
-        match self.places.get(&task) {
-            Some(Place { state: TaskState::Completed, token: by }) if *by == token => Ok(()),
-            Some(Place { state, token: by }) => Law::Fencing.broken(format!(
-                "token {token} was told that it completed {task}, which is {state} by token {by}"
+        match self.entries.get(&task) {
+            Some(TaskEntry { state: TaskState::Completed, token: by }) if *by == token => Ok(()),
+            Some(TaskEntry { state, token: by }) => Law::Fencing.violated(format!(
+                "{task} was reported completed by token {token}, but is {state} by token {by}"
             )),
-            None => Law::Conservation.broken(format!("{task} was completed and never submitted")),
+            None => Law::Conservation.violated(format!("{task} completed but was never submitted")),
         }
     }
 
-    /// A door says that the task is cancelled.
+    /// Checks a node's reply that the task is cancelled.
     pub(crate) fn cancelled(&self, task: TaskId) -> Verdict {
-        match self.places.get(&task).map(|place| place.state) {
+        match self.entries.get(&task).map(|entry| entry.state) {
             Some(TaskState::Cancelled) => Ok(()),
             other => Law::ReadYourWrites
-                .broken(format!("{task} was acknowledged as cancelled and is {other:?}")),
+                .violated(format!("{task} was acknowledged as cancelled but is {other:?}")),
         }
     }
 
-    /// A linearizable read of an acknowledged task, begun when the task was known to be `since`.
+    /// Checks a linearizable read that started when the task was in state `since`.
     pub(crate) fn read(&self, task: TaskId, since: Option<TaskState>, got: TaskState) -> Verdict {
         let stale = since.is_some_and(|since| since.is_final() && since != got);
-        if stale || !self.places.contains_key(&task) {
-            let what = format!("{task} was {since:?} before it was read, and read as {got}");
-            return Law::ReadYourWrites.broken(what);
+        if stale || !self.entries.contains_key(&task) {
+            let message = format!("stale read: {task} was {since:?} but was read as {got}");
+            return Law::ReadYourWrites.violated(message);
         }
         Ok(())
     }
 
-    /// Where the log has a task.
+    /// The task's state according to the log.
     pub(crate) fn state(&self, task: TaskId) -> Option<TaskState> {
-        self.places.get(&task).map(|place| place.state)
+        self.entries.get(&task).map(|entry| entry.state)
     }
 
-    /// Whether every acknowledged task has come to its end.
+    /// Whether every acknowledged task has finished.
     pub(crate) fn is_settled(&self) -> bool {
         let is_final = |task: &TaskId| self.state(*task).is_some_and(TaskState::is_final);
         self.acknowledged.values().all(is_final)
     }
 
-    /// The last word: what a node's state has of every task. `counted` are all in all states.
+    /// The final check of every task in a node's state. `counted` is that node's total of tasks.
     pub(crate) fn end(&self, find: impl Fn(TaskId) -> Option<TaskView>, counted: u64) -> Verdict {
         let distinct: BTreeSet<TaskId> = self.acknowledged.values().copied().collect();
         for id in &distinct {
             let Some(task) = find(*id) else {
-                return Law::Conservation.broken(format!("the acknowledged {id} is lost"));
+                return Law::Conservation.violated(format!("acknowledged task {id} is lost"));
             };
             if !task.state.is_final() {
-                let what = format!("the acknowledged {id} is still {}", task.state);
-                return Law::Liveness.broken(what);
+                let message = format!("acknowledged task {id} is still {}", task.state);
+                return Law::Liveness.violated(message);
             }
             if self.state(*id) != Some(task.state) {
-                let what = format!("{id} is {}, and its events end otherwise", task.state);
-                return Law::Conservation.broken(what);
+                let message = format!("{id} is {}, which contradicts its events", task.state);
+                return Law::Conservation.violated(message);
             }
-            // Where results are compared, each node has attempts of its own.
+            // With result attestation, each node has its own attempt limit.
             if task.spec.liars_max == 0 && task.failures > task.spec.retry.attempts_max {
-                let what = format!("{id} failed {} times", task.failures);
-                return Law::Conservation.broken(what);
+                let message = format!("{id} failed {} times", task.failures);
+                return Law::Conservation.violated(message);
             }
             if task.state == TaskState::Completed && task.result.as_ref() != self.expected.get(id) {
-                let what = format!("{id} has the result of another input");
-                return Law::Conservation.broken(what);
+                let message = format!("{id} has the result of another input");
+                return Law::Conservation.violated(message);
             }
         }
-        let known = u64::try_from(self.places.len()).unwrap_or(u64::MAX);
+        let known = u64::try_from(self.entries.len()).unwrap_or(u64::MAX);
         if counted != known {
-            let what = format!("{counted} tasks in all states, and the log has {known}");
-            return Law::Conservation.broken(what);
+            let message = format!("the state counts {counted} tasks, but the log has {known}");
+            return Law::Conservation.violated(message);
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! A node never forgets a term that it was in: its term and vote are on stable
-//! storage before it answers anybody (Raft paper, figure 2).
+//! Checks that a node's term never decreases across a restart. The term and vote must be on stable
+//! storage before the node replies to anyone (Raft paper, figure 2).
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,15 @@ use crate::law::{Law, Verdict};
 pub(crate) struct Terms(BTreeMap<NodeId, Term>);
 
 impl Terms {
-    pub(crate) fn heard(&mut self, node: NodeId, term: Term) {
+    pub(crate) fn observe(&mut self, node: NodeId, term: Term) {
         let known = self.0.entry(node).or_insert(term);
         *known = term.max(*known);
     }
 
-    pub(crate) fn began(&self, node: NodeId, term: Term) -> Verdict {
+    pub(crate) fn started(&self, node: NodeId, term: Term) -> Verdict {
         match self.0.get(&node) {
             Some(known) if *known > term => Law::DurableVote
-                .broken(format!("{node} was in term {known} and came back in {term}")),
+                .violated(format!("{node} was in term {known} but restarted in term {term}")),
             Some(_) | None => Ok(()),
         }
     }
@@ -28,16 +28,17 @@ impl Terms {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::law::assert_violates;
 
     #[test]
-    fn a_forgotten_term_is_seen() {
-        let mut judge = Terms::default();
-        assert_eq!(judge.began(NodeId(1), Term(0)), Ok(()));
-        judge.heard(NodeId(1), Term(3));
-        judge.heard(NodeId(1), Term(2));
-        assert_eq!(judge.began(NodeId(1), Term(3)), Ok(()));
-        assert_eq!(judge.began(NodeId(2), Term(0)), Ok(()));
-        let back = judge.began(NodeId(1), Term(2));
-        assert_eq!(back.err().map(|breach| breach.law), Some(Law::DurableVote));
+    fn detects_term_regression_after_restart() {
+        let mut checker = Terms::default();
+        assert_eq!(checker.started(NodeId(1), Term(0)), Ok(()));
+        checker.observe(NodeId(1), Term(3));
+        checker.observe(NodeId(1), Term(2));
+        assert_eq!(checker.started(NodeId(1), Term(3)), Ok(()));
+        assert_eq!(checker.started(NodeId(2), Term(0)), Ok(()));
+        let back = checker.started(NodeId(1), Term(2));
+        assert_violates(back, Law::DurableVote);
     }
 }

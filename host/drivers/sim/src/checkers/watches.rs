@@ -1,8 +1,8 @@
-//! Watches: each change comes once, in order, and the same to everybody; whatever a
-//! door acknowledged comes to all who watch it, at whatever nodes they went on.
+//! Checks that every watcher receives the same changes, once and in order, including all
+//! acknowledged ones, even when it resumes on another node.
 //!
-//! Who falls behind what is kept is told so, and nobody else is; what he lists then is
-//! what the changes that he was not shown have left, and he goes on from there.
+//! A watcher gets a compaction error only if it is behind the retained changes. The list that it
+//! then reads must agree with the changes it missed, and it resumes from that list's revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,105 +11,105 @@ use quorate_types::kv::{Changes, Revision, What};
 
 use crate::law::{Law, Verdict};
 
-/// One watch, over all the nodes that it went on at.
+/// One watch, across all the nodes that it resumes on.
 struct Watcher {
     subject: String,
-    /// What came after this it is to be shown.
+    /// The watch must receive every change after this revision.
     from: Revision,
     seen: Revision,
-    shown: BTreeSet<Revision>,
-    /// It goes on from a list; what came between is not shown to it.
-    is_over: bool,
+    delivered: BTreeSet<Revision>,
+    /// Whether the watch fell behind. Its successor starts from a list and skips the gap.
+    fell_behind: bool,
 }
 
-/// Changes by their subject, as text.
-type Told = BTreeMap<(String, Revision), String>;
+/// A description of each change, by subject and revision.
+type ChangeTexts = BTreeMap<(String, Revision), String>;
 
 #[derive(Default)]
 pub(crate) struct Watches {
     watchers: BTreeMap<u64, Watcher>,
-    /// Their watches before, each up to where it fell behind.
-    over: Vec<Watcher>,
-    /// The newest change that each group does not keep any more.
-    forgotten: BTreeMap<GroupId, Revision>,
-    /// What each change was, as it was shown first.
-    told: Told,
-    /// Changes that doors acknowledged, by their subject.
+    /// Earlier watches that fell behind.
+    previous: Vec<Watcher>,
+    /// The newest compacted revision of each group.
+    compacted: BTreeMap<GroupId, Revision>,
+    /// Each change as it was first delivered.
+    first_seen: ChangeTexts,
+    /// The acknowledged changes, by subject.
     acknowledged: BTreeMap<String, BTreeSet<Revision>>,
 }
 
 impl Watches {
-    /// A watch begins after this revision.
-    pub(crate) fn begins(&mut self, watcher: u64, subject: &str, from: Revision) {
-        let (subject, shown) = (subject.to_owned(), BTreeSet::new());
-        let fresh = Watcher { subject, from, seen: from, shown, is_over: false };
-        self.over.extend(self.watchers.insert(watcher, fresh));
+    /// Records a watch that starts after revision `from`.
+    pub(crate) fn started(&mut self, watcher: u64, subject: &str, from: Revision) {
+        let (subject, delivered) = (subject.to_owned(), BTreeSet::new());
+        let fresh = Watcher { subject, from, seen: from, delivered, fell_behind: false };
+        self.previous.extend(self.watchers.insert(watcher, fresh));
     }
 
-    /// A group keeps only what came after this, as the first node has it.
-    pub(crate) fn forgets(&mut self, group: GroupId, upto: Revision) {
-        self.forgotten.insert(group, upto);
+    /// Records that the first node has compacted the group's changes up to `upto`.
+    pub(crate) fn compacted(&mut self, group: GroupId, upto: Revision) {
+        self.compacted.insert(group, upto);
     }
 
-    /// A watch is told that what it is to be shown next is not kept any more by its group.
+    /// Checks that a watch which got a compaction error really is behind.
     pub(crate) fn falls_behind(&mut self, watcher: u64, group: GroupId) -> Verdict {
         let Some(watcher) = self.watchers.get_mut(&watcher) else { return Ok(()) };
-        watcher.is_over = true;
-        let forgotten = self.forgotten.get(&group).copied().unwrap_or_default();
-        if watcher.seen < forgotten {
+        watcher.fell_behind = true;
+        let compacted = self.compacted.get(&group).copied().unwrap_or_default();
+        if watcher.seen < compacted {
             return Ok(());
         }
         let (subject, seen) = (&watcher.subject, watcher.seen);
-        Law::Watch.broken(format!(
-            "a watch of {subject} is past {seen}, and is refused as if it were not past {forgotten}"
+        Law::Watch.violated(format!(
+            "a watch of {subject} at {seen} got a compaction error, but compaction is at {compacted}"
         ))
     }
 
-    /// A list has this since that revision.
+    /// Checks a listed record against the change that wrote it.
     pub(crate) fn listed(&mut self, subject: &str, at: Revision, what: &What) -> Verdict {
-        agrees(&mut self.told, subject, at, what)
+        check_same(&mut self.first_seen, subject, at, what)
     }
 
-    /// A door says that the subject changed so.
+    /// Records an acknowledged change.
     pub(crate) fn acknowledged(&mut self, subject: &str, at: Revision) {
         self.acknowledged.entry(subject.to_owned()).or_default().insert(at);
     }
 
-    /// A watch is shown some changes.
-    pub(crate) fn shown(&mut self, watcher: u64, changes: &Changes) -> Verdict {
+    /// Checks a batch of changes delivered to a watch.
+    pub(crate) fn delivered(&mut self, watcher: u64, changes: &Changes) -> Verdict {
         let Some(watcher) = self.watchers.get_mut(&watcher) else { return Ok(()) };
         for change in &changes.changes {
             let (at, subject) = (change.revision, &watcher.subject);
             if at <= watcher.seen || at > changes.seen {
-                let what = format!("a watch of {subject} was shown {at} after {}", watcher.seen);
-                return Law::Watch.broken(what);
+                let message = format!("a watch of {subject} received {at} after {}", watcher.seen);
+                return Law::Watch.violated(message);
             }
             watcher.seen = at;
-            watcher.shown.insert(at);
-            agrees(&mut self.told, subject, at, &change.what)?;
+            watcher.delivered.insert(at);
+            check_same(&mut self.first_seen, subject, at, &change.what)?;
         }
         if changes.seen < watcher.seen {
-            let what = format!("a watch of {} goes back to {}", watcher.subject, changes.seen);
-            return Law::Watch.broken(what);
+            let message = format!("a watch of {} regressed to {}", watcher.subject, changes.seen);
+            return Law::Watch.violated(message);
         }
         watcher.seen = changes.seen;
         Ok(())
     }
 
-    /// The last word, once all were given the time to catch up.
+    /// The final check, after all watchers have had time to catch up.
     pub(crate) fn end(&self) -> Verdict {
-        for Watcher { subject, from, seen, shown, is_over } in
-            self.over.iter().chain(self.watchers.values())
+        for Watcher { subject, from, seen, delivered, fell_behind } in
+            self.previous.iter().chain(self.watchers.values())
         {
             let due = self.acknowledged.get(subject).into_iter().flatten();
-            let all = self.told.range((subject.clone(), *from)..);
+            let all = self.first_seen.range((subject.clone(), *from)..);
             let all = all.take_while(|((of, _), _)| of == subject).map(|((_, at), _)| at);
-            let is_due = |at: &&Revision| *at > from && (!is_over || *at <= seen);
+            let is_due = |at: &&Revision| *at > from && (!fell_behind || *at <= seen);
             for at in due.chain(all).filter(is_due) {
-                if !shown.contains(at) {
-                    let where_it_is = if at <= seen { "passed over" } else { "not come to" };
+                if !delivered.contains(at) {
+                    let problem = if at <= seen { "skipped" } else { "not reached" };
                     return Law::Watch
-                        .broken(format!("a watch of {subject} has {where_it_is} change {at}"));
+                        .violated(format!("a watch of {subject} has {problem} change {at}"));
                 }
             }
         }
@@ -117,17 +117,17 @@ impl Watches {
     }
 }
 
-/// Whether a change is what it was for whoever was told of it first.
-fn agrees(told: &mut Told, subject: &str, at: Revision, what: &What) -> Verdict {
-    let text = text_of(what);
-    let first = told.entry((subject.to_owned(), at)).or_insert_with(|| text.clone());
+/// Checks that a change equals its first delivery.
+fn check_same(first_seen: &mut ChangeTexts, subject: &str, at: Revision, what: &What) -> Verdict {
+    let text = describe(what);
+    let first = first_seen.entry((subject.to_owned(), at)).or_insert_with(|| text.clone());
     if *first == text {
         return Ok(());
     }
-    Law::Watch.broken(format!("change {at} of {subject} is {first} and {text}"))
+    Law::Watch.violated(format!("change {at} of {subject} is both {first} and {text}"))
 }
 
-fn text_of(what: &What) -> String {
+fn describe(what: &What) -> String {
     match what {
         What::Put(record) => format!("{}={:?}", record.key, record.value.0),
         What::Deleted { key, expired } => format!("{key} gone, {expired}"),
@@ -144,6 +144,7 @@ mod tests {
     use quorate_types::kv::Change;
 
     use super::*;
+    use crate::law::assert_violates;
 
     fn at(index: u64) -> Revision {
         Revision { index: Index(index), ordinal: 0 }
@@ -157,53 +158,49 @@ mod tests {
         Changes { changes: keys.iter().map(one).collect(), seen: at(seen) }
     }
 
-    fn law(verdict: Verdict) -> Option<Law> {
-        verdict.err().map(|breach| breach.law)
+    #[test]
+    fn detects_duplicate_reordered_or_different_changes() {
+        let mut checker = Watches::default();
+        checker.started(1, "s", at(0));
+        assert_eq!(checker.delivered(1, &changes(&[(1, "a"), (3, "b")], 4)), Ok(()));
+        assert_violates(checker.delivered(1, &changes(&[(3, "b")], 5)), Law::Watch);
+        checker.started(2, "s", at(2));
+        assert_violates(checker.delivered(2, &changes(&[(3, "c")], 3)), Law::Watch);
+        checker.started(3, "s", at(9));
+        assert_violates(checker.delivered(3, &changes(&[], 8)), Law::Watch);
     }
 
     #[test]
-    fn what_comes_twice_or_out_of_order_or_differs_is_seen() {
-        let mut judge = Watches::default();
-        judge.begins(1, "s", at(0));
-        assert_eq!(judge.shown(1, &changes(&[(1, "a"), (3, "b")], 4)), Ok(()));
-        assert_eq!(law(judge.shown(1, &changes(&[(3, "b")], 5))), Some(Law::Watch));
-        judge.begins(2, "s", at(2));
-        assert_eq!(law(judge.shown(2, &changes(&[(3, "c")], 3))), Some(Law::Watch));
-        judge.begins(3, "s", at(9));
-        assert_eq!(law(judge.shown(3, &changes(&[], 8))), Some(Law::Watch));
+    fn detects_missed_changes() {
+        let mut checker = Watches::default();
+        checker.started(1, "s", at(0));
+        checker.started(2, "s", at(2));
+        checker.acknowledged("s", at(2));
+        assert_violates(checker.end(), Law::Watch); // Not delivered yet.
+        assert_eq!(checker.delivered(1, &changes(&[(2, "a")], 4)), Ok(()));
+        assert_eq!(checker.end(), Ok(()));
+        assert_eq!(checker.delivered(1, &changes(&[(5, "b")], 6)), Ok(()));
+        assert_violates(checker.end(), Law::Watch); // Watcher 2 missed the change.
     }
 
     #[test]
-    fn what_was_acknowledged_or_shown_to_another_and_passed_over_is_seen() {
-        let mut judge = Watches::default();
-        judge.begins(1, "s", at(0));
-        judge.begins(2, "s", at(2));
-        judge.acknowledged("s", at(2));
-        assert_eq!(law(judge.end()), Some(Law::Watch), "not shown yet");
-        assert_eq!(judge.shown(1, &changes(&[(2, "a")], 4)), Ok(()));
-        assert_eq!(judge.end(), Ok(()));
-        assert_eq!(judge.shown(1, &changes(&[(5, "b")], 6)), Ok(()));
-        assert_eq!(law(judge.end()), Some(Law::Watch), "the other was not shown it");
-    }
-
-    #[test]
-    fn who_falls_behind_is_told_so_and_nobody_else_is() {
-        let mut judge = Watches::default();
-        judge.begins(1, "s", at(0));
-        judge.begins(2, "s", at(0));
+    fn only_lagging_watch_may_get_compaction_error() {
+        let mut checker = Watches::default();
+        checker.started(1, "s", at(0));
+        checker.started(2, "s", at(0));
         let deleted = changes(&[(4, "a")], 4);
-        assert_eq!(judge.shown(1, &changes(&[(2, "a"), (4, "a")], 4)), Ok(()));
-        judge.forgets(GroupId(0), at(3));
-        assert_eq!(law(judge.falls_behind(1, GroupId(0))), Some(Law::Watch), "it is past them");
-        assert_eq!(judge.falls_behind(2, GroupId(0)), Ok(()));
-        assert_eq!(judge.listed("s", at(4), &deleted.changes[0].what), Ok(()));
-        assert_eq!(
-            law(judge.listed("s", at(2), &changes(&[(2, "b")], 2).changes[0].what)),
-            Some(Law::Watch)
+        assert_eq!(checker.delivered(1, &changes(&[(2, "a"), (4, "a")], 4)), Ok(()));
+        checker.compacted(GroupId(0), at(3));
+        assert_violates(checker.falls_behind(1, GroupId(0)), Law::Watch); // Not behind.
+        assert_eq!(checker.falls_behind(2, GroupId(0)), Ok(()));
+        assert_eq!(checker.listed("s", at(4), &deleted.changes[0].what), Ok(()));
+        assert_violates(
+            checker.listed("s", at(2), &changes(&[(2, "b")], 2).changes[0].what),
+            Law::Watch,
         );
-        judge.begins(2, "s", at(4));
-        assert_eq!(judge.end(), Ok(()), "what came between was listed");
-        assert_eq!(judge.shown(1, &changes(&[(5, "a")], 5)), Ok(()));
-        assert_eq!(law(judge.end()), Some(Law::Watch), "what comes after it is shown");
+        checker.started(2, "s", at(4));
+        assert_eq!(checker.end(), Ok(()), "the list covers the gap");
+        assert_eq!(checker.delivered(1, &changes(&[(5, "a")], 5)), Ok(()));
+        assert_violates(checker.end(), Law::Watch); // Later changes must be delivered.
     }
 }

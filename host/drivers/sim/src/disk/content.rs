@@ -1,42 +1,42 @@
-//! The bytes of one file, and what of them would outlive a power loss.
+//! The bytes of one simulated file, and which of them survive a power loss.
 
 use bytes::Bytes;
 use quorate_types::rng::Rng;
 
-/// What a disk writes at once or not at all, bytes.
+/// The unit of atomic writes, in bytes.
 pub(super) const SECTOR: usize = 512;
-/// A write that so many later ones in its file followed is not the last of anything.
-const FOLLOWED: usize = 6;
+/// A write followed by this many others in its file is no longer part of the tail.
+const TAIL_WRITES: usize = 6;
 
-/// A change since the last sync, and how to undo it.
+/// An unsynced change, with the data needed to undo it.
 struct Change {
     number: u64,
     offset: usize,
     old: Vec<u8>,
     old_len: usize,
     new: Bytes,
-    cuts: bool,
-    /// A sync of it has failed: it is readable, and no later sync makes it durable.
-    doomed: bool,
+    truncates: bool,
+    /// Whether its sync failed. The change stays readable, but no later sync makes it durable.
+    sync_failed: bool,
 }
 
 impl Change {
-    /// What was written here later is durable: whoever undoes this must leave that.
-    fn yield_to(&mut self, durable: &Self) {
+    /// Updates the undo data so that undoing this change preserves a later, durable one.
+    fn preserve(&mut self, durable: &Self) {
         if durable.number < self.number {
             return;
         }
-        cover(&mut self.old, (self.offset, self.new.len()), durable.offset, &durable.new);
+        overlay(&mut self.old, (self.offset, self.new.len()), durable.offset, &durable.new);
         self.old_len = self.old_len.max(durable.offset + durable.new.len());
     }
 }
 
-/// How a power loss treats writes that were not synced.
+/// How a power loss treats unsynced writes.
 #[derive(Clone, Copy)]
 pub(super) enum Loss {
-    /// Those before this number are kept, and a part of this one.
+    /// Writes numbered below this survive, and this one is torn.
     From(u64),
-    /// Each sector of each is kept or lost by itself.
+    /// Each sector of each write survives or is lost independently.
     Scattered,
 }
 
@@ -44,25 +44,25 @@ pub(super) enum Loss {
 pub(super) struct Content {
     now: Vec<u8>,
     pending: Vec<Change>,
-    /// Where the newest writes lie, oldest first.
+    /// The offset and length of the newest writes, oldest first.
     newest: Vec<(usize, usize)>,
-    /// A write that went elsewhere: what it should have been, and what it destroyed.
-    astray: Option<Astray>,
+    /// A misdirected write, with the intended and the overwritten bytes.
+    stray: Option<Misdirected>,
 }
 
-struct Astray {
-    right: (usize, Vec<u8>),
+struct Misdirected {
+    intended: (usize, Vec<u8>),
     destroyed: (usize, Vec<u8>),
     followed: usize,
 }
 
-impl Astray {
-    /// What is written since is newer than what would be put back.
+impl Misdirected {
+    /// Merges a later write into the undo data, so that an undo preserves it.
     fn follow(&mut self, offset: usize, new: &[u8]) {
         self.followed += 1;
-        for (at, bytes) in [&mut self.right, &mut self.destroyed] {
-            let place = (*at, bytes.len());
-            cover(bytes, place, offset, new);
+        for (at, bytes) in [&mut self.intended, &mut self.destroyed] {
+            let range = (*at, bytes.len());
+            overlay(bytes, range, offset, new);
         }
     }
 }
@@ -91,76 +91,93 @@ impl Content {
         let end = old_len.min(offset + new.len());
         let old = self.now.get(offset..end).map_or_else(Vec::new, <[u8]>::to_vec);
         put(&mut self.now, offset, &new);
-        if self.newest.len() == FOLLOWED {
+        if self.newest.len() == TAIL_WRITES {
             self.newest.remove(0);
         }
         self.newest.push((offset, new.len()));
-        if let Some(astray) = &mut self.astray {
-            astray.follow(offset, &new);
+        if let Some(stray) = &mut self.stray {
+            stray.follow(offset, &new);
         }
-        let doomed = false;
-        self.pending.push(Change { number, offset, old, old_len, new, cuts: false, doomed });
+        let sync_failed = false;
+        self.pending.push(Change {
+            number,
+            offset,
+            old,
+            old_len,
+            new,
+            truncates: false,
+            sync_failed,
+        });
     }
 
-    /// The write lands elsewhere in the file: what lay there is gone, what lay here stays.
+    /// Writes to a wrong offset, destroying the bytes there and leaving the intended range
+    /// unchanged.
     pub(super) fn misdirect(&mut self, number: u64, offset: usize, new: Bytes, draw: u64) {
         let sectors = self.now.len() / SECTOR;
         let drawn = usize::try_from(draw).unwrap_or(0) % sectors.max(1);
-        let elsewhere = drawn * SECTOR;
-        let is_beside = elsewhere + new.len() <= offset || offset + new.len() <= elsewhere;
-        let fits = elsewhere + new.len() <= self.now.len() && offset + new.len() <= self.now.len();
-        if !is_beside || !fits || self.astray.is_some() {
+        let target = drawn * SECTOR;
+        let is_disjoint = target + new.len() <= offset || offset + new.len() <= target;
+        let fits = target + new.len() <= self.now.len() && offset + new.len() <= self.now.len();
+        if !is_disjoint || !fits || self.stray.is_some() {
             self.change(number, offset, new);
             return;
         }
-        let destroyed = self.read(elsewhere, new.len()).to_vec();
-        let right = (offset, new.to_vec());
-        self.change(number, elsewhere, new);
+        let destroyed = self.read(target, new.len()).to_vec();
+        let intended = (offset, new.to_vec());
+        self.change(number, target, new);
         self.newest.pop();
-        self.astray = Some(Astray { right, destroyed: (elsewhere, destroyed), followed: 0 });
+        self.stray = Some(Misdirected { intended, destroyed: (target, destroyed), followed: 0 });
     }
 
-    pub(super) fn cut(&mut self, number: u64, len: usize) {
+    pub(super) fn truncate(&mut self, number: u64, len: usize) {
         let old_len = self.now.len();
         let old = self.now.split_off(len);
-        let (new, doomed) = (Bytes::new(), false);
-        self.pending.push(Change { number, offset: len, old, old_len, new, cuts: true, doomed });
+        let (new, sync_failed) = (Bytes::new(), false);
+        self.pending.push(Change {
+            number,
+            offset: len,
+            old,
+            old_len,
+            new,
+            truncates: true,
+            sync_failed,
+        });
     }
 
-    /// What was written before `number` is durable; how many writes those were.
+    /// Makes the writes up to `number` durable, and returns how many there were.
     pub(super) fn sync(&mut self, number: u64) -> usize {
-        let is_synced = |change: &Change| change.number <= number && !change.doomed;
+        let is_synced = |change: &Change| change.number <= number && !change.sync_failed;
         let (synced, mut left): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.pending).into_iter().partition(is_synced);
-        for doomed in left.iter_mut().filter(|change| change.doomed) {
-            synced.iter().for_each(|durable| doomed.yield_to(durable));
+        for sync_failed in left.iter_mut().filter(|change| change.sync_failed) {
+            synced.iter().for_each(|durable| sync_failed.preserve(durable));
         }
         self.pending = left;
         synced.len()
     }
 
-    /// A sync has failed: the kernel takes its pages for clean, and the disk never had them.
-    pub(super) fn doom(&mut self) {
-        self.pending.iter_mut().for_each(|change| change.doomed = true);
+    /// Simulates a failed sync: the OS marks the pages clean although they never reached the disk.
+    pub(super) fn fail_sync(&mut self) {
+        self.pending.iter_mut().for_each(|change| change.sync_failed = true);
     }
 
-    /// Power is gone. Whether a write that went astray stays so.
-    pub(super) fn lose(&mut self, loss: Loss, rng: &mut Rng) -> bool {
+    /// Simulates a power loss. Returns whether a misdirected write corrupted the file.
+    pub(super) fn power_loss(&mut self, loss: Loss, rng: &mut Rng) -> bool {
         let pending = std::mem::take(&mut self.pending);
         for change in pending.iter().rev() {
             self.now.resize(change.old_len, 0);
             put(&mut self.now, change.offset, &change.old);
         }
-        for change in pending.iter().filter(|change| !change.doomed) {
-            self.keep_of(change, loss, rng);
+        for change in pending.iter().filter(|change| !change.sync_failed) {
+            self.apply_surviving(change, loss, rng);
         }
-        self.settle_astray()
+        self.settle()
     }
 
-    fn keep_of(&mut self, change: &Change, loss: Loss, rng: &mut Rng) {
+    fn apply_surviving(&mut self, change: &Change, loss: Loss, rng: &mut Rng) {
         let first_lost = match loss {
             Loss::From(first_lost) => first_lost,
-            Loss::Scattered if change.cuts => u64::MAX * rng.below(2),
+            Loss::Scattered if change.truncates => u64::MAX * rng.below(2),
             Loss::Scattered => {
                 let mut from = 0;
                 while from < change.new.len() {
@@ -174,7 +191,7 @@ impl Content {
             }
         };
         if change.number < first_lost {
-            if change.cuts {
+            if change.truncates {
                 self.now.truncate(change.offset);
             } else {
                 put(&mut self.now, change.offset, &change.new);
@@ -185,13 +202,13 @@ impl Content {
         }
     }
 
-    /// That the very last writes went astray nothing could tell from their loss, which a disk
-    /// that keeps its promise does not cause: then it had not happened.
-    pub(super) fn settle_astray(&mut self) -> bool {
-        match self.astray.take() {
-            Some(astray) if astray.followed < FOLLOWED => {
-                put(&mut self.now, astray.destroyed.0, &astray.destroyed.1);
-                put(&mut self.now, astray.right.0, &astray.right.1);
+    /// Returns whether a misdirected write stays. One in the tail is undone: it would look like the
+    /// loss of a synced write, which no node can detect and a correct disk never causes.
+    pub(super) fn settle(&mut self) -> bool {
+        match self.stray.take() {
+            Some(stray) if stray.followed < TAIL_WRITES => {
+                put(&mut self.now, stray.destroyed.0, &stray.destroyed.1);
+                put(&mut self.now, stray.intended.0, &stray.intended.1);
                 false
             }
             Some(_) => true,
@@ -199,7 +216,7 @@ impl Content {
         }
     }
 
-    /// Flips a bit that was durable for a while; whether there was one.
+    /// Flips a durable bit outside the newest writes. Returns whether it found one.
     pub(super) fn rot(&mut self, rng: &mut Rng) -> bool {
         let is_new =
             |at: usize| self.newest.iter().any(|(from, len)| (*from..from + len).contains(&at));
@@ -222,7 +239,7 @@ fn sector_end(offset: usize, from: usize) -> usize {
     ((offset + from) / SECTOR + 1) * SECTOR - offset
 }
 
-/// How much of a torn write reached the disk: whole sectors from its start.
+/// The length of a torn write that reached the disk: whole sectors from its start.
 fn torn(change: &Change, rng: &mut Rng) -> usize {
     let sectors = change.new.len() / SECTOR + 1;
     let drawn = usize::try_from(rng.below(1 << 20)).unwrap_or(0) % (sectors + 1);
@@ -233,8 +250,8 @@ fn torn(change: &Change, rng: &mut Rng) -> usize {
     (boundary - change.offset).min(change.new.len())
 }
 
-/// Puts what of `new` falls into a place, its offset and length, over the bytes of that place.
-fn cover(bytes: &mut Vec<u8>, (at, len): (usize, usize), offset: usize, new: &[u8]) {
+/// Copies the part of `new` that overlaps the range at `at` into that range's `bytes`.
+fn overlay(bytes: &mut Vec<u8>, (at, len): (usize, usize), offset: usize, new: &[u8]) {
     let (from, to) = (at.max(offset), (at + len).min(offset + new.len()));
     if from < to {
         put(bytes, from - at, &new[from - offset..to - offset]);
@@ -265,24 +282,24 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_outlives_a_power_loss_and_what_was_not_may() {
+    fn power_loss_keeps_synced_writes_and_may_keep_others() {
         let mut content = written(&[(0, b"one"), (3, b"two")]);
         assert_eq!(content.sync(1), 1);
-        content.lose(Loss::From(0), &mut Rng::new(1));
+        content.power_loss(Loss::From(0), &mut Rng::new(1));
         assert_eq!(content.read(0, 99), "one");
         content.change(3, 3, Bytes::from_static(b"six"));
-        content.lose(Loss::From(u64::MAX), &mut Rng::new(1));
+        content.power_loss(Loss::From(u64::MAX), &mut Rng::new(1));
         assert_eq!(content.read(0, 99), "onesix");
     }
 
     #[test]
-    fn sectors_of_an_unsynced_write_are_kept_or_lost_by_themselves() {
+    fn unsynced_sectors_survive_independently() {
         let patterns: std::collections::BTreeSet<Vec<bool>> = (0..64)
             .map(|seed| {
                 let mut content = written(&[(0, &[0; 4 * SECTOR])]);
                 content.sync(1);
                 content.change(2, 100, Bytes::from_static(&[7; 3 * SECTOR]));
-                content.lose(Loss::Scattered, &mut Rng::new(seed));
+                content.power_loss(Loss::Scattered, &mut Rng::new(seed));
                 (0..4).map(|sector| content.read(sector * SECTOR + 200, 1)[0] == 7).collect()
             })
             .collect();
@@ -291,46 +308,46 @@ mod tests {
     }
 
     #[test]
-    fn a_write_whose_sync_failed_is_never_durable() {
+    fn write_is_never_durable_after_failed_sync() {
         let mut content = written(&[(0, b"one")]);
-        content.doom();
-        assert_eq!(content.sync(9), 0, "a second sync says that all is well");
-        assert_eq!(content.read(0, 9), "one", "and it can be read");
-        content.lose(Loss::From(u64::MAX), &mut Rng::new(1));
-        assert_eq!(content.read(0, 9), "", "until the power goes");
+        content.fail_sync();
+        assert_eq!(content.sync(9), 0, "a second sync succeeds without effect");
+        assert_eq!(content.read(0, 9), "one", "the write is readable");
+        content.power_loss(Loss::From(u64::MAX), &mut Rng::new(1));
+        assert_eq!(content.read(0, 9), "", "a power loss drops the write");
     }
 
     #[test]
-    fn what_is_written_again_after_a_failed_sync_is_durable() {
+    fn rewrite_after_failed_sync_is_durable() {
         let mut content = written(&[(0, b"one"), (3, b"two")]);
-        content.doom();
+        content.fail_sync();
         content.change(3, 2, Bytes::from_static(b"ET"));
         assert_eq!(content.sync(3), 1);
-        content.lose(Loss::From(u64::MAX), &mut Rng::new(1));
+        content.power_loss(Loss::From(u64::MAX), &mut Rng::new(1));
         assert_eq!(content.read(0, 9), [0, 0, b'E', b'T'].as_slice());
     }
 
     #[test]
-    fn a_write_goes_astray_only_where_others_followed_it() {
+    fn misdirected_write_stays_only_outside_the_tail() {
         let long: &'static [u8] = &[1; 8 * SECTOR];
-        let astray = |followed: usize| {
+        let stray = |followed: usize| {
             let mut content = written(&[(0, long)]);
             content.misdirect(2, 0, Bytes::from_static(&[2; SECTOR]), 5);
             for number in 0..followed {
                 content.change(3, 6 * SECTOR + number, Bytes::from_static(&[3]));
             }
             content.sync(9);
-            let stays = content.lose(Loss::From(0), &mut Rng::new(1));
+            let stays = content.power_loss(Loss::From(0), &mut Rng::new(1));
             (stays, content.read(0, 1)[0], content.read(5 * SECTOR, 1)[0])
         };
-        assert_eq!(astray(FOLLOWED), (true, 1, 2));
-        assert_eq!(astray(1), (false, 2, 1));
-        // What was written where it went is not taken back with it.
+        assert_eq!(stray(TAIL_WRITES), (true, 1, 2));
+        assert_eq!(stray(1), (false, 2, 1));
+        // Undoing a misdirected write preserves later writes to the same range.
         let mut content = written(&[(0, long)]);
         content.misdirect(2, 0, Bytes::from_static(&[2; SECTOR]), 5);
         content.change(3, 5 * SECTOR + 1, Bytes::from_static(&[3]));
         content.sync(9);
-        assert!(!content.lose(Loss::From(0), &mut Rng::new(1)));
+        assert!(!content.power_loss(Loss::From(0), &mut Rng::new(1)));
         assert_eq!(content.read(5 * SECTOR, 3), [1, 3, 1].as_slice());
     }
 

@@ -1,13 +1,12 @@
-//! A disk that takes time, loses what was not synced, tears what it keeps, and fails.
+//! A simulated disk with latency, I/O errors, torn writes and loss of unsynced data.
 //!
-//! A power loss keeps of the writes since the last sync a prefix over all files with
-//! a torn end, or any sectors of any of them; names are durable only after
-//! `sync_dir`, and of the changes since then a prefix is kept. A write whose sync
-//! failed is readable and never durable, as on Linux. Every handle of an earlier
-//! life errs for ever.
+//! Of the unsynced writes, a power loss keeps either a prefix across all files with a torn end, or
+//! arbitrary sectors. Directory changes are durable only after `sync_dir`, and a prefix of the
+//! later ones survives. As on Linux, a write whose sync failed stays readable but never becomes
+//! durable. Handles from an earlier incarnation always fail.
 //!
-//! Damage to what was durable (rot, a misdirected write) spares the newest writes of
-//! a file: that those are gone nothing could tell from a disk that never had them.
+//! Corruption of durable data (bit rot, a misdirected write) spares a file's newest writes, because
+//! no node could distinguish their loss from their never having been written.
 
 mod content;
 mod platter;
@@ -21,21 +20,21 @@ use openraft_rt::AsyncRuntime as _;
 use quorate_types::{Disk, DiskFile, Faults, NodeId, Open};
 
 use self::content::Content;
-use self::platter::{Platter, within};
+use self::platter::{DiskState, entries_in};
 use crate::runtime::SimRuntime;
-use crate::schedule::Failing;
+use crate::schedule::DiskFault;
 use crate::world::{World, locked};
 
-/// A stalled disk takes this long for each access.
+/// The extra latency of each access to a stalled disk.
 const STALL: Duration = Duration::from_millis(700);
 
-/// A node's directory. Clones share it.
+/// A node's data directory. Clones share it.
 #[derive(Clone)]
 pub(crate) struct SimDisk {
     world: World,
     node: NodeId,
-    platter: Arc<Mutex<Platter>>,
-    life: u64,
+    state: Arc<Mutex<DiskState>>,
+    incarnation: u64,
     faults: Arc<Faults>,
 }
 
@@ -47,111 +46,110 @@ impl SimDisk {
         sync_us_max: u64,
         faults: &Faults,
     ) -> Self {
-        let platter = Arc::new(Mutex::new(Platter::new(seed, sync_us_max)));
-        Self { world, node, platter, life: 0, faults: Arc::new(faults.clone()) }
+        let state = Arc::new(Mutex::new(DiskState::new(seed, sync_us_max)));
+        Self { world, node, state, incarnation: 0, faults: Arc::new(faults.clone()) }
     }
 
-    /// Whether a power loss now could lose something.
+    /// Whether a power loss now could lose data.
     pub(crate) fn is_unsynced(&self) -> bool {
-        locked(&self.platter).contents.values().any(Content::is_unsynced)
+        locked(&self.state).contents.values().any(Content::is_unsynced)
     }
 
-    /// Power loss; the disk of the next life.
+    /// Simulates a power loss, and returns the disk for the next incarnation.
     pub(crate) fn crash(&self) -> Self {
-        let mut platter = locked(&self.platter);
-        platter.crash();
-        Self { life: platter.life, ..self.clone() }
+        let mut state = locked(&self.state);
+        state.crash();
+        Self { incarnation: state.incarnation, ..self.clone() }
     }
 
-    /// The process ends and the machine goes on: what was written can be read, durable or not, and
-    /// where it went astray it is damage to whoever reads it. The disk of the next life.
+    /// Simulates a process kill, and returns the disk for the next incarnation. All writes stay
+    /// readable, durable or not, and a misdirected write counts as corruption.
     pub(crate) fn kill(&self) -> Self {
-        let platter = &mut *locked(&self.platter);
-        for content in platter.contents.values_mut() {
-            platter.ills.damaged |= content.settle_astray();
+        let state = &mut *locked(&self.state);
+        for content in state.contents.values_mut() {
+            state.active.corrupt |= content.settle();
         }
-        platter.begin_life();
-        Self { life: platter.life, ..self.clone() }
+        state.next_incarnation();
+        Self { incarnation: state.incarnation, ..self.clone() }
     }
 
-    /// It fails in this way from now on, until `mend`.
-    pub(crate) fn fail(&self, how: Failing) {
-        let ills = &mut locked(&self.platter).ills;
+    /// Injects a fault that lasts until `repair`.
+    pub(crate) fn fail(&self, how: DiskFault) {
+        let active = &mut locked(&self.state).active;
         match how {
-            Failing::Stalls => ills.stall = STALL,
-            Failing::Full => ills.full = true,
-            Failing::Write => ills.fail_write = true,
-            Failing::Sync => ills.fail_sync = true,
-            Failing::Read(after) => ills.reads_left = Some(after),
+            DiskFault::Stall => active.stall = STALL,
+            DiskFault::Full => active.full = true,
+            DiskFault::Write => active.fail_write = true,
+            DiskFault::Sync => active.fail_sync = true,
+            DiskFault::Read(after) => active.reads_left = Some(after),
         }
     }
 
-    /// Nothing is wrong with it any more, but for what it has lost.
-    pub(crate) fn mend(&self) {
-        let ills = &mut locked(&self.platter).ills;
-        ills.stall = Duration::ZERO;
-        (ills.full, ills.fail_write, ills.fail_sync) = (false, false, false);
-        (ills.misdirect, ills.reads_left) = (None, None);
+    /// Clears all faults. Lost data stays lost.
+    pub(crate) fn repair(&self) {
+        let active = &mut locked(&self.state).active;
+        active.stall = Duration::ZERO;
+        (active.full, active.fail_write, active.fail_sync) = (false, false, false);
+        (active.misdirect, active.reads_left) = (None, None);
     }
 
-    /// Flips a bit that was durable; whether there was one.
+    /// Flips a durable bit. Returns whether it found one.
     pub(crate) fn rot(&self, draw: u64) -> bool {
-        locked(&self.platter).rot(draw)
+        locked(&self.state).rot(draw)
     }
 
-    /// Nothing is left on it. Its node has no power.
+    /// Erases the disk. The node must be powered off.
     pub(crate) fn wipe(&self) {
-        locked(&self.platter).wipe();
+        locked(&self.state).wipe();
     }
 
-    /// The next write goes elsewhere.
+    /// Sends the next write to a wrong offset.
     pub(crate) fn misdirect(&self, draw: u64) {
-        let ills = &mut locked(&self.platter).ills;
-        (ills.misdirect, ills.marred) = (Some(draw), true);
+        let active = &mut locked(&self.state).active;
+        (active.misdirect, active.tainted) = (Some(draw), true);
     }
 
-    /// Whether bytes have changed on it by themselves, or will.
-    pub(crate) fn is_marred(&self) -> bool {
-        locked(&self.platter).ills.marred
+    /// Whether corruption has been injected, even if it has not taken effect yet.
+    pub(crate) fn is_tainted(&self) -> bool {
+        locked(&self.state).active.tainted
     }
 
-    /// Whether it has lost what it had, in this life or one before.
-    pub(crate) fn is_damaged(&self) -> bool {
-        locked(&self.platter).ills.damaged
+    /// Whether the disk has lost durable data, in any incarnation.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        locked(&self.state).active.corrupt
     }
 
-    /// Whether it has failed in this life.
+    /// Whether the disk has returned an error in this incarnation.
     pub(crate) fn has_failed(&self) -> bool {
-        locked(&self.platter).ills.failed
+        locked(&self.state).active.failed
     }
 
-    /// Whether a planted fault forgets to sync this file.
-    fn forgets(&self, path: &str) -> bool {
+    /// Whether an injected bug skips the syncs of this file.
+    fn skips_sync(&self, path: &str) -> bool {
         let Faults { log_unsynced, snapshot_unsynced, blob_unsynced, .. } = *self.faults;
         (log_unsynced && path.starts_with("log/"))
             || (snapshot_unsynced && path.starts_with("snapshots/"))
             || (blob_unsynced && path.starts_with("blobs/"))
     }
 
-    fn live(&self) -> io::Result<MutexGuard<'_, Platter>> {
-        let platter = locked(&self.platter);
-        if platter.life == self.life {
-            Ok(platter)
+    fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
+        let state = locked(&self.state);
+        if state.incarnation == self.incarnation {
+            Ok(state)
         } else {
-            Err(io::Error::other("this life of the node has ended"))
+            Err(io::Error::other("disk handle belongs to an earlier incarnation"))
         }
     }
 
-    /// Something has changed; the judges look.
-    fn tell(&self, kind: &str, sizes: (u64, u64)) {
+    fn notify(&self, kind: &str, sizes: (u64, u64)) {
         self.world.note(self.node, kind, sizes);
-        self.world.look(self.node);
+        self.world.check_log(self.node);
     }
 
-    async fn take_time(&self, syncs: bool) -> io::Result<()> {
-        let span = self.live()?.span(syncs);
-        SimRuntime::sleep(span).await;
-        self.live().map(drop)
+    async fn delay(&self, syncs: bool) -> io::Result<()> {
+        let latency = self.lock_state()?.latency(syncs);
+        SimRuntime::sleep(latency).await;
+        self.lock_state().map(drop)
     }
 }
 
@@ -159,97 +157,96 @@ impl Disk for SimDisk {
     type File = SimFile;
 
     async fn open(&self, path: &str, how: Open) -> io::Result<SimFile> {
-        let id = self.live()?.open(path, how)?;
-        let unsynced = self.forgets(path);
+        let id = self.lock_state()?.open(path, how)?;
+        let unsynced = self.skips_sync(path);
         Ok(SimFile { disk: self.clone(), id, unsynced })
     }
 
     async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        Ok(within(&self.live()?.names, dir).map(str::to_owned).collect())
+        Ok(entries_in(&self.lock_state()?.names, dir).map(str::to_owned).collect())
     }
 
     async fn create_dir(&self, _dir: &str) -> io::Result<()> {
-        self.live().map(drop)
+        self.lock_state().map(drop)
     }
 
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let id = self.live()?.rename(from, to)?;
-        self.tell("renamed", (id, 0));
+        let id = self.lock_state()?.rename(from, to)?;
+        self.notify("renamed", (id, 0));
         Ok(())
     }
 
     async fn remove(&self, path: &str) -> io::Result<()> {
-        let id = self.live()?.remove(path)?;
-        self.tell("removed", (id, 0));
+        let id = self.lock_state()?.remove(path)?;
+        self.notify("removed", (id, 0));
         Ok(())
     }
 
     async fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.take_time(true).await?;
+        self.delay(true).await?;
         if !self.faults.names_unsynced {
-            self.live()?.keep_names(dir);
+            self.lock_state()?.sync_dir(dir);
         }
-        self.tell("synced-dir", (0, 0));
+        self.notify("synced-dir", (0, 0));
         Ok(())
     }
 }
 
-/// An open file.
 pub(crate) struct SimFile {
     disk: SimDisk,
     id: u64,
-    /// A planted fault: nobody syncs it.
+    /// Whether an injected bug skips this file's syncs.
     unsynced: bool,
 }
 
 impl SimFile {
-    fn with<T>(&self, act: impl FnOnce(&mut Content, u64) -> T) -> io::Result<T> {
-        let mut platter = self.disk.live()?;
-        let number = platter.number();
-        // A file without a name lives as long as it is open.
-        Ok(act(platter.contents.entry(self.id).or_default(), number))
+    fn with<T>(&self, op: impl FnOnce(&mut Content, u64) -> T) -> io::Result<T> {
+        let mut state = self.disk.lock_state()?;
+        let number = state.number();
+        // An unlinked file exists for as long as it is open.
+        Ok(op(state.contents.entry(self.id).or_default(), number))
     }
 
     fn write(&self, offset: u64, data: Bytes) -> io::Result<()> {
-        let (at, len) = (position(offset)?, wide(data.len()));
+        let (at, len) = (position(offset)?, to_u64(data.len()));
         {
-            let mut platter = self.disk.live()?;
-            if std::mem::take(&mut platter.ills.fail_write) {
-                platter.ills.failed = true;
-                return Err(io::Error::other("the disk has failed in a write"));
+            let mut state = self.disk.lock_state()?;
+            if std::mem::take(&mut state.active.fail_write) {
+                state.active.failed = true;
+                return Err(io::Error::other("simulated write error"));
             }
             let end = at + data.len();
-            let grows = platter.contents.get(&self.id).is_none_or(|content| end > content.len());
-            platter.room(grows)?;
-            let astray = platter.ills.misdirect.take();
-            let number = platter.number();
-            let content = platter.contents.entry(self.id).or_default();
-            match astray {
+            let grows = state.contents.get(&self.id).is_none_or(|content| end > content.len());
+            state.check_space(grows)?;
+            let misdirected = state.active.misdirect.take();
+            let number = state.number();
+            let content = state.contents.entry(self.id).or_default();
+            match misdirected {
                 Some(draw) => content.misdirect(number, at, data, draw),
                 None => content.change(number, at, data),
             }
         }
-        self.disk.tell("written", (offset, len));
+        self.disk.notify("written", (offset, len));
         Ok(())
     }
 
-    /// Makes durable what was written before `number`.
+    /// Makes the writes up to `number` durable.
     fn finish_sync(&self, number: u64) -> io::Result<()> {
         if self.unsynced {
             return Ok(());
         }
-        if std::mem::take(&mut self.disk.live()?.ills.fail_sync) {
-            self.with(|content, _| content.doom())?;
-            self.disk.live()?.ills.failed = true;
-            return Err(io::Error::other("the disk has failed in a sync"));
+        if std::mem::take(&mut self.disk.lock_state()?.active.fail_sync) {
+            self.with(|content, _| content.fail_sync())?;
+            self.disk.lock_state()?.active.failed = true;
+            return Err(io::Error::other("simulated sync error"));
         }
         let (synced, len) = self.with(|content, _| (content.sync(number), content.len()))?;
-        self.disk.tell("synced", (wide(synced), wide(len)));
+        self.disk.notify("synced", (to_u64(synced), to_u64(len)));
         Ok(())
     }
 }
 
-fn wide(number: usize) -> u64 {
+fn to_u64(number: usize) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }
 
@@ -260,19 +257,19 @@ fn position(offset: u64) -> io::Result<usize> {
 impl DiskFile for SimFile {
     async fn read_at(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         let offset = position(offset)?;
-        let mut platter = self.disk.live()?;
-        platter.ills.read()?;
-        Ok(platter.contents.entry(self.id).or_default().read(offset, len))
+        let mut state = self.disk.lock_state()?;
+        state.active.read()?;
+        Ok(state.contents.entry(self.id).or_default().read(offset, len))
     }
 
     async fn write_at(&self, offset: u64, data: Bytes) -> io::Result<()> {
-        self.disk.take_time(false).await?;
+        self.disk.delay(false).await?;
         self.write(offset, data)
     }
 
     async fn sync(&self) -> io::Result<()> {
         let before = self.with(|_, number| number)?;
-        self.disk.take_time(true).await?;
+        self.disk.delay(true).await?;
         self.finish_sync(before)
     }
 
@@ -282,22 +279,22 @@ impl DiskFile for SimFile {
     }
 
     async fn len(&self) -> io::Result<u64> {
-        self.with(|content, _| wide(content.len()))
+        self.with(|content, _| to_u64(content.len()))
     }
 
     async fn set_len(&self, len: u64) -> io::Result<()> {
         let at = position(len)?;
         let grows = self.with(|content, _| at > content.len())?;
-        self.disk.live()?.room(grows)?;
+        self.disk.lock_state()?.check_space(grows)?;
         self.with(|content, number| {
             let old_len = content.len();
             if at > old_len {
                 content.change(number, old_len, Bytes::from(vec![0; at - old_len]));
             } else {
-                content.cut(number, at);
+                content.truncate(number, at);
             }
         })?;
-        self.disk.tell("cut", (len, 0));
+        self.disk.notify("cut", (len, 0));
         Ok(())
     }
 }

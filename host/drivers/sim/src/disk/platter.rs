@@ -1,4 +1,4 @@
-//! One node's disk: names, contents, what ails it, and what a power loss leaves.
+//! The state of one simulated disk: directory entries, file contents and active faults.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,35 +12,35 @@ use super::content::{Content, Loss};
 
 pub(super) type Names = BTreeMap<String, u64>;
 
-/// A change of names since the last sync of their directory.
-enum Naming {
+/// A directory change that has not been synced.
+enum DirChange {
     Set(String, u64),
     Remove(String),
     Move(String, String, u64),
 }
 
-/// What is wrong with the disk now.
+/// The active faults of a disk.
 #[derive(Default)]
-pub(super) struct Ills {
-    /// Every access takes this long more.
+pub(super) struct ActiveFaults {
+    /// The extra latency of each access.
     pub(super) stall: Duration,
     pub(super) full: bool,
     pub(super) fail_write: bool,
     pub(super) fail_sync: bool,
-    /// So many reads succeed, in this life and the next, and then one fails.
+    /// How many reads succeed before one fails. The count survives a restart.
     pub(super) reads_left: Option<u32>,
-    /// The next write goes elsewhere, by this draw.
+    /// The random value that picks a wrong offset for the next write.
     pub(super) misdirect: Option<u64>,
-    /// Whether it has failed in this life, so that its node may.
+    /// Whether the disk has returned an error in this incarnation, which allows the node to stop.
     pub(super) failed: bool,
-    /// Whether bytes have changed by themselves, in this life or one before.
-    pub(super) damaged: bool,
-    /// Whether they may yet: it was drawn for that.
-    pub(super) marred: bool,
+    /// Whether durable data has been corrupted, in any incarnation.
+    pub(super) corrupt: bool,
+    /// Whether corruption has been injected, even if it has not taken effect yet.
+    pub(super) tainted: bool,
 }
 
-impl Ills {
-    /// Whether a read succeeds.
+impl ActiveFaults {
+    /// Counts a read, and fails it if a read error is due.
     pub(super) fn read(&mut self) -> io::Result<()> {
         let Some(left) = self.reads_left else { return Ok(()) };
         self.reads_left = left.checked_sub(1);
@@ -48,34 +48,34 @@ impl Ills {
             return Ok(());
         }
         self.failed = true;
-        Err(io::Error::other("the disk has failed in a read"))
+        Err(io::Error::other("simulated read error"))
     }
 }
 
-pub(super) struct Platter {
-    pub(super) life: u64,
+pub(super) struct DiskState {
+    pub(super) incarnation: u64,
     pub(super) names: Names,
     durable: Names,
-    namings: Vec<Naming>,
+    dir_changes: Vec<DirChange>,
     pub(super) contents: BTreeMap<u64, Content>,
     next: u64,
     pub(super) rng: Rng,
     pub(super) sync_us_max: u64,
-    pub(super) ills: Ills,
+    pub(super) active: ActiveFaults,
 }
 
-impl Platter {
+impl DiskState {
     pub(super) fn new(seed: u64, sync_us_max: u64) -> Self {
         Self {
-            life: 0,
+            incarnation: 0,
             names: Names::new(),
             durable: Names::new(),
-            namings: Vec::new(),
+            dir_changes: Vec::new(),
             contents: BTreeMap::new(),
             next: 0,
             rng: Rng::new(seed),
             sync_us_max,
-            ills: Ills::default(),
+            active: ActiveFaults::default(),
         }
     }
 
@@ -84,10 +84,10 @@ impl Platter {
         self.next
     }
 
-    /// How long an access takes.
-    pub(super) fn span(&mut self, syncs: bool) -> Duration {
+    /// Draws the latency of one access.
+    pub(super) fn latency(&mut self, syncs: bool) -> Duration {
         let most = if syncs { self.sync_us_max } else { 100 };
-        Duration::from_micros(50 + self.rng.below(most)) + self.ills.stall
+        Duration::from_micros(50 + self.rng.below(most)) + self.active.stall
     }
 
     pub(super) fn open(&mut self, path: &str, how: Open) -> io::Result<u64> {
@@ -96,10 +96,10 @@ impl Platter {
             (None, Open::Existing) => Err(io::ErrorKind::NotFound.into()),
             (Some(id), Open::Existing | Open::Any) => Ok(id),
             (None, Open::New | Open::Any) => {
-                self.room(true)?;
+                self.check_space(true)?;
                 let id = self.number();
                 self.names.insert(path.to_owned(), id);
-                self.namings.push(Naming::Set(path.to_owned(), id));
+                self.dir_changes.push(DirChange::Set(path.to_owned(), id));
                 self.contents.insert(id, Content::default());
                 Ok(id)
             }
@@ -109,58 +109,59 @@ impl Platter {
     pub(super) fn rename(&mut self, from: &str, to: &str) -> io::Result<u64> {
         let id = self.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
         self.names.insert(to.to_owned(), id);
-        self.namings.push(Naming::Move(from.to_owned(), to.to_owned(), id));
+        self.dir_changes.push(DirChange::Move(from.to_owned(), to.to_owned(), id));
         Ok(id)
     }
 
     pub(super) fn remove(&mut self, path: &str) -> io::Result<u64> {
         let id = self.names.remove(path).ok_or(io::ErrorKind::NotFound)?;
-        self.namings.push(Naming::Remove(path.to_owned()));
+        self.dir_changes.push(DirChange::Remove(path.to_owned()));
         Ok(id)
     }
 
-    /// The names in a directory are as durable as the disk.
-    pub(super) fn keep_names(&mut self, dir: &str) {
-        let namings = std::mem::take(&mut self.namings);
-        for naming in namings {
-            let (Naming::Set(path, _) | Naming::Remove(path) | Naming::Move(_, path, _)) = &naming;
+    /// Makes the entries of a directory durable.
+    pub(super) fn sync_dir(&mut self, dir: &str) {
+        let dir_changes = std::mem::take(&mut self.dir_changes);
+        for change in dir_changes {
+            let (DirChange::Set(path, _) | DirChange::Remove(path) | DirChange::Move(_, path, _)) =
+                &change;
             if parent(path) == dir {
-                settle(&mut self.durable, naming);
+                apply_change(&mut self.durable, change);
             } else {
-                self.namings.push(naming);
+                self.dir_changes.push(change);
             }
         }
-        self.forget_nameless();
+        self.drop_unlinked();
     }
 
-    /// A file without a name is gone, also after a power loss.
-    fn forget_nameless(&mut self) {
-        let (names, durable, namings) = (&self.names, &self.durable, &self.namings);
+    /// Drops the files that have no name and cannot regain one after a power loss.
+    fn drop_unlinked(&mut self) {
+        let (names, durable, dir_changes) = (&self.names, &self.durable, &self.dir_changes);
         self.contents.retain(|id, _| {
             names.values().any(|named| named == id)
                 || durable.values().any(|named| named == id)
-                || namings.iter().any(|naming| {
-                    matches!(naming, Naming::Set(_, set) | Naming::Move(_, _, set) if set == id)
+                || dir_changes.iter().any(|change| {
+                    matches!(change, DirChange::Set(_, set) | DirChange::Move(_, _, set) if set == id)
                 })
         });
     }
 
-    /// Whether there is room for more.
-    pub(super) fn room(&mut self, grows: bool) -> io::Result<()> {
-        if grows && self.ills.full {
-            self.ills.failed = true;
+    /// Fails if the access needs more space and the disk is full.
+    pub(super) fn check_space(&mut self, grows: bool) -> io::Result<()> {
+        if grows && self.active.full {
+            self.active.failed = true;
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(())
     }
 
-    /// Power is gone. Of the names a prefix of the changes is kept; of the bytes a prefix of the
-    /// writes over all files in their order, or any sectors of any.
+    /// Simulates a power loss. A prefix of the directory changes survives. Of the writes, either a
+    /// prefix across all files survives, or arbitrary sectors.
     pub(super) fn crash(&mut self) {
-        let kept = self.rng.below(u64::try_from(self.namings.len()).unwrap_or(0) + 1);
+        let kept = self.rng.below(u64::try_from(self.dir_changes.len()).unwrap_or(0) + 1);
         let kept = usize::try_from(kept).unwrap_or(0);
-        for naming in std::mem::take(&mut self.namings).into_iter().take(kept) {
-            settle(&mut self.durable, naming);
+        for change in std::mem::take(&mut self.dir_changes).into_iter().take(kept) {
+            apply_change(&mut self.durable, change);
         }
         self.names = self.durable.clone();
         let mut numbers: Vec<u64> = self.contents.values().flat_map(Content::unsynced).collect();
@@ -173,31 +174,30 @@ impl Platter {
             Loss::From(first_lost.unwrap_or(u64::MAX))
         };
         for content in self.contents.values_mut() {
-            let astray = content.lose(loss, &mut self.rng);
-            self.ills.damaged |= astray;
+            let misdirected = content.power_loss(loss, &mut self.rng);
+            self.active.corrupt |= misdirected;
         }
-        self.forget_nameless();
-        self.begin_life();
+        self.drop_unlinked();
+        self.next_incarnation();
     }
 
-    /// Every handle of the life before errs from now on.
-    pub(super) fn begin_life(&mut self) {
-        self.life += 1;
-        self.ills.failed = false;
-        (self.ills.fail_write, self.ills.fail_sync) = (false, false);
-        self.ills.misdirect = None;
+    /// Invalidates all handles of the previous incarnation.
+    pub(super) fn next_incarnation(&mut self) {
+        self.incarnation += 1;
+        self.active.failed = false;
+        (self.active.fail_write, self.active.fail_sync) = (false, false);
+        self.active.misdirect = None;
     }
 
-    /// Nothing is left on it.
     pub(super) fn wipe(&mut self) {
         self.names.clear();
         self.durable.clear();
-        self.namings.clear();
+        self.dir_changes.clear();
         self.contents.clear();
-        (self.ills.damaged, self.ills.marred) = (true, true);
+        (self.active.corrupt, self.active.tainted) = (true, true);
     }
 
-    /// Flips a bit of some file; whether any had one to flip.
+    /// Flips a bit in a random file. Returns whether it found one to flip.
     pub(super) fn rot(&mut self, draw: u64) -> bool {
         let mut rng = Rng::new(draw);
         let files: Vec<u64> = self.names.values().copied().collect();
@@ -206,7 +206,7 @@ impl Platter {
             let file = usize::try_from(at).ok().and_then(|at| files.get(at));
             let content = file.and_then(|file| self.contents.get_mut(file));
             if content.is_some_and(|content| content.rot(&mut rng)) {
-                (self.ills.damaged, self.ills.marred) = (true, true);
+                (self.active.corrupt, self.active.tainted) = (true, true);
                 return true;
             }
         }
@@ -218,23 +218,23 @@ fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
-fn settle(names: &mut Names, naming: Naming) {
-    match naming {
-        Naming::Set(path, id) => {
+fn apply_change(names: &mut Names, change: DirChange) {
+    match change {
+        DirChange::Set(path, id) => {
             names.insert(path, id);
         }
-        Naming::Remove(path) => {
+        DirChange::Remove(path) => {
             names.remove(&path);
         }
-        Naming::Move(from, to, id) => {
+        DirChange::Move(from, to, id) => {
             names.remove(&from);
             names.insert(to, id);
         }
     }
 }
 
-/// What lies directly in `dir`, by its name there.
-pub(super) fn within<'a>(names: &'a Names, dir: &str) -> impl Iterator<Item = &'a str> {
+/// The names of the entries directly in `dir`.
+pub(super) fn entries_in<'a>(names: &'a Names, dir: &str) -> impl Iterator<Item = &'a str> {
     let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
     names
         .range::<str, _>((Bound::Included(prefix.clone().as_str()), Bound::Unbounded))
@@ -247,34 +247,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_fails_once_after_so_many_also_of_the_next_life() {
-        let mut platter = Platter::new(1, 100);
-        platter.ills.reads_left = Some(2);
-        assert!(platter.ills.read().is_ok());
-        platter.crash();
-        let read: Vec<bool> = (0..4).map(|_| platter.ills.read().is_ok()).collect();
-        assert_eq!((read, platter.ills.failed), (vec![true, false, true, true], true));
+    fn read_error_countdown_survives_restart() {
+        let mut state = DiskState::new(1, 100);
+        state.active.reads_left = Some(2);
+        assert!(state.active.read().is_ok());
+        state.crash();
+        let read: Vec<bool> = (0..4).map(|_| state.active.read().is_ok()).collect();
+        assert_eq!((read, state.active.failed), (vec![true, false, true, true], true));
     }
 
     #[test]
-    fn a_power_loss_keeps_some_of_the_first_changes_of_names() {
+    fn power_loss_keeps_prefix_of_directory_changes() {
         let left = |seed: u64| {
-            let mut platter = Platter::new(seed, 100);
-            platter.open("dir/kept", Open::New).unwrap();
-            platter.keep_names("dir");
-            platter.open("dir/new", Open::New).unwrap();
-            platter.rename("dir/new", "dir/kept").unwrap();
-            platter.open("other/new", Open::New).unwrap();
-            platter.keep_names("elsewhere");
-            platter.crash();
-            platter.names.into_iter().map(|(name, id)| format!("{name} {id}")).collect::<Vec<_>>()
+            let mut state = DiskState::new(seed, 100);
+            state.open("dir/kept", Open::New).unwrap();
+            state.sync_dir("dir");
+            state.open("dir/new", Open::New).unwrap();
+            state.rename("dir/new", "dir/kept").unwrap();
+            state.open("other/new", Open::New).unwrap();
+            state.sync_dir("elsewhere");
+            state.crash();
+            state.names.into_iter().map(|(name, id)| format!("{name} {id}")).collect::<Vec<_>>()
         };
         let states: std::collections::BTreeSet<_> = (0..64).map(left).collect();
         let states: Vec<String> = states.into_iter().map(|names| names.join(", ")).collect();
         assert_eq!(
             states,
             ["dir/kept 1", "dir/kept 1, dir/new 2", "dir/kept 2", "dir/kept 2, other/new 3"],
-            "never one without the other"
+            "only a prefix of the changes survives"
         );
     }
 }

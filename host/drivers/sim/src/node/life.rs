@@ -1,4 +1,5 @@
-//! One life of a node, begun as `quorate-node` begins it: opened, repaired, admitted, started.
+//! One incarnation of a node, started in the same steps as in `quorate-node`: open, repair, admit,
+//! run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -23,90 +24,90 @@ use quorate_types::{
     CapabilitySet, Door as _, Era, EventKind, Faults, GroupId, Inbox, Index, NodeId, Term,
 };
 
-use super::{CAPABILITY, Fate, OpenedLog, SimHandle, Site, address_of, peer_of, signer_of};
+use super::{CAPABILITY, ClusterEnv, Health, OpenedLog, SimHandle, address_of, peer_of, signer_of};
 use crate::disk::SimDisk;
-use crate::guests::SimGuests;
+use crate::guests::FakeAgents;
 use crate::law::Law;
 use crate::runtime::{self, SimRuntime};
-use crate::wire::SimWire;
+use crate::wire::SimTransport;
 use crate::world::{World, locked};
 
-/// Small, so that a run rolls and recycles segments; far larger than a record.
+/// Small enough that a run rolls and recycles segments, but far larger than a record.
 const SEGMENT_BYTES: u32 = 256 << 10;
 const SLOTS: u32 = 8;
-/// How often a node that joins is asked whether it is ready.
-const READY_STEP: Duration = Duration::from_millis(50);
-/// How often one that runs is asked whether a peer has refused it, or its log has failed.
-const REFUSED_STEP: Duration = Duration::from_secs(1);
+/// How often a joining node is polled for readiness.
+const READY_POLL: Duration = Duration::from_millis(50);
+/// How often a running node is polled for rejection by a peer or a log failure.
+const FAILURE_POLL: Duration = Duration::from_secs(1);
 
-/// What a life begins with.
-pub(super) struct Life {
+pub(super) struct NodeIncarnation {
     pub(super) id: NodeId,
-    pub(super) site: Site,
-    pub(super) file: BTreeSet<NodeId>,
+    pub(super) env: ClusterEnv,
+    pub(super) config_members: BTreeSet<NodeId>,
     pub(super) faults: Faults,
-    pub(super) closed: Arc<AtomicBool>,
+    pub(super) drained: Arc<AtomicBool>,
     pub(super) disk: SimDisk,
     pub(super) rng: Rng,
-    pub(super) over: Arc<AtomicBool>,
+    pub(super) ended: Arc<AtomicBool>,
     pub(super) number: u64,
-    /// Whether its disk has lost something, until a repair begins or it is admitted all the same.
-    pub(super) may_be_refused: AtomicBool,
-    /// Is given something where the node is to stop in order, and closed when it has.
+    /// Set if the disk has lost data. Cleared when a repair starts or the node is admitted anyway.
+    pub(super) may_be_rejected: AtomicBool,
+    /// Receives the request to shut down gracefully, and is closed when the shutdown is complete.
     pub(super) signal: Queue<()>,
     pub(super) log: OpenedLog,
-    pub(super) fate: Arc<Mutex<Fate>>,
+    pub(super) health: Arc<Mutex<Health>>,
 }
 
-impl Life {
-    /// Until the node ends by itself, for which only its disk is an excuse.
-    pub(super) async fn live(mut self) {
+impl NodeIncarnation {
+    /// Runs until the node exits by itself, which is a violation unless its disk is at fault.
+    pub(super) async fn run_to_exit(mut self) {
         let Err(reason) = self.run().await;
-        let (id, world) = (self.id, &self.site.world);
-        world.set_calm(BTreeSet::new());
+        let (id, world) = (self.id, &self.env.world);
+        world.set_stable(BTreeSet::new());
         if self.disk.has_failed() {
-            *locked(&self.fate) = Fate::Stopped;
-        } else if self.may_be_refused.load(Ordering::Relaxed) {
-            world.fault(&format!("{id} is ruined: {reason}"), 0);
-            world.count(|tally| tally.refused += 1);
-            *locked(&self.fate) = Fate::Ruined;
+            *locked(&self.health) = Health::Stopped;
+        } else if self.may_be_rejected.load(Ordering::Relaxed) {
+            world.fault(&format!("{id} is unrecoverable: {reason}"), 0);
+            world.count(|stats| stats.rejected += 1);
+            *locked(&self.health) = Health::Unrecoverable;
         } else {
-            world.complain(Law::Recovery, format!("{id} does not go on: {reason}"));
+            world.report(Law::Recovery, format!("{id} exited unexpectedly: {reason}"));
         }
-        self.over.store(true, Ordering::Relaxed);
-        self.site.end_process(id);
+        self.ended.store(true, Ordering::Relaxed);
+        self.env.end_process(id);
     }
 
     async fn run(&mut self) -> Result<Infallible, String> {
-        let kept = self.open().await?;
-        self.log.get_or_init(|| kept.log.clone());
+        let storage = self.open().await?;
+        self.log.get_or_init(|| storage.log.clone());
         let boot = self.rng.next_u64();
-        let admitted = kept.admit(self, boot, |post| post).await.map_err(|error| told(&error))?;
-        self.may_be_refused.store(false, Ordering::Relaxed);
-        let before = std::mem::replace(&mut *locked(&self.fate), Fate::Well);
+        let admitted =
+            storage.admit(self, boot, |post| post).await.map_err(|error| told(&error))?;
+        self.may_be_rejected.store(false, Ordering::Relaxed);
+        let before = std::mem::replace(&mut *locked(&self.health), Health::Healthy);
         let handle = self.start(&admitted).await?;
-        self.site.world.count(|tally| tally.repaired += u64::from(before == Fate::Damaged));
-        locked(&self.site.back_doors).insert(self.id, (self.number, handle.clone()));
-        let goes_on = || {
-            let refused = admitted.desk.failure().map(|refusal| told(refusal));
+        self.env.world.count(|stats| stats.repaired += u64::from(before == Health::Repairing));
+        locked(&self.env.all_handles).insert(self.id, (self.number, handle.clone()));
+        let check_running = || {
+            let refused = admitted.desk.failure().map(|error| told(error));
             refused
                 .or_else(|| admitted.log.failure().map(|error| told(&*error)))
                 .map_or(Ok(()), Err)
         };
-        // Whoever sends people to doors asks first whether the node is ready.
+        // A load balancer checks readiness before it routes clients to a node.
         while self.joins() && handle.ready().is_err() {
-            SimRuntime::sleep(READY_STEP).await;
-            goes_on()?;
+            SimRuntime::sleep(READY_POLL).await;
+            check_running()?;
         }
-        if !self.closed.load(Ordering::Relaxed) {
-            locked(&self.site.doors).insert(self.id, (self.number, handle.clone()));
+        if !self.drained.load(Ordering::Relaxed) {
+            locked(&self.env.handles).insert(self.id, (self.number, handle.clone()));
         }
-        while SimRuntime::timeout(REFUSED_STEP, self.signal.pop()).await.is_err() {
-            goes_on()?;
+        while SimRuntime::timeout(FAILURE_POLL, self.signal.pop()).await.is_err() {
+            check_running()?;
         }
-        self.site.world.set_calm(BTreeSet::new());
-        *locked(&self.fate) = Fate::Stopped;
-        drop(locked(&self.site.doors).remove(&self.id));
+        self.env.world.set_stable(BTreeSet::new());
+        *locked(&self.health) = Health::Stopped;
+        drop(locked(&self.env.handles).remove(&self.id));
         handle.stop().await;
         admitted.log.close().await.map_err(|error| told(&error))?;
         self.signal.close();
@@ -114,7 +115,7 @@ impl Life {
     }
 
     fn joins(&self) -> bool {
-        !self.site.founders.contains(&self.id)
+        !self.env.initial_voters.contains(&self.id)
     }
 
     async fn open(&mut self) -> Result<Kept<SimRuntime, SimDisk>, String> {
@@ -125,31 +126,34 @@ impl Life {
             directory: DirectoryId(u128::from(self.rng.next_u64()).to_le_bytes()),
             era: (!self.joins()).then_some(Era::FIRST),
         };
-        let (dir, life) = ((self.disk.clone(), identity), &*self);
-        let kept = Kept::open(dir, SEGMENT_BYTES, &life.faults, life, |damage| life.ail(damage));
-        kept.await.map_err(|error| told(&error))
+        let (dir, incarnation) = ((self.disk.clone(), identity), &*self);
+        let storage = Kept::open(dir, SEGMENT_BYTES, &incarnation.faults, incarnation, |damage| {
+            incarnation.report_corruption(damage)
+        });
+        storage.await.map_err(|error| told(&error))
     }
 
-    /// A repair must not hide damage that the node has done itself.
-    fn ail(&self, damage: &dyn std::error::Error) {
-        let (what, world) = (format!("{} is damaged: {damage}", self.id), &self.site.world);
-        if self.disk.is_damaged() {
-            world.fault(&what, 0);
+    /// Records corruption. If the node caused it, a repair must not hide the violation.
+    fn report_corruption(&self, damage: &dyn std::error::Error) {
+        let (message, world) = (format!("{} has corrupt data: {damage}", self.id), &self.env.world);
+        if self.disk.is_corrupt() {
+            world.fault(&message, 0);
         } else {
-            world.complain(Law::Recovery, what);
+            world.report(Law::Recovery, message);
         }
-        world.set_calm(BTreeSet::new());
-        self.may_be_refused.store(false, Ordering::Relaxed);
-        *locked(&self.fate) = Fate::Damaged;
+        world.set_stable(BTreeSet::new());
+        self.may_be_rejected.store(false, Ordering::Relaxed);
+        *locked(&self.health) = Health::Repairing;
     }
 
     async fn start(
         &mut self,
-        admitted: &Admitted<SimRuntime, SimDisk, SimWire>,
+        admitted: &Admitted<SimRuntime, SimDisk, SimTransport>,
     ) -> Result<SimHandle, String> {
-        let (id, world, knobs) = (self.id, self.site.world.clone(), self.site.knobs);
+        let (id, world, knobs) = (self.id, self.env.world.clone(), self.env.knobs);
         world.opened(id, knobs.layout, &admitted.log);
-        let founders = if self.joins() { BTreeSet::new() } else { self.site.founders.clone() };
+        let initial_voters =
+            if self.joins() { BTreeSet::new() } else { self.env.initial_voters.clone() };
         let options = RaftOptions {
             layout: knobs.layout,
             profile: knobs.profile,
@@ -157,19 +161,19 @@ impl Life {
             log_size: knobs.log_size,
             changes_kept: knobs.changes_kept,
             faults: self.faults.clone(),
-            ..RaftOptions::new(id, GroupId::SYSTEM, founders)
+            ..RaftOptions::new(id, GroupId::SYSTEM, initial_voters)
         };
-        let (over, disk, fate) =
-            (Arc::clone(&self.over), self.disk.clone(), Arc::clone(&self.fate));
-        let tap = |inside| Tap { inside, world: world.clone(), id, over, disk, fate };
+        let (ended, disk, health) =
+            (Arc::clone(&self.ended), self.disk.clone(), Arc::clone(&self.health));
+        let tap = |inner| CheckedObserver { inner, world: world.clone(), id, ended, disk, health };
         let groups = admitted.start(options, tap).await.map_err(|error| told(&error))?;
         for raft in knobs.layout.groups().filter_map(|group| groups.get(group)) {
             let status = raft.status();
-            world.began(id, status.group, status.term);
+            world.started(id, status.group, status.term);
         }
-        let (over, blobs, seed) =
-            (Arc::clone(&self.over), admitted.blobs.clone(), self.rng.next_u64());
-        let guests = Arc::new(SimGuests::new(world, over, blobs.clone(), seed, knobs.fault_ppm));
+        let (ended, blobs, seed) =
+            (Arc::clone(&self.ended), admitted.blobs.clone(), self.rng.next_u64());
+        let guests = Arc::new(FakeAgents::new(world, ended, blobs.clone(), seed, knobs.fault_ppm));
         let (mailbox, wire) = (admitted.mailbox.clone(), admitted.wire.clone());
         let wall = Arc::new(move || runtime::wall(id));
         let (parts, config) =
@@ -195,15 +199,15 @@ impl Life {
         };
         KernelConfig {
             node: self.id,
-            layout: self.site.knobs.layout,
-            members: self.file.iter().map(|id| (*id, member(id))).collect(),
+            layout: self.env.knobs.layout,
+            members: self.config_members.iter().map(|id| (*id, member(id))).collect(),
             api: None,
             boot: self.rng.next_u64(),
             seed: self.rng.next_u64(),
             agents: vec![agent],
             supervisors: Vec::new(),
             lease_term: LEASE_TERM,
-            spans_sites: self.site.knobs.profile == Profile::Wan,
+            spans_sites: self.env.knobs.profile == Profile::Wan,
             raises_when_founding: true,
             spreads_leaders: true,
             records_decisions: true,
@@ -214,94 +218,95 @@ impl Life {
     }
 }
 
-impl Network for Life {
-    type Wire = SimWire;
+impl Network for NodeIncarnation {
+    type Wire = SimTransport;
     type Error = Infallible;
 
     fn file(&self) -> BTreeMap<NodeId, Contact> {
         let contact = |id| Contact { peer: peer_of(id), address: address_of(id).to_string() };
-        self.file.iter().map(|id| (*id, contact(*id))).collect()
+        self.config_members.iter().map(|id| (*id, contact(*id))).collect()
     }
 
     async fn connect(
         &self,
         inbox: impl Inbox,
-        _of_one_era: NoteFormers,
-    ) -> Result<(SimWire, Dial), Infallible> {
-        let (id, mesh) = (self.id, self.site.mesh.clone());
-        let wire = mesh.wire(id);
-        mesh.set_peers(id, self.file.clone());
-        mesh.attach(id, inbox);
-        Ok((wire, Box::new(move |list| mesh.set_peers(id, list.into_keys().collect()))))
+        _note_formers: NoteFormers,
+    ) -> Result<(SimTransport, Dial), Infallible> {
+        let (id, network) = (self.id, self.env.network.clone());
+        let wire = network.transport(id);
+        network.set_peers(id, self.config_members.clone());
+        network.attach(id, inbox);
+        Ok((wire, Box::new(move |list| network.set_peers(id, list.into_keys().collect()))))
     }
 
-    async fn disconnect(&self, _wire: SimWire) {
-        self.site.mesh.detach(self.id);
+    async fn disconnect(&self, _wire: SimTransport) {
+        self.env.network.detach(self.id);
     }
 }
 
-/// Hears what the log says to the crank, for as long as its life is not over.
-struct Tap {
-    inside: Listener<SimWire>,
+/// Copies Raft's notifications for the event loop to the checkers, until the incarnation ends.
+struct CheckedObserver {
+    inner: Listener<SimTransport>,
     world: World,
     id: NodeId,
-    over: Arc<AtomicBool>,
+    ended: Arc<AtomicBool>,
     disk: SimDisk,
-    fate: Arc<Mutex<Fate>>,
+    health: Arc<Mutex<Health>>,
 }
 
-impl Tap {
+impl CheckedObserver {
     fn is_over(&self) -> bool {
-        self.over.load(Ordering::Relaxed)
+        self.ended.load(Ordering::Relaxed)
     }
 }
 
-impl Observer for Tap {
+impl Observer for CheckedObserver {
     fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
         if !self.is_over() {
             self.world.applied(self.id, (group, index), events, view);
-            self.inside.applied(group, index, events, view);
+            self.inner.applied(group, index, events, view);
         }
     }
 
     fn restored(&self, group: GroupId, index: Index, view: &Arc<Ledger>) {
         if !self.is_over() {
             self.world.restored(self.id, group, index, view);
-            self.inside.restored(group, index, view);
+            self.inner.restored(group, index, view);
         }
     }
 
     fn leadership(&self, group: GroupId, leader: Option<NodeId>, term: Term) {
         if !self.is_over() {
-            // What a failing disk did not take may be seen here, and was told to nobody.
+            // A term that a failing disk did not persist may appear here, but was never sent to a
+            // peer.
             if !self.disk.has_failed() {
                 self.world.leadership(self.id, group, leader, term);
             }
-            self.inside.leadership(group, leader, term);
+            self.inner.leadership(group, leader, term);
         }
     }
 
     fn membership(&self, group: GroupId, voters: &[NodeId], learners: &[NodeId]) {
         if !self.is_over() {
             let id = self.id;
-            self.world.tell(|| {
+            self.world.annotate(|| {
                 format!("{id} of g{group} has voters {voters:?} and learners {learners:?}")
             });
-            self.inside.membership(group, voters, learners);
+            self.inner.membership(group, voters, learners);
         }
     }
 
     fn failed(&self, group: GroupId, reason: String) {
         if !self.is_over() {
-            let what = format!("the log of {} has stopped for group {group}: {reason}", self.id);
+            let message = format!("the log of {} stopped in group {group}: {reason}", self.id);
             if self.disk.has_failed() {
-                self.world.fault(&what, 0);
+                self.world.fault(&message, 0);
             } else {
-                self.world.complain(Law::Stopped, what);
+                self.world.report(Law::Stopped, message);
             }
-            self.world.set_calm(BTreeSet::new());
-            *locked(&self.fate) = Fate::Stopped;
-            self.inside.failed(group, reason);
+            self.world.set_stable(BTreeSet::new());
+            *locked(&self.health) = Health::Stopped;
+            self.inner.failed(group, reason);
         }
     }
 }

@@ -1,10 +1,10 @@
-//! The shared generator, as the trait wants one.
+//! Adapts the seeded generator to the `rand` trait that `AsyncRuntime` requires.
 
 use std::convert::Infallible;
 
 use quorate_types::rng::Rng;
 
-/// A stream of its own for whoever asks, drawn from the run's.
+/// An independent random stream, seeded from the run's generator.
 #[derive(Clone, Debug)]
 pub(crate) struct SimRng(Rng);
 

@@ -1,27 +1,26 @@
-//! The clocks of nodes, as functions of virtual time.
+//! Per-node clocks, as functions of virtual time.
 //!
-//! A node's monotonic clock began anywhere and goes at its own rate, which stays
-//! what it is; its wall clock is that plus an offset that jumps now and then.
-//! Node 0 has the world's clock: virtual time itself.
+//! A node's monotonic clock has an arbitrary origin and a constant skew. Its wall clock adds an
+//! offset, which can jump. The clock of node 0 is virtual time itself.
 
 use quorate_types::{NodeId, Time};
 
-/// Virtual time begins this long after its own zero, nanoseconds: code subtracts spans from now.
+/// The initial virtual time in nanoseconds. Not zero, because code subtracts durations from now.
 pub(super) const EPOCH: u64 = 86_400 * 1_000_000_000;
-/// Virtual time begins here by the wall's clock: 2026-01-01 UTC.
+/// The initial wall-clock time: 2026-01-01 UTC.
 const ORIGIN: Time = Time(1_767_225_600_000_000);
 const MILLION: u64 = 1_000_000;
-/// A clock that is further off its rate is not one.
+/// A larger skew is not realistic, and is clamped.
 const SKEW_PPM_MAX: i32 = 200_000;
 
-/// A node's clock at the moment it was given.
+/// The parameters of a node's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clock {
-    /// Nanoseconds that the monotonic clock is ahead of virtual time at its beginning.
+    /// The monotonic clock's initial offset from virtual time.
     pub(crate) ahead_ns: u64,
-    /// How much faster it goes than virtual time, parts in a million.
+    /// How much faster than virtual time the clock runs, in parts per million.
     pub(crate) skew_ppm: i32,
-    /// Microseconds that the wall clock is beside that of the world.
+    /// The wall clock's offset from true time.
     pub(crate) wall_off_us: i64,
 }
 
@@ -31,15 +30,15 @@ impl Clock {
         MILLION.saturating_add_signed(skew)
     }
 
-    /// What it shows at this virtual time.
+    /// The clock's reading at a virtual time.
     fn local(&self, virtual_ns: u64) -> u64 {
         let passed = virtual_ns.saturating_sub(EPOCH);
-        // In two parts, which fit 64 bits: clocks are read at every step.
+        // Two parts that each fit 64 bits: 128-bit arithmetic is too slow for every step.
         let (whole, rest) = (passed / MILLION, passed % MILLION);
         EPOCH + self.ahead_ns + whole * self.rate() + rest * self.rate() / MILLION
     }
 
-    /// The first virtual time at which it shows at least this.
+    /// The first virtual time at which the clock reads at least `local_ns`.
     fn reached(&self, local_ns: u64) -> u64 {
         let passed = u128::from(local_ns.saturating_sub(EPOCH + self.ahead_ns));
         EPOCH.saturating_add(narrow((passed * u128::from(MILLION)).div_ceil(self.rate().into())))
@@ -50,7 +49,7 @@ fn narrow(wide: u128) -> u64 {
     u64::try_from(wide).unwrap_or(u64::MAX)
 }
 
-/// All clocks, by the number of their node.
+/// All clocks, indexed by node id.
 #[derive(Debug, Default)]
 pub(super) struct Clocks(Vec<Clock>);
 
@@ -101,7 +100,7 @@ mod tests {
     const N1: NodeId = NodeId(1);
 
     #[test]
-    fn what_a_clock_shows_is_reached_when_it_shows_it() {
+    fn deadline_conversion_inverts_clock_reading() {
         let mut clocks = Clocks::default();
         for skew_ppm in [-200_000, -333, 0, 1, 777, 200_000] {
             clocks.set(N1, Clock { ahead_ns: 12_345, skew_ppm, wall_off_us: 0 });
@@ -115,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_jumps_and_the_monotonic_one_does_not() {
+    fn jump_affects_only_wall_clock() {
         let mut clocks = Clocks::default();
         clocks.set(N1, Clock { ahead_ns: 5, skew_ppm: 0, wall_off_us: 2_000_000 });
         let later = EPOCH + 1_000_000_000;
@@ -124,6 +123,6 @@ mod tests {
         assert_eq!(clocks.wall(N1, later), Time(ORIGIN.0 + 500_000));
         assert_eq!(clocks.local(N1, later), later + 5);
         assert_eq!(clocks.wall(NodeId(0), later), Time(ORIGIN.0 + 1_000_000));
-        assert_eq!(clocks.local(NodeId(9), later), later, "nobody gave it one");
+        assert_eq!(clocks.local(NodeId(9), later), later, "the default clock is exact");
     }
 }

@@ -1,8 +1,8 @@
-//! The loop: draw a task, poll it; when none can go on, let time go to the next timer.
+//! The executor loop: polls a random ready task, or advances time to the next timer if none is
+//! ready.
 //!
-//! The trait has only static functions, so a run's core is found through its
-//! thread. It is borrowed for moments only, never while a task is polled or
-//! dropped: both may spawn, sleep and wake.
+//! `AsyncRuntime` has only static functions, so the run's [`Core`] is a thread-local. The core is
+//! never borrowed while a task is polled or dropped, because both may spawn, sleep and wake.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -15,46 +15,46 @@ use openraft_rt::OptionalSend;
 use quorate_types::NodeId;
 
 use super::WORLD;
-use super::join::{JoinHandle, Task};
-use super::ready::Place;
+use super::join::{JoinHandle, Joinable};
+use super::ready::TaskKey;
 use super::state::Core;
 
-/// What a panic says that ends a run in which no time passes.
-pub(crate) const STANDS_STILL: &str = "virtual time stands still";
+/// The start of the panic message for a busy loop or a deadlock.
+pub(crate) const TIME_STALLED: &str = "virtual time is stalled";
 
 thread_local! {
     static CORE: RefCell<Option<Box<Core>>> = const { RefCell::new(None) };
 }
 
-/// Looks at the core of the run on this thread.
+/// Calls `f` on this thread's core. Panics outside a run.
 #[track_caller]
-pub(super) fn with_core<T>(look: impl FnOnce(&mut Core) -> T) -> T {
-    match try_with_core(look) {
+pub(super) fn with_core<T>(f: impl FnOnce(&mut Core) -> T) -> T {
+    match try_with_core(f) {
         Some(seen) => seen,
-        None => panic!("this is for tasks of a simulated run"),
+        None => panic!("simulated runtime used outside `block_on`"),
     }
 }
 
-/// The same, where there may be no run: in a destructor.
-pub(super) fn try_with_core<T>(look: impl FnOnce(&mut Core) -> T) -> Option<T> {
-    CORE.try_with(|core| core.borrow_mut().as_deref_mut().map(look)).ok().flatten()
+/// Like [`with_core`], for destructors, which may run outside a run.
+pub(super) fn try_with_core<T>(f: impl FnOnce(&mut Core) -> T) -> Option<T> {
+    CORE.try_with(|core| core.borrow_mut().as_deref_mut().map(f)).ok().flatten()
 }
 
-/// The core is this thread's for as long as this lives, and goes home then.
-struct Stay<'a>(&'a mut Option<Box<Core>>);
+/// Moves the core into the thread-local, and back on drop.
+struct CoreGuard<'a>(&'a mut Option<Box<Core>>);
 
-impl<'a> Stay<'a> {
-    fn new(home: &'a mut Option<Box<Core>>) -> Self {
-        let core = home.take();
-        CORE.with_borrow_mut(|place| {
-            assert!(place.is_none(), "one simulated run a thread at a time");
-            *place = core;
+impl<'a> CoreGuard<'a> {
+    fn new(owner: &'a mut Option<Box<Core>>) -> Self {
+        let core = owner.take();
+        CORE.with_borrow_mut(|id| {
+            assert!(id.is_none(), "a simulation is already running on this thread");
+            *id = core;
         });
-        Self(home)
+        Self(owner)
     }
 }
 
-impl Drop for Stay<'_> {
+impl Drop for CoreGuard<'_> {
     fn drop(&mut self) {
         *self.0 = CORE.take();
     }
@@ -67,7 +67,7 @@ where
     T::Output: OptionalSend + 'static,
 {
     let origin = Location::caller();
-    let (task, handle) = Task::new(future);
+    let (task, handle) = Joinable::new(future);
     with_core(|core| {
         let node = node.unwrap_or(core.current);
         core.tasks.add(&mut core.ready, node, origin, Box::pin(task));
@@ -75,63 +75,63 @@ where
     handle
 }
 
-pub(super) fn block_on<F: Future>(home: &mut Option<Box<Core>>, future: F) -> F::Output {
-    let _stay = Stay::new(home);
+pub(super) fn block_on<F: Future>(owner: &mut Option<Box<Core>>, future: F) -> F::Output {
+    let _guard = CoreGuard::new(owner);
     let mut future = pin!(future);
-    let flag = with_core(|core| core.ready.waker(Place::MAIN));
+    let flag = with_core(|core| core.ready.waker(TaskKey::MAIN));
     let waker = Waker::from(std::sync::Arc::clone(&flag));
     loop {
         match with_core(Core::choose) {
-            Some(place) if place.is_main() => {
-                flag.begin();
-                begin(place, WORLD);
+            Some(id) if id.is_main() => {
+                flag.start_poll();
+                start_poll(id, WORLD);
                 if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker))
                 {
                     flag.end();
                     return output;
                 }
             }
-            Some(place) => poll(place),
+            Some(id) => poll(id),
             None => advance(),
         }
     }
 }
 
-fn begin(place: Place, node: NodeId) {
-    let goes_on = with_core(|core| core.begin(place, node));
-    assert!(goes_on, "{STANDS_STILL}: a task wakes itself or others at one instant for ever");
+fn start_poll(id: TaskKey, node: NodeId) {
+    let within_limit = with_core(|core| core.start_poll(id, node));
+    assert!(within_limit, "{TIME_STALLED}: busy loop: tasks keep waking at the same instant");
 }
 
-fn poll(place: Place) {
-    let Some((node, mut work)) = with_core(|core| core.tasks.take(place)) else { return };
-    begin(place, node);
+fn poll(id: TaskKey) {
+    let Some((node, mut work)) = with_core(|core| core.tasks.take(id)) else { return };
+    start_poll(id, node);
     let polled = work.poll();
     let rest = with_core(|core| match polled {
         Poll::Ready(()) => {
-            core.tasks.end(place);
+            core.tasks.end(id);
             Some(work)
         }
-        Poll::Pending => core.tasks.put(place, work),
+        Poll::Pending => core.tasks.put(id, work),
     });
-    drop(rest); // As the node's, and while the core is free.
+    drop(rest); // Dropped in the node's context, while the core is not borrowed.
 }
 
 fn advance() {
     if !with_core(Core::advance) {
         let (at, left) = with_core(|core| (core.elapsed(), core.tasks.len()));
         panic!(
-            "{STANDS_STILL}: at {:?} nothing can go on and nobody waits for a time; {left} tasks \
+            "{TIME_STALLED}: deadlock at {:?}: no task is ready and no timer is set; {left} tasks \
              wait for each other",
             Duration::from_nanos(at)
         );
     }
-    // Woken while the core is free.
+    // Wakers run while the core is not borrowed.
     while let Some(due) = with_core(Core::due) {
         due.wake();
     }
 }
 
-/// Drops the tasks of `node`, and those that they spawn in dropping.
+/// Drops the tasks of `node`, including any that their destructors spawn.
 pub(super) fn kill(node: NodeId) {
     let before = with_core(|core| std::mem::replace(&mut core.current, node));
     drop_all(Some(node));
@@ -140,17 +140,17 @@ pub(super) fn kill(node: NodeId) {
 
 fn drop_all(node: Option<NodeId>) {
     loop {
-        let works = with_core(|core| core.tasks.clear_of(node));
+        let works = with_core(|core| core.tasks.remove_all(node));
         if works.is_empty() {
             return;
         }
     }
 }
 
-/// The end of a runtime: its tasks are dropped while they can still reach it.
+/// Shuts the runtime down. Tasks are dropped while they can still access the core.
 pub(super) fn end(core: Box<Core>) {
-    let mut home = Some(core);
-    let stay = Stay::new(&mut home);
+    let mut owner = Some(core);
+    let guard = CoreGuard::new(&mut owner);
     drop_all(None);
-    drop(stay);
+    drop(guard);
 }

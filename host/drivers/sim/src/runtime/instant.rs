@@ -1,4 +1,4 @@
-//! A moment by some node's clock.
+//! An instant on a node's monotonic clock.
 
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
@@ -7,12 +7,12 @@ use openraft_rt::Instant;
 
 use super::executor::with_core;
 
-/// Nanoseconds by the clock of the node whose task asked. Of two nodes they cannot be compared.
+/// Nanoseconds on the clock of the calling task's node. Instants of two nodes are not comparable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SimInstant(pub(super) u64);
 
-fn nanos(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl Instant for SimInstant {
@@ -24,27 +24,27 @@ impl Instant for SimInstant {
 
 impl Add<Duration> for SimInstant {
     type Output = Self;
-    fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(nanos(span)))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(nanos(duration)))
     }
 }
 
 impl AddAssign<Duration> for SimInstant {
-    fn add_assign(&mut self, span: Duration) {
-        *self = *self + span;
+    fn add_assign(&mut self, duration: Duration) {
+        *self = *self + duration;
     }
 }
 
 impl Sub<Duration> for SimInstant {
     type Output = Self;
-    fn sub(self, span: Duration) -> Self {
-        Self(self.0.saturating_sub(nanos(span)))
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(nanos(duration)))
     }
 }
 
 impl SubAssign<Duration> for SimInstant {
-    fn sub_assign(&mut self, span: Duration) {
-        *self = *self - span;
+    fn sub_assign(&mut self, duration: Duration) {
+        *self = *self - duration;
     }
 }
 

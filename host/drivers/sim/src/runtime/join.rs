@@ -1,4 +1,4 @@
-//! A task and the handle on its result.
+//! Spawned tasks and their join handles.
 
 use std::fmt;
 use std::future::Future;
@@ -11,19 +11,19 @@ use pin_project_lite::pin_project;
 
 use super::channel::{SimOneshot, oneshot};
 
-/// Why a task has no result.
+/// The reason a task has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JoinError {
-    /// It panicked, and said this.
+    /// The task panicked with this message.
     Panicked(String),
-    /// It was dropped with its node or its runtime.
+    /// The task was dropped with its node or the runtime.
     Killed,
 }
 
 impl fmt::Display for JoinError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Panicked(what) => write!(f, "the task panicked: {what}"),
+            Self::Panicked(message) => write!(f, "the task panicked: {message}"),
             Self::Killed => f.write_str("the task was killed"),
         }
     }
@@ -31,31 +31,31 @@ impl fmt::Display for JoinError {
 
 impl std::error::Error for JoinError {}
 
-type Ended<T> = Result<T, JoinError>;
+type JoinResult<T> = Result<T, JoinError>;
 
-/// Ready with the result of a task. The task goes on where nobody waits.
+/// Resolves to a task's result. Dropping the handle detaches the task.
 #[derive(Debug)]
-pub(crate) struct JoinHandle<T>(oneshot::Receiver<Ended<T>>);
+pub(crate) struct JoinHandle<T>(oneshot::Receiver<JoinResult<T>>);
 
 impl<T: Send> Future for JoinHandle<T> {
-    type Output = Ended<T>;
+    type Output = JoinResult<T>;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Ended<T>> {
-        let ended = Pin::new(&mut self.0).poll(context);
-        ended.map(|ended| ended.unwrap_or(Err(JoinError::Killed)))
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<JoinResult<T>> {
+        let result = Pin::new(&mut self.0).poll(context);
+        result.map(|result| result.unwrap_or(Err(JoinError::Killed)))
     }
 }
 
 pin_project! {
-    /// What the executor polls.
-    pub(super) struct Task<F: Future> {
+    /// Runs a future, and sends its output or panic to the join handle.
+    pub(super) struct Joinable<F: Future> {
         #[pin]
         future: F,
-        result: Option<oneshot::Sender<Ended<F::Output>>>,
+        result: Option<oneshot::Sender<JoinResult<F::Output>>>,
     }
 }
 
-impl<F: Future> Task<F>
+impl<F: Future> Joinable<F>
 where
     F::Output: Send,
 {
@@ -65,7 +65,7 @@ where
     }
 }
 
-impl<F: Future> Future for Task<F>
+impl<F: Future> Future for Joinable<F>
 where
     F::Output: Send,
 {
@@ -74,21 +74,21 @@ where
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = self.project();
         let polled = catch_unwind(AssertUnwindSafe(|| this.future.poll(context)));
-        let ended = match polled {
+        let result = match polled {
             Ok(Poll::Pending) => return Poll::Pending,
             Ok(Poll::Ready(output)) => Ok(output),
-            Err(panic) => Err(JoinError::Panicked(said(panic.as_ref()))),
+            Err(panic) => Err(JoinError::Panicked(message(panic.as_ref()))),
         };
-        if let Some(result) = this.result.take() {
-            // Refused where nobody waits.
-            result.send(ended).ok();
+        if let Some(sender) = this.result.take() {
+            // The send fails if the handle was dropped.
+            sender.send(result).ok();
         }
         Poll::Ready(())
     }
 }
 
-fn said(panic: &(dyn std::any::Any + Send)) -> String {
+fn message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    text.unwrap_or("something that is no text").to_owned()
+    text.unwrap_or("non-string panic payload").to_owned()
 }

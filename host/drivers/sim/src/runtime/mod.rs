@@ -1,21 +1,18 @@
-//! A seeded runtime: openraft's `AsyncRuntime` on one thread and virtual time.
+//! A deterministic async runtime: openraft's `AsyncRuntime` on one thread and virtual time.
 //!
-//! What it promises beside the trait:
+//! * **Random scheduling.** The seed picks among the ready tasks, so no code can rely on wake
+//!   order.
+//! * **Per-node clocks.** A task belongs to the node that spawned it and reads that node's clock,
+//!   which has its own origin and skew. Wall clocks also jump. Node 0 reads virtual time.
+//! * **Kill and freeze.** [`kill`] drops all tasks of a node at their current await points.
+//!   [`freeze`] suspends them while time passes and messages queue up.
+//! * **A schedule hash.** Every choice is folded into a running hash. The last steps can be
+//!   recorded; nothing else grows with the length of a run.
+//! * **Termination.** A busy loop or a deadlock panics with an explanation.
 //!
-//! * **Chance decides who runs.** Of all tasks that can go on, the seed picks one;
-//!   no code may lean on the order in which it woke others.
-//! * **A clock a node.** A task belongs to the node of whoever spawned it, and reads
-//!   that node's clock: it began anywhere and goes faster or slower than virtual
-//!   time. Wall clocks also jump. Node 0 is the world, whose clock is virtual time.
-//! * **Kill and freeze.** [`kill`] drops every task of a node where it stands, so that
-//!   nothing of that life runs on; [`freeze`] holds them, while time and mail go on.
-//! * **One number for all of it.** Each choice is folded into a running hash. The last
-//!   steps can be kept as lines; nothing else grows with the run.
-//! * **It ends.** A busy loop and a deadlock are panics that say so.
-//!
-//! `now`, `sleep` and `spawn` are for tasks: outside [`SimRuntime::block_on`] they panic.
-//! Channels wake in the order in which waiters came; they too are for tasks.
-//! Nothing here reads a real clock, and work that blocks is refused.
+//! `now`, `sleep`, `spawn` and the channels are for tasks, and the functions panic outside
+//! [`SimRuntime::block_on`]. Channels wake waiters in arrival order. Nothing reads a real clock,
+//! and `spawn_blocking` returns an error.
 
 mod chance;
 mod channel;
@@ -44,27 +41,26 @@ pub(crate) use self::chance::SimRng;
 pub(crate) use self::channel::mpsc::{Receiver as MpscReceiver, Sender as MpscSender};
 pub(crate) use self::channel::{SimMpsc, SimMutex, SimOneshot, SimWatch};
 pub(crate) use self::clock::Clock;
-pub(crate) use self::executor::STANDS_STILL;
+pub(crate) use self::executor::TIME_STALLED;
 pub(crate) use self::instant::SimInstant;
 pub(crate) use self::join::{JoinError, JoinHandle};
 pub(crate) use self::sleep::{Elapsed, Sleep, Timeout};
 use self::state::Core;
 
-/// Whose tasks are no node's: the play, the wire, whoever asks.
+/// The pseudo-node that owns the scenario, network and client tasks.
 pub(crate) const WORLD: NodeId = NodeId(0);
 
-/// The runtime, between two runs. In a run its core is the thread's.
+/// The runtime. During `block_on` its core moves into a thread-local.
 pub(crate) struct SimRuntime {
     core: Option<Box<Core>>,
 }
 
 impl SimRuntime {
-    /// A runtime whose every choice comes from `seed`.
     pub(crate) fn with_seed(seed: u64) -> Self {
         Self { core: Some(Box::new(Core::new(seed))) }
     }
 
-    /// Keeps the last steps as lines, for [`Self::take_steps`].
+    /// Starts recording the last steps, for [`Self::take_steps`].
     pub(crate) fn keep_steps(&mut self) {
         if let Some(core) = &mut self.core {
             core.steps.keep();
@@ -76,7 +72,7 @@ impl SimRuntime {
         self.core.as_mut().map(|core| core.steps.take()).unwrap_or_default()
     }
 
-    /// The hash over every choice so far.
+    /// The hash of all scheduling choices so far.
     pub(crate) fn hash(&self) -> u64 {
         self.core.as_ref().map_or(0, |core| core.steps.hash())
     }
@@ -96,7 +92,7 @@ impl Drop for SimRuntime {
     }
 }
 
-/// Spawns a task of `node`, whoever calls.
+/// Spawns a task on `node` instead of the caller's node.
 #[track_caller]
 pub(crate) fn spawn_at<T>(node: NodeId, future: T) -> JoinHandle<T::Output>
 where
@@ -106,12 +102,12 @@ where
     executor::spawn(Some(node), future)
 }
 
-/// Drops every task of `node`, now. Their destructors run as the node's.
+/// Drops every task of `node` immediately. The destructors run in that node's context.
 pub(crate) fn kill(node: NodeId) {
     executor::kill(node);
 }
 
-/// Holds the tasks of `node` until [`thaw`]: they wake, and do not run.
+/// Suspends the tasks of `node` until [`thaw`]. They can be woken, but do not run.
 pub(crate) fn freeze(node: NodeId) {
     executor::with_core(|core| core.freeze(node));
 }
@@ -121,32 +117,32 @@ pub(crate) fn thaw(node: NodeId) {
     executor::with_core(|core| core.thaw(node));
 }
 
-/// How often `node` was frozen so far, and whether it is now: what ran through that keeps no time.
+/// How often `node` has been frozen, and whether it is now. A freeze excuses a missed deadline.
 pub(crate) fn freezes(node: NodeId) -> (u64, bool) {
     executor::with_core(|core| core.freezes(node))
 }
 
-/// Gives `node` a clock, at best before its first task reads it.
+/// Sets the clock of `node`. Call this before the node's first task reads the time.
 pub(crate) fn set_clock(node: NodeId, clock: Clock) {
     executor::with_core(|core| core.clocks.set(node, clock));
 }
 
-/// Moves the wall clock of `node` by so many microseconds; its monotonic clock does not jump.
+/// Shifts the wall clock of `node`, but not its monotonic clock.
 pub(crate) fn jump(node: NodeId, by_us: i64) {
     executor::with_core(|core| core.clocks.jump(node, by_us));
 }
 
-/// Virtual time since the run began, whoever calls.
+/// The virtual time since the start of the run, regardless of the caller's clock.
 pub(crate) fn elapsed() -> Duration {
     executor::with_core(|core| Duration::from_nanos(core.elapsed()))
 }
 
-/// Ready so long after the run began, in virtual time, whoever calls.
+/// Sleeps until virtual time `at`, regardless of the caller's clock.
 pub(crate) fn sleep_until(at: Duration) -> Sleep {
     Sleep::at(at)
 }
 
-/// Wall time by the clock of `node`, which virtual time alone moves.
+/// The wall-clock time on `node`.
 pub(crate) fn wall(node: NodeId) -> Time {
     executor::with_core(|core| core.clocks.wall(node, core.now()))
 }
@@ -225,7 +221,7 @@ impl AsyncRuntime for SimRuntime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        let what = "a thread would not be seeded";
-        std::future::ready(Err(io::Error::new(io::ErrorKind::Unsupported, what)))
+        let message = "blocking tasks are not deterministic";
+        std::future::ready(Err(io::Error::new(io::ErrorKind::Unsupported, message)))
     }
 }

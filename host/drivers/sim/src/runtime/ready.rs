@@ -1,7 +1,6 @@
-//! Who can go on: wakers put tasks in, the executor draws one by lot.
+//! The set of ready tasks. Wakers add tasks, and the executor removes a random one.
 //!
-//! A task is in here at most once: its waker says so by a flag, so that a wake
-//! looks at nothing but that flag.
+//! Each waker has a flag that keeps its task from being queued twice, so a wake needs no search.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,15 +10,15 @@ use quorate_types::rng::Rng;
 
 use super::executor::try_with_core;
 
-/// Where a task lies, and the how-manieth task it is: a number is never given again.
+/// A task's slot and spawn number. Slots are reused, but numbers are not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct TaskKey {
     pub(super) slot: usize,
     number: u64,
 }
 
-impl Place {
-    /// That of the future that `block_on` was given.
+impl TaskKey {
+    /// The future passed to `block_on`.
     pub(super) const MAIN: Self = Self { slot: usize::MAX, number: 0 };
 
     pub(super) const fn new(slot: usize, number: u64) -> Self {
@@ -35,16 +34,16 @@ impl Place {
     }
 }
 
-/// The tasks that can go on, in no order that means anything.
+/// The ready tasks, in no particular order.
 #[derive(Debug, Default)]
-pub(super) struct Ready(Vec<Place>);
+pub(super) struct Ready(Vec<TaskKey>);
 
 impl Ready {
-    pub(super) fn put(&mut self, place: Place) {
-        self.0.push(place);
+    pub(super) fn put(&mut self, id: TaskKey) {
+        self.0.push(id);
     }
 
-    pub(super) fn draw(&mut self, rng: &mut Rng) -> Option<Place> {
+    pub(super) fn draw(&mut self, rng: &mut Rng) -> Option<TaskKey> {
         let at = match self.0.len() {
             0 => return None,
             1 => 0,
@@ -53,28 +52,28 @@ impl Ready {
         Some(self.0.swap_remove(at))
     }
 
-    /// What wakes the task at this place, which is in here from the start.
-    pub(super) fn waker(&mut self, place: Place) -> Arc<TaskWaker> {
-        self.put(place);
-        Arc::new(TaskWaker { place, queued: AtomicBool::new(true) })
+    /// Queues a new task and returns its waker.
+    pub(super) fn waker(&mut self, id: TaskKey) -> Arc<TaskWaker> {
+        self.put(id);
+        Arc::new(TaskWaker { id, queued: AtomicBool::new(true) })
     }
 }
 
-/// Puts one task back among the ready of the run on this thread.
+/// Queues one task in the ready set of this thread's run.
 #[derive(Debug)]
 pub(super) struct TaskWaker {
-    place: Place,
-    /// Atomic because a waker must be `Sync`; a run has one thread.
+    id: TaskKey,
+    /// Atomic only because a waker must be `Sync`.
     queued: AtomicBool,
 }
 
 impl TaskWaker {
-    /// It is being polled: from here on it may be woken again.
-    pub(super) fn begin(&self) {
+    /// Allows the task to be queued again. Called before each poll.
+    pub(super) fn start_poll(&self) {
         self.queued.store(false, Ordering::Relaxed);
     }
 
-    /// It has ended: whoever still wakes it wakes nobody.
+    /// Makes later wakes no-ops, after the task has finished.
     pub(super) fn end(&self) {
         self.queued.store(true, Ordering::Relaxed);
     }
@@ -87,7 +86,7 @@ impl Wake for TaskWaker {
 
     fn wake_by_ref(self: &Arc<Self>) {
         if !self.queued.load(Ordering::Relaxed) {
-            let is_queued = try_with_core(|core| core.ready.put(self.place)).is_some();
+            let is_queued = try_with_core(|core| core.ready.put(self.id)).is_some();
             self.queued.store(is_queued, Ordering::Relaxed);
         }
     }

@@ -1,4 +1,4 @@
-//! Waiting for a time, alone or beside something else.
+//! The sleep and timeout futures.
 
 use std::fmt;
 use std::future::Future;
@@ -13,11 +13,11 @@ use super::executor::{try_with_core, with_core};
 use super::instant::SimInstant;
 use super::timers::TimerId;
 
-/// Ready when the clock of the node that made it shows its deadline.
+/// Completes when the clock of the node that created it reaches the deadline.
 #[derive(Debug)]
-#[must_use = "a sleep sleeps when it is awaited"]
+#[must_use = "futures do nothing unless awaited"]
 pub(crate) struct Sleep {
-    /// In virtual time, since a clock's rate never changes.
+    /// The deadline in virtual time. Converting once is enough, because skew is constant.
     at: u64,
     timer: Option<TimerId>,
 }
@@ -38,7 +38,7 @@ fn virtual_time(since_start: Duration) -> u64 {
     EPOCH.saturating_add(u64::try_from(since_start.as_nanos()).unwrap_or(u64::MAX))
 }
 
-/// Wakes so long after the run began, which nobody can call off.
+/// Wakes `waker` at a virtual time. The timer cannot be cancelled.
 pub(super) fn wake_at(since_start: Duration, waker: Waker) {
     with_core(|core| core.timers.set(virtual_time(since_start), waker));
 }
@@ -69,28 +69,27 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(timer) = self.timer {
-            // A waker may own what ends with it: it goes while the core is free.
+            // Dropping a waker may drop other state, so it happens while the core is not borrowed.
             drop(try_with_core(|core| core.timers.cancel(timer)));
         }
     }
 }
 
-/// The time was up first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Elapsed;
 
 impl fmt::Display for Elapsed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the time was up")
+        f.write_str("deadline elapsed")
     }
 }
 
 impl std::error::Error for Elapsed {}
 
 pin_project! {
-    /// Something that is given so much time.
+    /// A future with a deadline.
     #[derive(Debug)]
-    #[must_use = "nothing runs that is not awaited"]
+    #[must_use = "futures do nothing unless awaited"]
     pub(crate) struct Timeout<F> {
         #[pin]
         future: F,

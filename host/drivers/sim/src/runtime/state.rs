@@ -1,4 +1,4 @@
-//! What one run knows: time, tasks, timers, clocks and the hash over its choices.
+//! The runtime's state: virtual time, tasks, timers, clocks and the schedule hash.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::Location;
@@ -8,30 +8,30 @@ use quorate_types::NodeId;
 use quorate_types::rng::Rng;
 
 use super::clock::{Clocks, EPOCH};
-use super::ready::{Place, Ready};
-use super::tasks::Tasks;
+use super::ready::{Ready, TaskKey};
+use super::tasks::TaskSlab;
 use super::timers::Timers;
 
-/// Polls at one instant. The busiest honest one is some thousands: all tasks of all nodes, each
-/// woken by several others.
+/// More polls at one instant count as a busy loop. A valid instant takes at most a few thousand:
+/// all tasks of all nodes, each woken several times.
 pub(super) const POLLS_MAX: u64 = 100_000;
-/// Steps that are kept as lines.
+/// How many of the last steps are recorded.
 const STEPS_MAX: usize = 200;
 
 /// The state behind `now`, `spawn` and `sleep`.
 pub(super) struct Core {
     now: u64,
-    /// Whose task is being polled.
+    /// The node whose task is being polled.
     pub(super) current: NodeId,
-    pub(super) tasks: Tasks,
+    pub(super) tasks: TaskSlab,
     pub(super) ready: Ready,
     pub(super) timers: Timers,
     pub(super) clocks: Clocks,
     pub(super) rng: Rng,
     pub(super) steps: Steps,
-    /// Tasks that could go on, of nodes that are held.
-    frozen: BTreeMap<NodeId, Vec<Place>>,
-    /// How often nodes were held.
+    /// The ready tasks of frozen nodes.
+    frozen: BTreeMap<NodeId, Vec<TaskKey>>,
+    /// How often each node has been frozen.
     freezes: BTreeMap<NodeId, u64>,
     polls: u64,
 }
@@ -41,7 +41,7 @@ impl Core {
         Self {
             now: EPOCH,
             current: super::WORLD,
-            tasks: Tasks::default(),
+            tasks: TaskSlab::default(),
             ready: Ready::default(),
             timers: Timers::default(),
             clocks: Clocks::default(),
@@ -61,34 +61,34 @@ impl Core {
         self.now - EPOCH
     }
 
-    /// What the clock of whoever is polled shows.
+    /// The time on the current node's clock.
     pub(super) fn local_now(&self) -> u64 {
         self.clocks.local(self.current, self.now)
     }
 
-    /// One of the tasks that can go on, by lot.
-    pub(super) fn choose(&mut self) -> Option<Place> {
+    /// Picks a random ready task of a node that is not frozen.
+    pub(super) fn choose(&mut self) -> Option<TaskKey> {
         loop {
-            let place = self.ready.draw(&mut self.rng)?;
-            let node = self.tasks.node(place);
+            let id = self.ready.draw(&mut self.rng)?;
+            let node = self.tasks.node(id);
             match node.and_then(|node| self.frozen.get_mut(&node)) {
-                Some(held) => held.push(place),
-                None if node.is_some() || place.is_main() => return Some(place),
-                None => {} // It ended, and somebody still had its waker.
+                Some(held) => held.push(id),
+                None if node.is_some() || id.is_main() => return Some(id),
+                None => {} // A stale waker queued a finished task.
             }
         }
     }
 
-    /// A poll of this task of this node begins; whether it is one too many at this instant.
-    pub(super) fn begin(&mut self, place: Place, node: NodeId) -> bool {
+    /// Records the start of a poll. Returns false if this instant has had too many polls.
+    pub(super) fn start_poll(&mut self, id: TaskKey, node: NodeId) -> bool {
         self.current = node;
         self.polls += 1;
         let tasks = &self.tasks;
-        self.steps.note(self.now, node, place, || tasks.origin(place));
+        self.steps.note(self.now, node, id, || tasks.origin(id));
         self.polls <= POLLS_MAX
     }
 
-    /// Time goes on to the next timer; not where there is none.
+    /// Advances time to the next timer. Returns false if there is none.
     pub(super) fn advance(&mut self) -> bool {
         self.current = super::WORLD;
         let Some(next) = self.timers.next() else { return false };
@@ -99,7 +99,7 @@ impl Core {
         true
     }
 
-    /// Who is to be woken now, one after the other.
+    /// Pops the waker of the next expired timer.
     pub(super) fn due(&mut self) -> Option<Waker> {
         self.timers.due(self.now)
     }
@@ -115,16 +115,16 @@ impl Core {
     }
 
     pub(super) fn thaw(&mut self, node: NodeId) {
-        for place in self.frozen.remove(&node).unwrap_or_default() {
-            self.ready.put(place);
+        for id in self.frozen.remove(&node).unwrap_or_default() {
+            self.ready.put(id);
         }
     }
 }
 
-/// When, whose, which task, and where it was spawned.
-type Step = (u64, NodeId, Place, Option<&'static Location<'static>>);
+/// The time, node, task and spawn location of one poll.
+type Step = (u64, NodeId, TaskKey, Option<&'static Location<'static>>);
 
-/// The hash over who ran when, and the last of it in lines where somebody reads them.
+/// The hash of all polls, and optionally the most recent ones.
 #[derive(Debug, Default)]
 pub(super) struct Steps {
     hash: u64,
@@ -140,17 +140,17 @@ impl Steps {
         &mut self,
         now: u64,
         node: NodeId,
-        place: Place,
+        id: TaskKey,
         from: impl FnOnce() -> Option<&'static Location<'static>>,
     ) {
-        for word in [now, place.number()] {
+        for word in [now, id.number()] {
             self.hash = (self.hash.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         }
         if let Some(last) = &mut self.last {
             if last.len() == STEPS_MAX {
                 last.pop_front();
             }
-            last.push_back((now, node, place, from()));
+            last.push_back((now, node, id, from()));
         }
     }
 
@@ -159,10 +159,10 @@ impl Steps {
     }
 
     pub(super) fn take(&mut self) -> Vec<String> {
-        let line = |(now, node, place, from): Step| {
+        let line = |(now, node, id, from): Step| {
             let seconds = std::time::Duration::from_nanos(now - EPOCH).as_secs_f64();
-            let from = from.map_or_else(|| "the play".to_owned(), ToString::to_string);
-            format!("{seconds:>12.6} {node} task {} of {from}", place.number())
+            let from = from.map_or_else(|| "the main task".to_owned(), ToString::to_string);
+            format!("{seconds:>12.6} {node} task {} of {from}", id.number())
         };
         self.last.take().unwrap_or_default().into_iter().map(line).collect()
     }

@@ -1,4 +1,4 @@
-//! The tasks of all nodes, each in a slot until it ends.
+//! The slab that holds the tasks of all nodes.
 
 use std::future::Future;
 use std::panic::Location;
@@ -8,15 +8,15 @@ use std::task::{Context, Poll, Waker};
 
 use quorate_types::NodeId;
 
-use super::ready::{Place, Ready, TaskWaker};
+use super::ready::{Ready, TaskKey, TaskWaker};
 
-/// What a task is to do, and what it is woken by.
-pub(super) struct Work {
+/// A task's future and waker.
+pub(super) struct TaskFuture {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
     waker: Waker,
 }
 
-impl Work {
+impl TaskFuture {
     pub(super) fn poll(&mut self) -> Poll<()> {
         self.future.as_mut().poll(&mut Context::from_waker(&self.waker))
     }
@@ -26,20 +26,20 @@ struct Task {
     number: u64,
     node: NodeId,
     origin: &'static Location<'static>,
-    /// Absent while it is polled.
-    work: Option<Work>,
+    /// `None` while the task is being polled.
+    work: Option<TaskFuture>,
     flag: Arc<TaskWaker>,
 }
 
 #[derive(Default)]
-pub(super) struct Tasks {
+pub(super) struct TaskSlab {
     slots: Vec<Option<Task>>,
     free: Vec<usize>,
     last: u64,
 }
 
-impl Tasks {
-    /// A task that is ready at once.
+impl TaskSlab {
+    /// Adds a task, which is immediately ready.
     pub(super) fn add(
         &mut self,
         ready: &mut Ready,
@@ -53,43 +53,43 @@ impl Tasks {
         });
         self.last += 1;
         let number = self.last;
-        let flag = ready.waker(Place::new(slot, number));
-        let work = Some(Work { future, waker: Waker::from(Arc::clone(&flag)) });
-        if let Some(place) = self.slots.get_mut(slot) {
-            *place = Some(Task { number, node, origin, work, flag });
+        let flag = ready.waker(TaskKey::new(slot, number));
+        let work = Some(TaskFuture { future, waker: Waker::from(Arc::clone(&flag)) });
+        if let Some(id) = self.slots.get_mut(slot) {
+            *id = Some(Task { number, node, origin, work, flag });
         }
     }
 
-    fn at(&self, place: Place) -> Option<&Task> {
-        self.slots.get(place.slot)?.as_ref().filter(|task| task.number == place.number())
+    fn at(&self, id: TaskKey) -> Option<&Task> {
+        self.slots.get(id.slot)?.as_ref().filter(|task| task.number == id.number())
     }
 
-    pub(super) fn node(&self, place: Place) -> Option<NodeId> {
-        self.at(place).map(|task| task.node)
+    pub(super) fn node(&self, id: TaskKey) -> Option<NodeId> {
+        self.at(id).map(|task| task.node)
     }
 
-    pub(super) fn origin(&self, place: Place) -> Option<&'static Location<'static>> {
-        self.at(place).map(|task| task.origin)
+    pub(super) fn origin(&self, id: TaskKey) -> Option<&'static Location<'static>> {
+        self.at(id).map(|task| task.origin)
     }
 
     pub(super) fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
-    /// Takes a task out to be polled, and says whose it is; it may be woken from here on.
-    pub(super) fn take(&mut self, place: Place) -> Option<(NodeId, Work)> {
-        let task = self.slots.get_mut(place.slot)?.as_mut()?;
-        if task.number != place.number() {
+    /// Takes a task out for polling, with its node. The task can be woken again from this point.
+    pub(super) fn take(&mut self, id: TaskKey) -> Option<(NodeId, TaskFuture)> {
+        let task = self.slots.get_mut(id.slot)?.as_mut()?;
+        if task.number != id.number() {
             return None;
         }
-        task.flag.begin();
+        task.flag.start_poll();
         Some((task.node, task.work.take()?))
     }
 
-    /// Puts it back. It is given back where it was killed meanwhile, to be dropped.
-    pub(super) fn put(&mut self, place: Place, work: Work) -> Option<Work> {
-        match self.slots.get_mut(place.slot).and_then(Option::as_mut) {
-            Some(task) if task.number == place.number() => {
+    /// Puts a polled task back. If it was killed meanwhile, returns it for the caller to drop.
+    pub(super) fn put(&mut self, id: TaskKey, work: TaskFuture) -> Option<TaskFuture> {
+        match self.slots.get_mut(id.slot).and_then(Option::as_mut) {
+            Some(task) if task.number == id.number() => {
                 task.work = Some(work);
                 None
             }
@@ -97,26 +97,26 @@ impl Tasks {
         }
     }
 
-    /// It has ended.
-    pub(super) fn end(&mut self, place: Place) {
-        if self.at(place).is_some() {
-            self.clear(place.slot);
+    /// Frees the slot of a finished task.
+    pub(super) fn end(&mut self, id: TaskKey) {
+        if self.at(id).is_some() {
+            self.clear(id.slot);
         }
     }
 
-    fn clear(&mut self, slot: usize) -> Option<Work> {
+    fn clear(&mut self, slot: usize) -> Option<TaskFuture> {
         let task = self.slots.get_mut(slot)?.take()?;
         self.free.push(slot);
         task.flag.end();
         task.work
     }
 
-    /// Takes out every task of `node`, or all of all nodes.
-    pub(super) fn clear_of(&mut self, node: Option<NodeId>) -> Vec<Work> {
-        let is_its = |task: &Option<Task>| {
+    /// Removes the tasks of `node`, or of all nodes if `None`.
+    pub(super) fn remove_all(&mut self, node: Option<NodeId>) -> Vec<TaskFuture> {
+        let is_selected = |task: &Option<Task>| {
             task.as_ref().is_some_and(|task| node.is_none_or(|node| node == task.node))
         };
-        let slots = self.slots.iter().enumerate().filter(|(_, task)| is_its(task));
+        let slots = self.slots.iter().enumerate().filter(|(_, task)| is_selected(task));
         let slots: Vec<usize> = slots.map(|(slot, _)| slot).collect();
         slots.into_iter().filter_map(|slot| self.clear(slot)).collect()
     }

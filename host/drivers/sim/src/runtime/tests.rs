@@ -14,11 +14,11 @@ fn ms(count: u64) -> Duration {
 }
 
 #[test]
-fn it_is_a_runtime_as_openraft_wants_one() {
+fn passes_openraft_runtime_suite() {
     Suite::<SimRuntime>::test_all();
 }
 
-/// Ten tasks that each run three times; in which order, and the hash over it.
+/// Runs ten tasks three times each, and returns their order and the schedule hash.
 fn order(seed: u64) -> (Vec<u64>, u64) {
     let mut runtime = SimRuntime::with_seed(seed);
     let order = runtime.block_on(async {
@@ -43,31 +43,31 @@ fn order(seed: u64) -> (Vec<u64>, u64) {
 }
 
 #[test]
-fn the_seed_decides_who_runs_and_the_hash_tells() {
+fn seed_determines_schedule_and_hash() {
     assert_eq!(order(7), order(7));
     let orders: std::collections::BTreeSet<_> = (0..20).map(order).collect();
-    assert_eq!(orders.len(), 20, "as many orders as seeds");
+    assert_eq!(orders.len(), 20, "each seed gives a different order");
 }
 
 #[test]
-fn a_task_has_the_clock_of_its_node() {
+fn task_uses_clock_of_its_node() {
     SimRuntime::with_seed(1).block_on(async {
         set_clock(N1, Clock { ahead_ns: 1_000, skew_ppm: 100_000, wall_off_us: -7 });
-        let begun = SimInstant::now();
+        let started = SimInstant::now();
         let (origin, spent) = spawn_at(N1, async {
-            let begun = SimInstant::now();
-            // A grandchild belongs to the node as well.
+            let started = SimInstant::now();
+            // A task spawned by a node's task belongs to the same node.
             let inner = SimRuntime::spawn(async {
                 SimRuntime::sleep(ms(110)).await;
                 SimInstant::now()
             });
-            (begun, inner.await.unwrap() - begun)
+            (started, inner.await.unwrap() - started)
         })
         .await
         .unwrap();
-        assert_eq!(spent, ms(110), "by its own clock");
-        assert_eq!(SimInstant::now() - begun, ms(100), "by the world's");
-        assert_eq!(origin.0 - begun.0, 1_000);
+        assert_eq!(spent, ms(110), "on the node's clock");
+        assert_eq!(SimInstant::now() - started, ms(100), "in virtual time");
+        assert_eq!(origin.0 - started.0, 1_000);
         let apart = wall(N1).since(wall(WORLD));
         assert_eq!(apart, ms(10) - Duration::from_micros(7));
         jump(N1, -2_000_000);
@@ -75,21 +75,21 @@ fn a_task_has_the_clock_of_its_node() {
     });
 }
 
-/// Counts when it is dropped.
-struct Counts(Arc<AtomicU64>);
+/// Increments a counter on drop.
+struct DropCounter(Arc<AtomicU64>);
 
-impl Drop for Counts {
+impl Drop for DropCounter {
     fn drop(&mut self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 #[test]
-fn nothing_of_a_killed_node_runs_on() {
+fn kill_drops_all_tasks_of_node() {
     SimRuntime::with_seed(2).block_on(async {
         let (beats, drops) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let beat = |node| {
-            let (beats, counts) = (Arc::clone(&beats), Counts(Arc::clone(&drops)));
+            let (beats, counts) = (Arc::clone(&beats), DropCounter(Arc::clone(&drops)));
             spawn_at(node, async move {
                 let _counts = counts;
                 loop {
@@ -102,16 +102,16 @@ fn nothing_of_a_killed_node_runs_on() {
         SimRuntime::sleep(ms(95)).await;
         assert_eq!(beats.load(Ordering::Relaxed), 30);
         kill(N1);
-        assert_eq!(drops.load(Ordering::Relaxed), 2, "at once");
+        assert_eq!(drops.load(Ordering::Relaxed), 2, "tasks are dropped immediately");
         SimRuntime::sleep(ms(100)).await;
-        assert_eq!(beats.load(Ordering::Relaxed), 40, "the other goes on");
+        assert_eq!(beats.load(Ordering::Relaxed), 40, "the other node keeps running");
         let [first, second, _other] = handles;
         assert_eq!((first.await, second.await), (Err(JoinError::Killed), Err(JoinError::Killed)));
     });
 }
 
 #[test]
-fn a_frozen_node_misses_no_wake() {
+fn frozen_node_misses_no_wake() {
     SimRuntime::with_seed(3).block_on(async {
         let task = spawn_at(N1, async {
             SimRuntime::sleep(ms(10)).await;
@@ -126,7 +126,7 @@ fn a_frozen_node_misses_no_wake() {
 }
 
 #[test]
-fn a_panic_of_a_task_is_on_its_handle() {
+fn join_handle_reports_panic() {
     SimRuntime::with_seed(4).block_on(async {
         let ended = SimRuntime::spawn(async { panic!("on purpose") }).await;
         let error: JoinError = ended.unwrap_err();
@@ -136,13 +136,13 @@ fn a_panic_of_a_task_is_on_its_handle() {
 }
 
 #[test]
-#[should_panic(expected = "nothing can go on")]
-fn a_deadlock_ends_the_run() {
+#[should_panic(expected = "deadlock")]
+fn deadlock_panics() {
     SimRuntime::with_seed(5).block_on(std::future::pending::<()>());
 }
 
 #[test]
-fn a_loop_in_which_no_time_passes_ends_the_run_and_is_shown() {
+fn busy_loop_panics_and_records_last_steps() {
     let mut runtime = SimRuntime::with_seed(6);
     runtime.keep_steps();
     let spun = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -157,9 +157,9 @@ fn a_loop_in_which_no_time_passes_ends_the_run_and_is_shown() {
             SimRuntime::sleep(ms(1)).await;
         });
     }));
-    let said = spun.unwrap_err();
-    assert!(said.downcast_ref::<String>().unwrap().contains(STANDS_STILL));
+    let message = spun.unwrap_err();
+    assert!(message.downcast_ref::<String>().unwrap().contains(TIME_STALLED));
     let steps = runtime.take_steps();
-    assert_eq!(steps.len(), 200, "the last of them");
+    assert_eq!(steps.len(), 200, "only the last steps are recorded");
     assert!(steps[0].contains("n1") && steps[0].contains("tests.rs"), "{}", steps[0]);
 }

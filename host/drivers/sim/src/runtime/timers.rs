@@ -1,18 +1,18 @@
-//! Who waits until when. A timer that is given up leaves its line in the heap and
-//! takes its waker out: most are given up, and few lines are ever looked at twice.
+//! The timer heap. Cancelling removes the waker but leaves the heap entry, which is cheap: most
+//! timers are cancelled, and few entries are examined twice.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::task::Waker;
 
-/// A timer's slot and the how-manieth it is.
+/// A timer's sequence number and slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TimerId {
     number: u64,
     slot: usize,
 }
 
-/// Timers by virtual time, and among equals by age.
+/// Timers ordered by deadline, then by creation.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<(u64, TimerId)>>,
@@ -29,24 +29,24 @@ impl Timers {
         });
         self.last += 1;
         let id = TimerId { number: self.last, slot };
-        if let Some(place) = self.slots.get_mut(slot) {
-            *place = Some((id.number, waker));
+        if let Some(entry) = self.slots.get_mut(slot) {
+            *entry = Some((id.number, waker));
         }
         self.heap.push(Reverse((at, id)));
         id
     }
 
-    /// Whoever waits is polled under another waker now.
+    /// Replaces a timer's waker.
     pub(super) fn change(&mut self, id: TimerId, waker: &Waker) {
-        if let Some(Some((number, kept))) = self.slots.get_mut(id.slot)
+        if let Some(Some((number, stored))) = self.slots.get_mut(id.slot)
             && *number == id.number
-            && !kept.will_wake(waker)
+            && !stored.will_wake(waker)
         {
-            *kept = waker.clone();
+            *stored = waker.clone();
         }
     }
 
-    /// Gives it up, if it has not fired.
+    /// Cancels a timer, unless it has fired.
     pub(super) fn cancel(&mut self, id: TimerId) -> Option<Waker> {
         let slot = self.slots.get_mut(id.slot)?;
         let (_, waker) = slot.take_if(|(number, _)| *number == id.number)?;
@@ -58,7 +58,7 @@ impl Timers {
         matches!(self.slots.get(id.slot), Some(Some((number, _))) if *number == id.number)
     }
 
-    /// When the first one fires.
+    /// The earliest deadline.
     pub(super) fn next(&mut self) -> Option<u64> {
         while let Some(Reverse((at, id))) = self.heap.peek() {
             if self.is_set(*id) {
@@ -69,7 +69,7 @@ impl Timers {
         None
     }
 
-    /// Takes out the first one that fires up to `now`.
+    /// Removes the earliest timer if it has expired by `now`.
     pub(super) fn due(&mut self, now: u64) -> Option<Waker> {
         self.next().filter(|at| *at <= now)?;
         let Reverse((_, id)) = self.heap.pop()?;
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timer_that_is_given_up_holds_nothing_back() {
+    fn cancelled_timer_does_not_affect_others() {
         let mut timers = Timers::default();
         let waker = || Waker::noop().clone();
         let first = timers.set(5, waker());
@@ -90,17 +90,17 @@ mod tests {
         timers.set(9, waker());
         assert_eq!(timers.next(), Some(5));
         assert!(timers.cancel(first).is_some());
-        assert!(timers.cancel(first).is_none(), "once");
+        assert!(timers.cancel(first).is_none(), "already cancelled");
         assert_eq!(timers.next(), Some(9));
         assert!(timers.due(8).is_none());
         let third = timers.set(7, waker());
-        assert!(timers.cancel(first).is_none(), "its slot is another's now");
+        assert!(timers.cancel(first).is_none(), "the slot was reused");
         assert_eq!(timers.next(), Some(7));
         assert!(timers.cancel(third).is_some());
         assert!(timers.due(9).is_some());
-        assert!(timers.due(9).is_some(), "due with the first");
+        assert!(timers.due(9).is_some(), "both timers have the same deadline");
         assert!(timers.due(9).is_none());
-        assert!(timers.cancel(second).is_none(), "it has fired");
+        assert!(timers.cancel(second).is_none(), "already fired");
         assert_eq!(timers.next(), None);
     }
 }

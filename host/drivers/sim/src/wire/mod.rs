@@ -1,14 +1,13 @@
-//! A wire between all nodes: ordered lanes with delay, loss and, on the raft
-//! lanes, repeats; cuts both ways or one way; connections that are noticed to
-//! break, by each end for itself. What a life has sent arrives until its end is
-//! noticed, be it that the node lives again by then; what is sent to a life is lost
-//! with it. So it is with the transport: a lane is a stream and keeps its order, no
-//! two connections of a pair are read at a time, and the old one is read until it is
-//! known to be over.
+//! The simulated network: ordered lanes with delay and loss, duplicates on the Raft lanes, and
+//! one-way or two-way partitions. Each end notices a broken connection separately.
 //!
-//! A lane is carried by a task of the node that it leads to: it ends with that
-//! node's life, and stands still while the node is held. What connections do is
-//! told in order, and before any frame that comes after it.
+//! Frames from a stopped incarnation keep arriving until the receiver notices the stop, even if the
+//! sender has restarted. Frames sent to it are lost. The real transport behaves the same way: a
+//! lane is an ordered stream, and a pair's old connection is read until it is known to be closed,
+//! never together with the new one.
+//!
+//! Each lane is driven by a task of the receiving node, so it stops and pauses with that node.
+//! Connection events are delivered in order, and before any later frame.
 
 mod air;
 
@@ -21,15 +20,14 @@ use openraft_rt::{AsyncRuntime as _, Mpsc as _, MpscReceiver as _};
 use quorate_types::door::Borrowed;
 use quorate_types::{Gone, Inbox, Lane, NodeId, SendError, Wire, WireEvent};
 
-use self::air::{Air, End, Letter, Track, Way};
+use self::air::{ConnectionEnd, LaneId, Link, Links, Packet};
 use crate::knobs::Knobs;
 use crate::runtime::{self, MpscReceiver, SimMpsc, SimRuntime, WORLD};
 use crate::world::{World, locked};
 
-/// Where a node's frames go.
-type SimPost = Arc<dyn AnyInbox>;
+type SharedInbox = Arc<dyn AnyInbox>;
 
-/// An inbox without its type: a node has another while it is repaired.
+/// A type-erased inbox, because a node uses a different inbox type during repair.
 trait AnyInbox: Send + Sync {
     fn take(&self, event: WireEvent) -> Borrowed<'_, ()>;
 }
@@ -40,230 +38,229 @@ impl<I: Inbox> AnyInbox for I {
     }
 }
 
-/// A lane takes this many frames, like the transport's.
+/// The capacity of a lane in frames, as in the real transport. A full lane fails the send.
 const QUEUE_MAX: usize = 256;
-/// The shortest way from node to node.
-const WIRE_US_MIN: u64 = 200;
-/// A process that is gone is noticed so soon: its machine refuses.
+/// The smallest one-way delay.
+const DELAY_US_MIN: u64 = 200;
+/// The time to notice a dead process, whose machine refuses connections.
 const REFUSED_AFTER: Duration = Duration::from_millis(2);
-/// A cut is noticed so late: pings fail.
+/// The time to notice a partition through failed pings.
 const TIMEOUT_AFTER: Duration = Duration::from_secs(2);
 
-/// How late the planted fault dials.
+/// The redial delay of the `late-redial` bug.
 const REDIALLED_LATE: Duration = Duration::from_secs(15);
 
-/// All lanes between all nodes. Clones share it.
+/// The network between all nodes. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Mesh {
+pub(crate) struct SimNetwork {
     world: World,
-    air: Arc<Mutex<Air>>,
+    state: Arc<Mutex<Links>>,
 }
 
-impl Mesh {
+impl SimNetwork {
     pub(crate) fn new(world: World, seed: u64, knobs: &Knobs) -> Self {
-        Self { world, air: Arc::new(Mutex::new(Air::new(seed, knobs))) }
+        Self { world, state: Arc::new(Mutex::new(Links::new(seed, knobs))) }
     }
 
-    /// A wire for a new life of `node`.
-    pub(crate) fn wire(&self, node: NodeId) -> SimWire {
-        let mut air = locked(&self.air);
-        let port = air.ports.entry(node).or_default();
-        port.life += 1;
-        SimWire { mesh: self.clone(), node, life: port.life }
+    /// Creates the transport for a new incarnation of `node`.
+    pub(crate) fn transport(&self, node: NodeId) -> SimTransport {
+        let mut state = locked(&self.state);
+        let port = state.ports.entry(node).or_default();
+        port.incarnation += 1;
+        SimTransport { network: self.clone(), node, incarnation: port.incarnation }
     }
 
-    /// From now on `node` is there: it connects to whom it can reach.
+    /// Attaches `node`, and connects it to every reachable peer.
     pub(crate) fn attach(&self, node: NodeId, inbox: impl Inbox) {
-        let told = {
-            let mut air = locked(&self.air);
-            if let Some(port) = air.ports.get_mut(&node) {
-                port.post = Some(Arc::new(inbox));
+        let notified = {
+            let mut state = locked(&self.state);
+            if let Some(port) = state.ports.get_mut(&node) {
+                port.inbox = Some(Arc::new(inbox));
             }
-            // Whoever has not noticed yet that its earlier life is over connects when it has.
-            air.connect()
+            // A peer connects only after it has noticed the end of the previous incarnation.
+            state.connect()
         };
-        self.bring_news(told);
+        self.notify(notified);
     }
 
-    /// The node's life ends here and now; others notice soon.
+    /// Detaches `node` immediately. Its peers notice shortly afterwards.
     pub(crate) fn detach(&self, node: NodeId) {
-        let (post, links, ends) = {
-            let mut air = locked(&self.air);
-            let Some(port) = air.ports.get_mut(&node) else { return };
-            port.life += 1;
-            port.news.clear();
-            let post = port.post.take();
-            let is_its = |(from, to, _): &Track| *from == node || *to == node;
-            let links: Vec<_> = air.links.extract_if(.., |track, _| is_its(track)).collect();
-            air.drop_ends(node);
-            (post, links, air.ends_at_peers(node))
+        let (inbox, lanes, ends) = {
+            let mut state = locked(&self.state);
+            let Some(port) = state.ports.get_mut(&node) else { return };
+            port.incarnation += 1;
+            port.events.clear();
+            let inbox = port.inbox.take();
+            let is_affected = |(from, to, _): &LaneId| *from == node || *to == node;
+            let lanes: Vec<_> =
+                state.lanes.extract_if(.., |lane_id, _| is_affected(lane_id)).collect();
+            state.drop_ends(node);
+            (inbox, lanes, state.ends_at_peers(node))
         };
-        drop((post, links)); // Outside the lock: a post holds a wire of this mesh.
+        drop((inbox, lanes)); // Outside the lock: an inbox holds a transport of this network.
         for end in ends {
-            self.notice(end, Gone::Refused);
+            self.close_later(end, Gone::Refused);
         }
     }
 
-    /// One end of a connection hears soon that it is over: behind what was sent before, and not
-    /// while its node stands still.
-    fn notice(&self, End { way, over, late }: End, how: Gone) {
-        let mesh = self.clone();
-        drop(runtime::spawn_at(way.0, async move {
-            // In two steps: whoever stood still reads first what had come by then.
+    /// Closes one end of a connection soon: after frames in flight, and not while its node is
+    /// paused.
+    fn close_later(&self, ConnectionEnd { link, connection, latency }: ConnectionEnd, how: Gone) {
+        let network = self.clone();
+        drop(runtime::spawn_at(link.0, async move {
+            // Two sleeps, so that a resumed node first reads the frames that arrived meanwhile.
             SimRuntime::sleep(REFUSED_AFTER / 2).await;
-            SimRuntime::sleep(REFUSED_AFTER / 2 + late).await;
-            let told = {
-                let mut air = locked(&mesh.air);
-                let mut told = air.break_end(way, over, how);
-                told.append(&mut air.connect());
-                told
+            SimRuntime::sleep(REFUSED_AFTER / 2 + latency).await;
+            let notified = {
+                let mut state = locked(&network.state);
+                let mut notified = state.break_end(link, connection, how);
+                notified.append(&mut state.connect());
+                notified
             };
-            mesh.bring_news(told);
+            network.notify(notified);
         }));
     }
 
-    /// From now on `node` lets these connect and no others.
+    /// Sets the peers that `node` accepts.
     pub(crate) fn set_peers(&self, node: NodeId, peers: BTreeSet<NodeId>) {
-        let told = locked(&self.air).set_peers(node, peers);
-        self.bring_news(told);
+        let notified = locked(&self.state).set_peers(node, peers);
+        self.notify(notified);
     }
 
-    /// Frames on these ways vanish, and no end ever notices.
-    pub(crate) fn cut_unnoticed(&self, ways: &[Way]) {
-        locked(&self.air).cuts.extend(ways);
+    /// Drops all frames on these links, without either end ever noticing.
+    pub(crate) fn cut_silently(&self, links: &[Link]) {
+        locked(&self.state).cuts.extend(links);
     }
 
-    /// The ends of these ways speak different versions of the wire format from now on.
-    pub(crate) fn make_foreign(&self, ways: &[Way]) {
-        locked(&self.air).foreign.extend(ways);
+    /// Makes the ends of these links use different protocol versions.
+    pub(crate) fn make_incompatible(&self, links: &[Link]) {
+        locked(&self.state).incompatible.extend(links);
     }
 
-    /// Frames on these ways vanish; after a while both ends notice.
-    pub(crate) fn cut(&self, ways: &[Way]) {
-        let weather = {
-            let mut air = locked(&self.air);
-            air.cuts.extend(ways);
-            air.weather += 1;
-            air.weather
+    /// Drops all frames on these links. Both ends time out later.
+    pub(crate) fn cut(&self, links: &[Link]) {
+        let generation = {
+            let mut state = locked(&self.state);
+            state.cuts.extend(links);
+            state.generation += 1;
+            state.generation
         };
-        let (mesh, ways) = (self.clone(), ways.to_vec());
+        let (network, links) = (self.clone(), links.to_vec());
         drop(runtime::spawn_at(WORLD, async move {
             SimRuntime::sleep(TIMEOUT_AFTER).await;
-            let mut told = BTreeSet::new();
+            let mut notified = BTreeSet::new();
             {
-                let mut air = locked(&mesh.air);
-                for way in ways {
-                    if air.weather >= weather && air.cuts.contains(&way) {
-                        told.append(&mut air.part(way, Gone::Timeout));
+                let mut state = locked(&network.state);
+                for link in links {
+                    if state.generation >= generation && state.cuts.contains(&link) {
+                        notified.append(&mut state.disconnect(link, Gone::Timeout));
                     }
                 }
             }
-            mesh.bring_news(told);
+            network.notify(notified);
         }));
     }
 
     pub(crate) fn heal(&self) {
-        let told = {
-            let mut air = locked(&self.air);
-            air.cuts.clear();
-            air.weather += 1;
-            air.connect()
+        let notified = {
+            let mut state = locked(&self.state);
+            state.cuts.clear();
+            state.generation += 1;
+            state.connect()
         };
-        self.bring_news(told);
+        self.notify(notified);
     }
 
-    /// A planted fault: the ways are open again, and whoever lost another dials it much later.
+    /// Heals all partitions with the `late-redial` bug: peers reconnect only much later.
     pub(crate) fn heal_late(&self) {
         {
-            let mut air = locked(&self.air);
-            air.cuts.clear();
-            air.weather += 1;
+            let mut state = locked(&self.state);
+            state.cuts.clear();
+            state.generation += 1;
         }
-        let mesh = self.clone();
+        let network = self.clone();
         drop(runtime::spawn_at(WORLD, async move {
             SimRuntime::sleep(REDIALLED_LATE).await;
-            let told = locked(&mesh.air).connect();
-            mesh.bring_news(told);
+            let notified = locked(&network.state).connect();
+            network.notify(notified);
         }));
     }
 
-    /// Whether frames go between these two both ways, and no slower than the weather has them.
-    pub(crate) fn is_whole(&self, way: Way) -> bool {
-        locked(&self.air).is_whole(way)
+    /// Whether frames flow both ways between two nodes, at normal latency.
+    pub(crate) fn is_healthy(&self, link: Link) -> bool {
+        locked(&self.state).is_healthy(link)
     }
 
-    /// These ways take so much longer.
-    pub(crate) fn slow(&self, ways: &[Way], by: Duration) {
+    /// Adds latency to these links.
+    pub(crate) fn slow(&self, links: &[Link], by: Duration) {
         let by_us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
-        locked(&self.air).slow.extend(ways.iter().map(|way| (*way, by_us)));
+        locked(&self.state).slow.extend(links.iter().map(|link| (*link, by_us)));
     }
 
-    /// All ways are as short as they were.
-    pub(crate) fn bring_near(&self) {
-        locked(&self.air).slow.clear();
+    pub(crate) fn restore_latency(&self) {
+        locked(&self.state).slow.clear();
     }
 
-    /// The node stands still: after a while it has answered no ping.
+    /// Marks a node as paused. Its peers time out later, because it answers no pings.
     pub(crate) fn hold(&self, node: NodeId) {
-        let weather = {
-            let mut air = locked(&self.air);
-            air.held.insert(node);
-            air.weather += 1;
-            air.weather
+        let generation = {
+            let mut state = locked(&self.state);
+            state.paused.insert(node);
+            state.generation += 1;
+            state.generation
         };
-        let mesh = self.clone();
+        let network = self.clone();
         drop(runtime::spawn_at(WORLD, async move {
             SimRuntime::sleep(TIMEOUT_AFTER).await;
-            let (told, ends) = {
-                let mut air = locked(&mesh.air);
-                if air.weather < weather || !air.held.contains(&node) {
+            let (notified, ends) = {
+                let mut state = locked(&network.state);
+                if state.generation < generation || !state.paused.contains(&node) {
                     return;
                 }
-                (air.give_up(node, Gone::Timeout), air.ends_of(node))
+                (state.close_at_peers(node, Gone::Timeout), state.ends_of(node))
             };
-            mesh.bring_news(told);
-            // It reads first what had come before it was given up.
+            network.notify(notified);
+            // The node first reads the frames that arrived before the timeout.
             for end in ends {
-                mesh.notice(end, Gone::Timeout);
+                network.close_later(end, Gone::Timeout);
             }
         }));
     }
 
-    /// The node goes on.
     pub(crate) fn release(&self, node: NodeId) {
-        let told = {
-            let mut air = locked(&self.air);
-            if !air.held.remove(&node) {
+        let notified = {
+            let mut state = locked(&self.state);
+            if !state.paused.remove(&node) {
                 return;
             }
-            air.connect()
+            state.connect()
         };
-        self.bring_news(told);
+        self.notify(notified);
     }
 
-    /// No more loss and repeats.
-    pub(crate) fn clear_up(&self) {
-        let mut air = locked(&self.air);
-        (air.loss_ppm, air.repeat_ppm) = (0, 0);
-        air.slow.clear();
+    /// Stops loss, duplication and extra latency.
+    pub(crate) fn stop_faults(&self) {
+        let mut state = locked(&self.state);
+        (state.loss_ppm, state.repeat_ppm) = (0, 0);
+        state.slow.clear();
     }
 
-    /// Each of these is told what its connections have done, by a task of its own.
-    fn bring_news(&self, told: BTreeSet<NodeId>) {
-        for node in told {
-            let mesh = self.clone();
-            drop(runtime::spawn_at(node, async move { mesh.tell_news(node).await }));
+    /// Spawns a task on each of these nodes to deliver its connection events.
+    fn notify(&self, notified: BTreeSet<NodeId>) {
+        for node in notified {
+            let network = self.clone();
+            drop(runtime::spawn_at(node, async move { network.deliver_events(node).await }));
         }
     }
 
-    async fn tell_news(&self, node: NodeId) {
+    async fn deliver_events(&self, node: NodeId) {
         loop {
-            let (event, post) = {
-                let mut air = locked(&self.air);
-                let Some(port) = air.ports.get_mut(&node) else { return };
-                let Some(post) = port.post.clone() else { return };
-                let Some(event) = port.news.pop_front() else { return };
-                (event, post)
+            let (event, inbox) = {
+                let mut state = locked(&self.state);
+                let Some(port) = state.ports.get_mut(&node) else { return };
+                let Some(inbox) = port.inbox.clone() else { return };
+                let Some(event) = port.events.pop_front() else { return };
+                (event, inbox)
             };
             let kind = match &event {
                 WireEvent::PeerUp(_) => "peer-up",
@@ -271,68 +268,76 @@ impl Mesh {
                 WireEvent::Frame { .. } => "frame",
             };
             self.world.note(node, kind, (0, 0));
-            post.take(event).await;
-            self.world.look(node);
+            inbox.take(event).await;
+            self.world.check_log(node);
         }
     }
 
-    fn post(&self, from: &SimWire, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        let track = (from.node, to, lane);
-        let mut air = locked(&self.air);
-        let Some((at, over, copies)) = air.send(track, from.life)? else { return Ok(()) };
-        let frame = air.as_seen((from.node, to), frame);
-        let link = air.links.entry(track).or_insert_with(|| {
-            let (link, letters) = SimMpsc::channel(QUEUE_MAX);
-            drop(runtime::spawn_at(to, self.clone().carry(track, letters)));
-            link
+    fn enqueue(
+        &self,
+        from: &SimTransport,
+        to: NodeId,
+        lane: Lane,
+        frame: Bytes,
+    ) -> Result<(), SendError> {
+        let lane_id = (from.node, to, lane);
+        let mut state = locked(&self.state);
+        let Some((at, connection, copies)) = state.send(lane_id, from.incarnation)? else {
+            return Ok(());
+        };
+        let frame = state.as_received((from.node, to), frame);
+        let sender = state.lanes.entry(lane_id).or_insert_with(|| {
+            let (sender, packets) = SimMpsc::channel(QUEUE_MAX);
+            drop(runtime::spawn_at(to, self.clone().drive_lane(lane_id, packets)));
+            sender
         });
         for frame in std::iter::repeat_n(frame, copies) {
-            let letter = Letter { at, over, frame };
-            link.try_send(letter, at).map_err(|_full| SendError::Full)?;
+            let packet = Packet { at, connection, frame };
+            sender.try_send(packet, at).map_err(|_full| SendError::Full)?;
         }
         Ok(())
     }
 
-    /// Carries one lane's frames in order, until one of its ends has gone.
-    async fn carry(self, track: Track, mut letters: MpscReceiver<Letter>) {
-        let (from, to, lane) = track;
-        while let Some(letter) = letters.recv().await {
-            runtime::sleep_until(letter.at).await;
-            self.tell_news(to).await;
-            let arrived = locked(&self.air).arrive(track, &letter);
-            let Some(post) = arrived else { continue };
-            let size = u64::try_from(letter.frame.len()).unwrap_or(u64::MAX);
-            let way = from.0 * 16 + u64::from(lane.number());
-            self.world.note(to, "frame", (way, size));
-            post.take(WireEvent::Frame { from, lane, frame: letter.frame }).await;
+    /// Delivers one lane's frames in order, until either end stops.
+    async fn drive_lane(self, lane_id: LaneId, mut packets: MpscReceiver<Packet>) {
+        let (from, to, lane) = lane_id;
+        while let Some(packet) = packets.recv().await {
+            runtime::sleep_until(packet.at).await;
+            self.deliver_events(to).await;
+            let arrived = locked(&self.state).arrive(lane_id, &packet);
+            let Some(inbox) = arrived else { continue };
+            let size = u64::try_from(packet.frame.len()).unwrap_or(u64::MAX);
+            let link = from.0 * 16 + u64::from(lane.number());
+            self.world.note(to, "frame", (link, size));
+            inbox.take(WireEvent::Frame { from, lane, frame: packet.frame }).await;
         }
     }
 
-    /// Ends everything, so that nothing holds anything.
+    /// Drops all inboxes and lanes, to break reference cycles.
     pub(crate) fn end(&self) {
-        let (posts, links) = {
-            let mut air = locked(&self.air);
-            let posts: Vec<_> = air.ports.values_mut().map(|port| port.post.take()).collect();
-            (posts, std::mem::take(&mut air.links))
+        let (inboxes, lanes) = {
+            let mut state = locked(&self.state);
+            let inboxes: Vec<_> = state.ports.values_mut().map(|port| port.inbox.take()).collect();
+            (inboxes, std::mem::take(&mut state.lanes))
         };
-        drop((posts, links));
+        drop((inboxes, lanes));
     }
 }
 
-/// One life's end of the mesh.
+/// One incarnation's connection to the network.
 #[derive(Clone)]
-pub(crate) struct SimWire {
-    mesh: Mesh,
+pub(crate) struct SimTransport {
+    network: SimNetwork,
     node: NodeId,
-    life: u64,
+    incarnation: u64,
 }
 
-impl Wire for SimWire {
+impl Wire for SimTransport {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        self.mesh.post(self, to, lane, frame)?;
-        // An entry is seen before it leaves its node's memory: here, or on its way to the disk.
+        self.network.enqueue(self, to, lane, frame)?;
+        // Check each entry before it leaves the node's memory: here, or on its way to the disk.
         if lane == Lane::Append {
-            self.mesh.world.look(self.node);
+            self.network.world.check_log(self.node);
         }
         Ok(())
     }
@@ -345,44 +350,47 @@ mod tests {
 
     use super::*;
     use crate::knobs::Plan;
-    use crate::run::conduct;
+    use crate::run::simulate;
 
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);
     const A_WHILE: Duration = Duration::from_millis(50);
 
-    /// A life of a node with nobody in it.
-    fn begin(mesh: &Mesh, node: NodeId) -> SimWire {
-        let wire = mesh.wire(node);
-        mesh.attach(node, Ear::default());
-        wire
+    /// Attaches an incarnation that runs no node.
+    fn attach(network: &SimNetwork, node: NodeId) -> SimTransport {
+        let transport = network.transport(node);
+        network.attach(node, Ear::default());
+        transport
     }
 
-    /// What comes to the second node, which stands still for so long while the first one sends,
-    /// loses power and is back.
-    fn heard(still: Duration) -> Vec<String> {
+    /// The events at node 2, which is paused for `pause` while node 1 sends a frame and restarts.
+    fn received(pause: Duration) -> Vec<String> {
         let play = |world: World| async move {
-            let mesh = Mesh::new(world, 1, &Knobs::calm(Profile::Default));
-            let (former, _other) = (begin(&mesh, N1), begin(&mesh, N2));
+            let network = SimNetwork::new(world, 1, &Knobs::calm(Profile::Default));
+            let (former, _other) = (attach(&network, N1), attach(&network, N2));
             SimRuntime::sleep(A_WHILE).await;
             runtime::freeze(N2);
-            mesh.hold(N2);
-            let frame = Bytes::from_static(b"of a life that is over");
-            former.send(N2, Lane::Gossip, frame.clone()).expect("they are connected");
-            mesh.detach(N1);
-            let present = begin(&mesh, N1);
-            SimRuntime::sleep(still).await;
+            network.hold(N2);
+            let frame = Bytes::from_static(b"from an old incarnation");
+            former.send(N2, Lane::Gossip, frame.clone()).expect("the nodes are connected");
+            network.detach(N1);
+            let present = attach(&network, N1);
+            SimRuntime::sleep(pause).await;
             let early = present.send(N2, Lane::Gossip, frame.clone());
-            assert_eq!(early, Err(SendError::Unconnected), "it does not know this life yet");
+            assert_eq!(
+                early,
+                Err(SendError::Unconnected),
+                "the new incarnation is not connected yet"
+            );
             runtime::thaw(N2);
-            mesh.release(N2);
+            network.release(N2);
             SimRuntime::sleep(A_WHILE).await;
-            present.send(N2, Lane::Gossip, frame).expect("they are connected again");
+            present.send(N2, Lane::Gossip, frame).expect("the nodes reconnected");
             SimRuntime::sleep(A_WHILE).await;
-            mesh.end();
+            network.end();
         };
         let plan = Plan { nodes: Some(2), ..Plan::default() };
-        let (outcome, lines) = conduct(1, &plan, true, play);
+        let (outcome, lines) = simulate(1, &plan, true, play);
         assert_eq!(outcome.complaints, []);
         let kinds = ["peer-up", "peer-gone", "frame"];
         let of_n2 = lines.iter().filter(|line| line.contains(" n2 "));
@@ -391,9 +399,9 @@ mod tests {
     }
 
     #[test]
-    fn who_stood_still_reads_what_a_life_sent_that_is_over_and_then_hears_of_the_next() {
+    fn paused_node_reads_old_frames_before_reconnecting() {
         let order = ["peer-up", "frame", "peer-gone", "peer-up", "frame"];
-        assert_eq!(heard(A_WHILE), order);
-        assert_eq!(heard(2 * TIMEOUT_AFTER), order, "also where it was given up");
+        assert_eq!(received(A_WHILE), order);
+        assert_eq!(received(2 * TIMEOUT_AFTER), order, "also after a timeout");
     }
 }

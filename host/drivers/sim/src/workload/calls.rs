@@ -1,4 +1,4 @@
-//! Callers: each hears a reply or a typed refusal, within its deadline, once.
+//! The call workload. Each call must end once, within its deadline, with a reply or a typed error.
 
 use crate::runtime::{SimInstant, SimRuntime};
 use bytes::{Bytes, BytesMut};
@@ -8,23 +8,22 @@ use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{Door as _, Refusal, TraceId};
 
-use super::{Front, with_slack};
+use super::{Api, with_slack};
 use crate::checkers::{AGAIN, ONCE};
-use crate::guests::work_of;
+use crate::guests::output_of;
 use crate::law::Law;
 use crate::node::CAPABILITY;
 
-/// How a call ended, as its caller heard it.
-enum End {
+enum CallEnd {
     Reply(Bytes),
-    Refused(Refusal),
-    /// Nothing more came, and no end had come.
-    Silence,
+    Failed(Refusal),
+    /// The stream ended without a final event.
+    NoResult,
     Late,
 }
 
-pub(super) async fn call(front: Front, mut rng: Rng, count: u64) {
-    let Some(entrance) = front.any(&mut rng) else { return };
+pub(super) async fn call(api: Api, mut rng: Rng, count: u64) {
+    let Some(endpoint) = api.any(&mut rng) else { return };
     let idempotent = rng.chance(500_000);
     let body = Bytes::from(format!("{}{count}", if idempotent { AGAIN } else { ONCE }));
     let deadline_ms = 300 + rng.below(3_000);
@@ -39,39 +38,39 @@ pub(super) async fn call(front: Front, mut rng: Rng, count: u64) {
         key: None,
     };
     let due = SimInstant::now() + with_slack(deadline_ms);
-    let mut events = entrance.handle.call(spec);
+    let mut events = endpoint.handle.call(spec);
     let mut reply = BytesMut::new();
     let end = loop {
         let left = due - SimInstant::now();
         match SimRuntime::timeout(left, events.next()).await {
             Ok(Some(Ok(CallEvent::Chunk(part)))) => reply.extend_from_slice(&part),
-            Ok(Some(Ok(CallEvent::Done { .. }))) => break End::Reply(reply.freeze()),
-            Ok(Some(Err(refusal))) => break End::Refused(refusal),
-            Ok(None) => break End::Silence,
-            Err(_elapsed) => break End::Late,
+            Ok(Some(Ok(CallEvent::Done { .. }))) => break CallEnd::Reply(reply.freeze()),
+            Ok(Some(Err(error))) => break CallEnd::Failed(error),
+            Ok(None) => break CallEnd::NoResult,
+            Err(_elapsed) => break CallEnd::Late,
         }
     };
-    // Who stood still may be late; what it says counts.
-    if front.is_open(&entrance) && (!matches!(end, End::Late) || !entrance.has_stood_still()) {
-        judge(&front, &body, end);
+    // A paused node may be late, but any reply from it is still checked.
+    if api.is_open(&endpoint) && (!matches!(end, CallEnd::Late) || !endpoint.was_paused()) {
+        check_outcome(&api, &body, end);
     }
 }
 
-fn judge(front: &Front, body: &Bytes, end: End) {
+fn check_outcome(api: &Api, body: &Bytes, end: CallEnd) {
     let name = String::from_utf8_lossy(body).into_owned();
     match end {
-        End::Reply(reply) => {
-            front.world().count(|tally| tally.calls += 1);
-            front.world().ask(|judges| judges.calls.answered(body, &reply, &work_of(body)));
+        CallEnd::Reply(reply) => {
+            api.world().count(|stats| stats.calls += 1);
+            api.world().check(|checkers| checkers.calls.answered(body, &reply, &output_of(body)));
         }
-        End::Refused(
+        CallEnd::Failed(
             Refusal::Timeout(_)
             | Refusal::Unavailable(_)
             | Refusal::Agent(_)
             | Refusal::Busy { .. },
-        ) => front.world().count(|tally| tally.calls_refused += 1),
-        End::Refused(
-            refusal @ (Refusal::Invalid(_)
+        ) => api.world().count(|stats| stats.calls_failed += 1),
+        CallEnd::Failed(
+            error @ (Refusal::Invalid(_)
             | Refusal::NotFound(_)
             | Refusal::Conflict(_)
             | Refusal::Across(_)
@@ -79,8 +78,8 @@ fn judge(front: &Front, body: &Bytes, end: End) {
             | Refusal::Full { .. }
             | Refusal::TooLarge { .. }
             | Refusal::Compacted(_)),
-        ) => front.world().complain(Law::Call, format!("call {name} is refused: {refusal}")),
-        End::Silence => front.world().complain(Law::Call, format!("call {name} has no end")),
-        End::Late => front.world().complain(Law::Deadline, format!("call {name} is late")),
+        ) => api.world().report(Law::Call, format!("call {name} failed: {error}")),
+        CallEnd::NoResult => api.world().report(Law::Call, format!("call {name} has no result")),
+        CallEnd::Late => api.world().report(Law::Deadline, format!("call {name} timed out")),
     }
 }

@@ -1,4 +1,4 @@
-//! An operator who gives the balancer's slot another policy every few seconds.
+//! The policy workload: an operator replaces the balancer policy every few seconds.
 
 use std::time::Duration;
 
@@ -9,31 +9,31 @@ use quorate_types::rng::Rng;
 use quorate_types::rollout::{Plan, Stage};
 use quorate_types::{Digest, Door as _, Reply, Request};
 
-use super::Front;
+use super::Api;
 
 const SLOT: &str = "balancer";
 const POLICIES: [&str; 4] = ["round-robin", "least-used", "load-aware", "peak-ewma"];
-/// A swap prepares every member first.
-const WITHIN_MS: u64 = 10_000;
+/// A swap first prepares the policy on every member.
+const TIMEOUT_MS: u64 = 10_000;
 
-/// At once, or by a shadow and a part of the calls; watched for a while or not.
+/// Draws a rollout plan: immediate or with shadow and canary stages, with or without a soak period.
 fn plan(rng: &mut Rng) -> Plan {
     let stage = |share_ppm| Stage { share_ppm, span_ms: 500 };
     let stages = if rng.chance(300_000) { vec![stage(0), stage(250_000)] } else { Vec::new() };
     Plan { stages, soak_ms: 2_000 * rng.below(2), ..Plan::default() }
 }
 
-pub(super) async fn operate(front: Front, mut rng: Rng) {
+pub(super) async fn operate(api: Api, mut rng: Rng) {
     let mut count = 0_usize;
     loop {
         SimRuntime::sleep(Duration::from_millis(4_000 + rng.below(12_000))).await;
-        if front.is_over() {
+        if api.is_over() {
             return;
         }
         count += 1;
         let name = POLICIES[count % POLICIES.len()];
         let component = Bytes::from(format!("component {name} {count}"));
-        if !front.put_blob(&mut rng, &component).await {
+        if !api.put_blob(&mut rng, &component).await {
             continue;
         }
         let request = Request::ApplyPolicy {
@@ -45,12 +45,12 @@ pub(super) async fn operate(front: Front, mut rng: Rng) {
             allow_slow: false,
             plan: plan(&mut rng),
         };
-        let Some(entrance) = front.any(&mut rng) else { continue };
-        let answer = front.ask(&entrance, "apply policy", request, WITHIN_MS).await;
+        let Some(endpoint) = api.any(&mut rng) else { continue };
+        let answer = api.request(&endpoint, "apply policy", request, TIMEOUT_MS).await;
         if let Some(Ok(Reply::Applied(view))) = answer {
-            front.world().count(|tally| tally.swaps += 1);
-            let layout = entrance.handle.layout();
-            front.world().ask(|judges| judges.policies.applied(view.epoch, layout.shards()));
+            api.world().count(|stats| stats.swaps += 1);
+            let layout = endpoint.handle.layout();
+            api.world().check(|checkers| checkers.policies.applied(view.epoch, layout.shards()));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Owners of tasks: each submits under a key, at any node, again at another until
-//! one acknowledges; some then cancel, some read.
+//! The task workload. An owner submits a task with an idempotency key, and retries on random nodes
+//! until one acknowledges. Some owners then cancel or read the task.
 
 use std::time::Duration;
 
@@ -12,31 +12,31 @@ use quorate_types::{
     Digest, Payload, Refusal, Reply, Request, Retry, Submission, TaskId, TaskSpec,
 };
 
-use super::workers::OUTSIDE;
-use super::{Front, WITHIN_MS};
+use super::workers::EXTERNAL;
+use super::{Api, TIMEOUT_MS};
 use crate::guests::{LARGE, result_of};
 use crate::law::Law;
 use crate::node::CAPABILITY;
 
-/// A task is submitted at so many doors before its owner gives up.
+/// How many times an owner submits a task before it gives up.
 const TRIES: usize = 12;
-/// Content of a blob, bytes; some take two chunks and more.
+/// The largest blob. Some blobs span two or more chunks.
 const BLOB_BYTES_MAX: u64 = 150_000;
-/// Of most: to hash and copy large ones at each step took a sixth of a run, and said nothing new.
+/// The limit for most blobs. With only large ones, hashing and copying take a sixth of a run.
 const SMALL_BLOB_BYTES_MAX: u64 = 4_000;
 
-pub(super) async fn inline(front: Front, rng: Rng, count: u64) {
+pub(super) async fn inline(api: Api, rng: Rng, count: u64) {
     let content = Bytes::from(format!("task-{count}"));
-    submit(front, rng, CAPABILITY, Payload::Inline(content.clone()), &content).await;
+    submit(api, rng, CAPABILITY, Payload::Inline(content.clone()), &content).await;
 }
 
-pub(super) async fn outside(front: Front, rng: Rng, count: u64) {
+pub(super) async fn outside(api: Api, rng: Rng, count: u64) {
     let content = Bytes::from(format!("outside-{count}"));
-    submit(front, rng, OUTSIDE, Payload::Inline(content.clone()), &content).await;
+    submit(api, rng, EXTERNAL, Payload::Inline(content.clone()), &content).await;
 }
 
-/// Its content is a blob, and now and then its result as well.
-pub(super) async fn with_blob(front: Front, mut rng: Rng, count: u64) {
+/// Submits a task whose input is a blob. Sometimes the result is a blob too.
+pub(super) async fn with_blob(api: Api, mut rng: Rng, count: u64) {
     let mut content = if rng.chance(150_000) { LARGE.to_vec() } else { Vec::new() };
     content.extend_from_slice(format!("blob-{count}-").as_bytes());
     let most = if rng.chance(200_000) { BLOB_BYTES_MAX } else { SMALL_BLOB_BYTES_MAX };
@@ -44,29 +44,29 @@ pub(super) async fn with_blob(front: Front, mut rng: Rng, count: u64) {
     content.resize(content.len() + size, b'.');
     let content = Bytes::from(content);
     for _ in 0..TRIES {
-        if front.put_blob(&mut rng, &content).await {
+        if api.put_blob(&mut rng, &content).await {
             let size = u64::try_from(content.len()).unwrap_or(u64::MAX);
             let input = Payload::Blob { digest: Digest::of(&content), size };
-            submit(front, rng, CAPABILITY, input, &content).await;
+            submit(api, rng, CAPABILITY, input, &content).await;
             return;
         }
         pause(&mut rng).await;
     }
 }
 
-/// Of 256 tasks the results of so many are compared.
-const COMPARED: u8 = 24;
+/// How many of every 256 tasks require attested results.
+const ATTESTED: u8 = 24;
 
 async fn pause(rng: &mut Rng) {
     SimRuntime::sleep(Duration::from_millis(50 + rng.below(400))).await;
 }
 
-async fn submit(front: Front, mut rng: Rng, capability: &str, input: Payload, content: &[u8]) {
+async fn submit(api: Api, mut rng: Rng, capability: &str, input: Payload, content: &[u8]) {
     let key = format!("key-{}", Digest::of(content).short());
     let attempts_max = 1 + u32::try_from(rng.below(4)).unwrap_or(0);
     let in_a_while = Duration::from_millis(2_000 + rng.below(20_000));
-    // Who works outside ends a task at any door, and not only where its agent is.
-    let is_compared = capability == CAPABILITY && Digest::of(content).0[0] < COMPARED;
+    // External workers complete tasks at any node, not only their own, so they cannot attest.
+    let is_attested = capability == CAPABILITY && Digest::of(content).0[0] < ATTESTED;
     let spec = TaskSpec {
         capabilities: vec![capability.to_owned()],
         input,
@@ -74,94 +74,94 @@ async fn submit(front: Front, mut rng: Rng, capability: &str, input: Payload, co
         deadline: rng.chance(50_000).then(|| wall(WORLD) + in_a_while),
         retry: Retry { attempts_max, backoff_ms: 50, ..Retry::default() },
         idempotency_key: Some(key.clone()),
-        deterministic: is_compared,
-        liars_max: is_compared.into(),
+        deterministic: is_attested,
+        liars_max: is_attested.into(),
         ..TaskSpec::default()
     };
-    // Who works outside may forget a lease, and content may be where nobody gets it for a while.
+    // An external worker may abandon a lease, and a blob may be unreachable for a while.
     let is_prompt =
-        capability == CAPABILITY && matches!(spec.input, Payload::Inline(_)) && !is_compared;
-    let mut said = 0;
+        capability == CAPABILITY && matches!(spec.input, Payload::Inline(_)) && !is_attested;
+    let mut resubmits = 0;
     for _ in 0..TRIES {
         let submission = Submission { spec: spec.clone(), nonce: (0, 0, 0) };
-        let answer = front.ask_any(&mut rng, "submit", Request::Submit(vec![submission])).await;
+        let answer = api.request_any(&mut rng, "submit", Request::Submit(vec![submission])).await;
         if let Some(Ok(Reply::Submitted(each))) = &answer
             && let [Ok(submitted)] = each.as_slice()
         {
             let (task, result) = (submitted.id, result_of(content));
-            front.world().count(|tally| tally.acks += 1);
-            front.world().ask(|judges| {
+            api.world().count(|stats| stats.acks += 1);
+            api.world().check(|checkers| {
                 if is_prompt {
-                    judges.tasks.awaits(task, elapsed());
+                    checkers.tasks.awaits(task, elapsed());
                 }
-                judges.tasks.acknowledged(&key, task, result)
+                checkers.tasks.acknowledged(&key, task, result)
             });
-            // Some say it again, as one whose answer was lost: it is the same task.
-            if said == 0 && rng.chance(150_000) {
-                said += 1;
+            // Sometimes resubmit, as if the reply was lost. The same task must be returned.
+            if resubmits == 0 && rng.chance(150_000) {
+                resubmits += 1;
                 SimRuntime::sleep(Duration::from_millis(rng.below(15_000))).await;
                 continue;
             }
-            look_after(front, rng, task).await;
+            follow_up(api, rng, task).await;
             return;
         }
         pause(&mut rng).await;
     }
 }
 
-async fn look_after(front: Front, mut rng: Rng, task: TaskId) {
-    let what = rng.below(100);
+async fn follow_up(api: Api, mut rng: Rng, task: TaskId) {
+    let message = rng.below(100);
     SimRuntime::sleep(Duration::from_millis(rng.below(400))).await;
-    match what {
-        0..6 => cancel(&front, &mut rng, task).await,
-        6..18 => read(&front, &mut rng, task).await,
-        18..21 => read_for_a_while(&front, &mut rng, task).await,
+    match message {
+        0..6 => cancel(&api, &mut rng, task).await,
+        6..18 => read(&api, &mut rng, task).await,
+        18..21 => read_for_a_while(&api, &mut rng, task).await,
         _content => {}
     }
 }
 
-/// Watches it until it has ended, at whatever door.
-async fn read_for_a_while(front: &Front, rng: &mut Rng, task: TaskId) {
+/// Reads a task several times, on random nodes.
+async fn read_for_a_while(api: &Api, rng: &mut Rng, task: TaskId) {
     for _ in 0..6 {
         SimRuntime::sleep(Duration::from_millis(rng.below(300))).await;
-        read(front, rng, task).await;
+        read(api, rng, task).await;
     }
 }
 
-async fn cancel(front: &Front, rng: &mut Rng, task: TaskId) {
-    let Some(answer) = front.ask_any(rng, "cancel", Request::Cancel(task)).await else { return };
+async fn cancel(api: &Api, rng: &mut Rng, task: TaskId) {
+    let Some(answer) = api.request_any(rng, "cancel", Request::Cancel(task)).await else { return };
     match answer {
         Ok(_done) => {
-            front.world().count(|tally| tally.cancelled += 1);
-            front.world().ask(|judges| judges.tasks.cancelled(task));
-            read(front, rng, task).await;
+            api.world().count(|stats| stats.cancelled += 1);
+            api.world().check(|checkers| checkers.tasks.cancelled(task));
+            read(api, rng, task).await;
         }
-        Err(refusal) => expect_known(front, task, &refusal),
+        Err(error) => expect_known(api, task, &error),
     }
 }
 
-/// Reads what every acknowledgement before it must show in.
-async fn read(front: &Front, rng: &mut Rng, task: TaskId) {
-    let Some(entrance) = front.any(rng) else { return };
-    let since = front.world().know(|judges| judges.tasks.state(task));
+/// Makes a linearizable read, which must reflect every earlier acknowledgement.
+async fn read(api: &Api, rng: &mut Rng, task: TaskId) {
+    let Some(endpoint) = api.any(rng) else { return };
+    let since = api.world().inspect(|checkers| checkers.tasks.state(task));
     let request = Request::Task(task, Consistency::Linearizable);
-    match front.ask(&entrance, "read", request, WITHIN_MS).await {
+    match api.request(&endpoint, "read", request, TIMEOUT_MS).await {
         Some(Ok(Reply::Task(view, false))) => {
-            front.world().count(|tally| tally.reads += 1);
-            front.world().ask(|judges| judges.tasks.read(task, since, view.state));
+            api.world().count(|stats| stats.reads += 1);
+            api.world().check(|checkers| checkers.tasks.read(task, since, view.state));
         }
         Some(Ok(other)) => {
-            let what = format!("a linearizable read of {task} was answered by {other:?}");
-            front.world().complain(Law::ReadYourWrites, what);
+            let message = format!("unexpected reply to a linearizable read of {task}: {other:?}");
+            api.world().report(Law::ReadYourWrites, message);
         }
-        Some(Err(refusal)) => expect_known(front, task, &refusal),
+        Some(Err(error)) => expect_known(api, task, &error),
         None => {}
     }
 }
 
-/// Whatever else is wrong, an acknowledged task exists.
-fn expect_known(front: &Front, task: TaskId, refusal: &Refusal) {
-    if let Refusal::NotFound(what) = refusal {
-        front.world().complain(Law::ReadYourWrites, format!("of {task} it is said: {what}"));
+/// Any error is allowed except `NotFound`, because an acknowledged task exists.
+fn expect_known(api: &Api, task: TaskId, error: &Refusal) {
+    if let Refusal::NotFound(message) = error {
+        api.world().report(Law::ReadYourWrites, format!("{task} was not found: {message}"));
     }
 }

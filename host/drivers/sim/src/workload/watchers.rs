@@ -1,6 +1,6 @@
-//! Watchers of what a seat guards, and of the seat: each goes on at another node when
-//! its own is lost, and now and then for no reason, after what it was shown last. Some
-//! stay away for so long that they are past what is kept: they list, and watch from there.
+//! The watch workload, on locks and their guarded keys. A watcher resumes from its last revision on
+//! another node when its node fails, and sometimes at random. Some watchers stay away until their
+//! revision is compacted; they then list the keys and watch from the list's revision.
 
 use std::time::Duration;
 
@@ -11,84 +11,84 @@ use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Door as _, Refusal, Reply, Request};
 
-use super::Front;
-use super::locks::PLACES;
+use super::Api;
+use super::locks::LOCKS;
 use crate::law::Law;
 use crate::runtime::SimRuntime;
 
-/// Between two watches: a node that stops ends one at once, and is there to ask for a while yet.
-const AGAIN: Duration = Duration::from_millis(10);
-/// Some come back only after up to so long, milliseconds.
+/// The delay before resuming. A stopping node ends watches at once but stays reachable for a while.
+const RESUME_DELAY: Duration = Duration::from_millis(10);
+/// The longest time that a watcher stays away.
 const AWAY_MS: u64 = 15_000;
-/// Whether its node is still there is looked at so often.
-const LOOK_EVERY: Duration = Duration::from_millis(700);
-/// And every watcher has caught up so long after the last change.
+/// How often a watcher checks that its node is still up.
+const POLL_INTERVAL: Duration = Duration::from_millis(700);
+/// Every watcher catches up within this time after the last change.
 pub(crate) const CAUGHT_UP: Duration = Duration::from_secs(3);
 
-/// One watch, until the run ends.
-pub(super) async fn watch(front: Front, mut rng: Rng, number: u64) {
-    let place = PLACES[usize::try_from(number % 2).unwrap_or(0)];
+/// Runs one watcher until the run ends.
+pub(super) async fn watch(api: Api, mut rng: Rng, number: u64) {
+    let lock = LOCKS[usize::try_from(number % 2).unwrap_or(0)];
     let (subject, name) = if number < 2 {
-        (Subject::Prefix(format!("{}/", place.segment)), place.segment)
+        (Subject::Prefix(format!("{}/", lock.segment)), lock.segment)
     } else {
-        (Subject::Seat(place.kind, place.name.to_owned()), place.name)
+        (Subject::Seat(lock.kind, lock.name.to_owned()), lock.name)
     };
-    // Some watch from the beginning, some from when they came.
+    // Some watchers start at the first revision, and others at the current one.
     let mut after = rng.chance(500_000).then(Revision::default);
     if let Some(after) = after {
-        begin(&front, number, name, after);
+        record_start(&api, number, name, after);
     } else {
         SimRuntime::sleep(Duration::from_millis(rng.below(20_000))).await;
     }
     loop {
-        let Some(entrance) = front.any(&mut rng) else {
-            SimRuntime::sleep(LOOK_EVERY).await;
+        let Some(endpoint) = api.any(&mut rng) else {
+            SimRuntime::sleep(POLL_INTERVAL).await;
             continue;
         };
         let namespace = NAMESPACE_DEFAULT.to_owned();
         let watch = KvWatch { namespace, subject: subject.clone(), after };
-        let group = watch.group(entrance.handle.layout());
-        let mut source = entrance.handle.kv_watch(watch);
+        let group = watch.group(endpoint.handle.layout());
+        let mut source = endpoint.handle.kv_watch(watch);
         loop {
-            match SimRuntime::timeout(LOOK_EVERY, source.next()).await {
-                Ok(Some(Ok(changes))) if front.is_open(&entrance) => {
+            match SimRuntime::timeout(POLL_INTERVAL, source.next()).await {
+                Ok(Some(Ok(changes))) if api.is_open(&endpoint) => {
                     if after.is_none() {
-                        begin(&front, number, name, changes.seen);
+                        record_start(&api, number, name, changes.seen);
                     }
                     after = Some(changes.seen);
                     let count = u64::try_from(changes.changes.len()).unwrap_or(0);
-                    front.world().count(|tally| tally.changes += count);
-                    front.world().ask(|judges| judges.watches.shown(number, &changes));
+                    api.world().count(|stats| stats.changes += count);
+                    api.world().check(|checkers| checkers.watches.delivered(number, &changes));
                 }
-                Ok(Some(Err(Refusal::Compacted(_)))) if front.is_open(&entrance) => {
-                    front.world().count(|tally| tally.behind += 1);
-                    front.world().ask(|judges| judges.watches.falls_behind(number, group));
-                    let listed = list(&front, &mut rng, &subject, name).await;
-                    begin(&front, number, name, listed);
+                Ok(Some(Err(Refusal::Compacted(_)))) if api.is_open(&endpoint) => {
+                    api.world().count(|stats| stats.watches_behind += 1);
+                    api.world().check(|checkers| checkers.watches.falls_behind(number, group));
+                    let listed = list(&api, &mut rng, &subject, name).await;
+                    record_start(&api, number, name, listed);
                     after = Some(listed);
                     break;
                 }
-                Ok(Some(Err(refusal))) => {
-                    if front.is_open(&entrance) {
-                        expect_passing(&front, &refusal);
+                Ok(Some(Err(error))) => {
+                    if api.is_open(&endpoint) {
+                        expect_transient(&api, &error);
                     }
                     break;
                 }
                 Ok(Some(Ok(_)) | None) => break,
                 Err(_nothing_new) => {
-                    if !front.is_open(&entrance) || rng.chance(100_000) {
+                    if !api.is_open(&endpoint) || rng.chance(100_000) {
                         break;
                     }
                 }
             }
         }
         let away = if rng.chance(200_000) { rng.below(AWAY_MS) } else { 0 };
-        SimRuntime::sleep(AGAIN + Duration::from_millis(away).min(front.left())).await;
+        SimRuntime::sleep(RESUME_DELAY + Duration::from_millis(away).min(api.remaining())).await;
     }
 }
 
-/// What there is now, however often it takes to ask; after which revision to watch.
-async fn list(front: &Front, rng: &mut Rng, subject: &Subject, name: &str) -> Revision {
+/// Lists the subject, retrying until it succeeds. Returns the revision to watch from.
+async fn list(api: &Api, rng: &mut Rng, subject: &Subject, name: &str) -> Revision {
     let namespace = NAMESPACE_DEFAULT.to_owned();
     let read = match subject.clone() {
         Subject::Key(prefix) | Subject::Prefix(prefix) => {
@@ -98,7 +98,7 @@ async fn list(front: &Front, rng: &mut Rng, subject: &Subject, name: &str) -> Re
     };
     loop {
         let request = Request::KvRead(vec![read.clone()], Consistency::Linearizable);
-        let answer = front.ask_any(rng, "list", request).await;
+        let answer = api.request_any(rng, "list", request).await;
         let found = match answer {
             Some(Ok(Reply::KvFound(found, _))) => found.into_iter().next(),
             Some(Ok(_) | Err(_)) | None => None,
@@ -115,27 +115,24 @@ async fn list(front: &Front, rng: &mut Rng, subject: &Subject, name: &str) -> Re
                 (Vec::from_iter(seat), as_of)
             }
             Some(Ok(_) | Err(_)) | None => {
-                SimRuntime::sleep(LOOK_EVERY / 10).await;
+                SimRuntime::sleep(POLL_INTERVAL / 10).await;
                 continue;
             }
         };
         for (at, what) in &listed {
-            front.world().ask(|judges| judges.watches.listed(name, *at, what));
+            api.world().check(|checkers| checkers.watches.listed(name, *at, what));
         }
         return as_of;
     }
 }
 
-fn begin(front: &Front, number: u64, name: &str, after: Revision) {
-    front.world().ask(|judges| {
-        judges.watches.begins(number, name, after);
-        Ok(())
-    });
+fn record_start(api: &Api, number: u64, name: &str, after: Revision) {
+    api.world().update(|checkers| checkers.watches.started(number, name, after));
 }
 
-/// Nothing is wrong with a watch of ours; whatever else refuses it must pass.
-fn expect_passing(front: &Front, refusal: &Refusal) {
-    if !matches!(refusal, Refusal::Unavailable(_)) {
-        front.world().complain(Law::Watch, format!("a watch is refused: {refusal}"));
+/// The workload's watches are valid, so only transient errors are allowed.
+fn expect_transient(api: &Api, error: &Refusal) {
+    if !matches!(error, Refusal::Unavailable(_)) {
+        api.world().report(Law::Watch, format!("valid watch failed: {error}"));
     }
 }

@@ -1,5 +1,5 @@
-//! Workers outside: they register at a door, take leases there, renew, complete and
-//! fail at any; some forget a lease, some come with a token that was never theirs.
+//! The external worker workload. A worker registers and takes leases at one node, and renews,
+//! completes or fails them at any node. Some workers abandon a lease or use a forged token.
 
 use std::time::Duration;
 
@@ -12,67 +12,63 @@ use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Incarnation, Payload, Refusal, Reply, Request, Token,
 };
 
-use super::{Entrance, Front, WITHIN_MS};
-use crate::guests::work_of;
+use super::{Api, Endpoint, TIMEOUT_MS};
+use crate::guests::output_of;
 use crate::law::Law;
 
-/// What only they can do.
-pub(crate) const OUTSIDE: &str = "outside";
+/// The capability that only external workers have.
+pub(crate) const EXTERNAL: &str = "outside";
 
 const SLOTS: u32 = 4;
-/// A long poll.
+/// The long-poll timeout.
 const WAIT_MS: u64 = 1_000;
-/// A completion is sent so often before its worker gives up.
+/// How many times a worker sends a completion before it gives up.
 const TRIES: usize = 5;
-/// Far above every token that is given.
-const NOBODYS: u64 = 1 << 40;
+/// An offset that puts a token far above every issued one.
+const FORGED_OFFSET: u64 = 1 << 40;
 
-/// One worker, over all its lives, until the run ends.
-pub(super) async fn work(front: Front, mut rng: Rng, name: String) {
+/// Runs one worker, registering repeatedly, until the run ends.
+pub(super) async fn work(api: Api, mut rng: Rng, name: String) {
     loop {
-        if let Some(entrance) = front.any(&mut rng)
-            && let Some(life) = register(&front, &entrance, &name).await
+        if let Some(endpoint) = api.any(&mut rng)
+            && let Some(registration) = register(&api, &endpoint, &name).await
         {
-            live(&front, &entrance, life, &mut rng).await;
+            poll_leases(&api, &endpoint, registration, &mut rng).await;
         }
         SimRuntime::sleep(Duration::from_millis(100 + rng.below(300))).await;
     }
 }
 
-async fn register(
-    front: &Front,
-    entrance: &Entrance,
-    name: &str,
-) -> Option<(AgentId, Incarnation)> {
+async fn register(api: &Api, endpoint: &Endpoint, name: &str) -> Option<(AgentId, Incarnation)> {
     let spec = AgentSpec {
         namespace: NAMESPACE_DEFAULT.to_owned(),
         name: name.to_owned(),
-        node: entrance.node,
+        node: endpoint.node,
         node_incarnation: Incarnation::default(),
-        capabilities: CapabilitySet::from(vec![OUTSIDE.to_owned()]),
+        capabilities: CapabilitySet::from(vec![EXTERNAL.to_owned()]),
         slots: SLOTS,
         hosted: false,
     };
-    match front.ask(entrance, "register", Request::Register(spec), WITHIN_MS).await? {
+    match api.request(endpoint, "register", Request::Register(spec), TIMEOUT_MS).await? {
         Ok(Reply::Registered(agent, incarnation)) => Some((agent, incarnation)),
         Ok(_) | Err(_) => None,
     }
 }
 
-/// Takes leases until this life is over or another is drawn.
-async fn live(
-    front: &Front,
-    entrance: &Entrance,
+/// Takes leases until a request fails or a random number of polls is reached.
+async fn poll_leases(
+    api: &Api,
+    endpoint: &Endpoint,
     (agent, incarnation): (AgentId, Incarnation),
     rng: &mut Rng,
 ) {
     for _ in 0..10 + rng.below(40) {
         let holding = None;
         let take = Request::Take { agent, incarnation, max: 2, wait_ms: WAIT_MS, holding };
-        match front.ask(entrance, "take", take, WAIT_MS + WITHIN_MS).await {
+        match api.request(endpoint, "take", take, WAIT_MS + TIMEOUT_MS).await {
             Some(Ok(Reply::Leases(grants))) => {
                 for grant in grants {
-                    drop(SimRuntime::spawn(perform(front.clone(), rng.fork(), grant)));
+                    drop(SimRuntime::spawn(perform(api.clone(), rng.fork(), grant)));
                 }
             }
             Some(Ok(_) | Err(_)) | None => return,
@@ -80,44 +76,45 @@ async fn live(
     }
     if rng.chance(500_000) {
         let leave = Request::Deregister(agent, incarnation);
-        // Whatever the answer, the next life begins by registering.
-        drop(front.ask(entrance, "deregister", leave, WITHIN_MS).await);
+        // The reply does not matter, because the worker registers again next.
+        drop(api.request(endpoint, "deregister", leave, TIMEOUT_MS).await);
     }
 }
 
-async fn perform(front: Front, mut rng: Rng, LeaseGrant { lease, spec }: LeaseGrant) {
+async fn perform(api: Api, mut rng: Rng, LeaseGrant { lease, spec }: LeaseGrant) {
     SimRuntime::sleep(Duration::from_millis(10 + rng.below(200))).await;
     let LeaseView { task, token, .. } = lease;
-    // Once all is healed everybody does what is right, so that all comes to its end.
-    match if front.is_over() { 20 } else { rng.below(20) } {
+    // After the faults end, workers behave correctly so that all tasks finish.
+    match if api.is_over() { 20 } else { rng.below(20) } {
         0 => return,
         1 => {
-            let forged = Request::Complete(task, Token(token.0 + NOBODYS), Payload::default());
-            if let Some(Ok(_)) = front.ask_any(&mut rng, "complete", forged).await {
-                let what = format!("a token that was never given completed {task}");
-                front.world().complain(Law::Fencing, what);
+            let forged =
+                Request::Complete(task, Token(token.0 + FORGED_OFFSET), Payload::default());
+            if let Some(Ok(_)) = api.request_any(&mut rng, "complete", forged).await {
+                let message = format!("a forged token completed {task}");
+                api.world().report(Law::Fencing, message);
             }
         }
         2 | 3 => {
             let again = rng.chance(700_000);
             let fail = Request::Fail(task, token, "drawn to fail".to_owned(), again);
-            drop(front.ask_any(&mut rng, "fail", fail).await);
+            drop(api.request_any(&mut rng, "fail", fail).await);
             return;
         }
         4 | 5 => {
-            drop(front.ask_any(&mut rng, "renew", Request::Renew(task, token)).await);
+            drop(api.request_any(&mut rng, "renew", Request::Renew(task, token)).await);
             SimRuntime::sleep(Duration::from_millis(rng.below(2_000))).await;
         }
         _right => {}
     }
     let Payload::Inline(input) = spec.input else { return };
-    let result = Payload::Inline(work_of(&input));
+    let result = Payload::Inline(output_of(&input));
     for _ in 0..TRIES {
         let complete = Request::Complete(task, token, result.clone());
-        match front.ask_any(&mut rng, "complete", complete).await {
+        match api.request_any(&mut rng, "complete", complete).await {
             Some(Ok(_done)) => {
-                front.world().count(|tally| tally.outside += 1);
-                front.world().ask(|judges| judges.tasks.completed(task, token));
+                api.world().count(|stats| stats.external += 1);
+                api.world().check(|checkers| checkers.tasks.completed(task, token));
                 return;
             }
             Some(Err(Refusal::Conflict(_))) => return,

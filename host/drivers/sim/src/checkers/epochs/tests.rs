@@ -2,19 +2,20 @@ use quorate_ledger::PolicyAdoption;
 use quorate_types::{LoadReading, NodeId, Token};
 
 use super::*;
+use crate::law::assert_violates;
 
 const SYSTEM: GroupId = GroupId::SYSTEM;
 const SHARD: GroupId = GroupId(1);
 const AGENT: AgentId = AgentId(7);
 
-fn up(life: u64) -> EventKind {
+fn up(state: u64) -> EventKind {
     let name = "worker".to_owned();
-    EventKind::AgentUp { agent: AGENT, incarnation: Incarnation(life), node: NodeId(1), name }
+    EventKind::AgentUp { agent: AGENT, incarnation: Incarnation(state), node: NodeId(1), name }
 }
 
-fn down(life: u64) -> EventKind {
+fn down(state: u64) -> EventKind {
     let reason = "gone".to_owned();
-    EventKind::AgentDown { agent: AGENT, incarnation: Incarnation(life), reason }
+    EventKind::AgentDown { agent: AGENT, incarnation: Incarnation(state), reason }
 }
 
 fn task(state: TaskState) -> EventKind {
@@ -32,17 +33,17 @@ fn task(state: TaskState) -> EventKind {
     }
 }
 
-fn adopt(from: u64, life: u64, standing: Standing) -> Command {
-    let (incarnation, reason) = (Incarnation(life), String::new());
+fn adopt(from: u64, state: u64, standing: Standing) -> Command {
+    let (incarnation, reason) = (Incarnation(state), String::new());
     let agents = vec![AgentAdoption { agent: AGENT, incarnation, standing, reason }];
     ShardCommand::AdoptAgents { from: Index(from), agents }.into()
 }
 
-fn assign(life: u64) -> Command {
+fn assign(state: u64) -> Command {
     let assignment = Assignment {
         task: TaskId(1),
         agent: AGENT,
-        incarnation: Incarnation(life),
+        incarnation: Incarnation(state),
         policy_epoch: PolicyEpoch(0),
         policy: "native".to_owned(),
         fallback: false,
@@ -54,22 +55,20 @@ fn assign(life: u64) -> Command {
     ShardCommand::Assign(vec![assignment]).into()
 }
 
-/// The agent's first life began at 3 of the system group, its second at 8.
-fn two_lives() -> Epochs {
-    let mut judge = Epochs::default();
-    assert_eq!(judge.see(SYSTEM, Index(3), None, &[up(1)]), Ok(()));
-    assert_eq!(judge.see(SYSTEM, Index(8), None, &[down(1), up(2)]), Ok(()));
-    judge
-}
-
-fn law(verdict: Verdict) -> Option<Law> {
-    verdict.err().map(|breach| breach.law)
+/// The agent's first incarnation starts at system index 3, and its second at 8.
+fn two_incarnations() -> Epochs {
+    let mut checker = Epochs::default();
+    assert_eq!(checker.observe(SYSTEM, Index(3), None, &[up(1)]), Ok(()));
+    assert_eq!(checker.observe(SYSTEM, Index(8), None, &[down(1), up(2)]), Ok(()));
+    checker
 }
 
 #[test]
-fn what_the_system_group_never_decided_is_seen() {
-    let seen = |from, life, standing| {
-        law(two_lives().see(SHARD, Index(1), Some(&adopt(from, life, standing)), &[]))
+fn detects_adoption_without_decision() {
+    let seen = |from, state, standing| {
+        let verdict =
+            two_incarnations().observe(SHARD, Index(1), Some(&adopt(from, state, standing)), &[]);
+        verdict.err().map(|error| error.invariant)
     };
     assert_eq!(seen(5, 1, Standing::Live), None);
     assert_eq!(seen(9, 2, Standing::Live), None);
@@ -81,41 +80,41 @@ fn what_the_system_group_never_decided_is_seen() {
 }
 
 #[test]
-fn an_older_word_after_a_newer_one_is_passed_over_and_its_effect_is_seen() {
-    let mut judge = two_lives();
-    assert_eq!(judge.see(SHARD, Index(1), Some(&adopt(9, 2, Standing::Live)), &[]), Ok(()));
-    assert_eq!(judge.see(SHARD, Index(2), Some(&adopt(5, 1, Standing::Live)), &[]), Ok(()));
+fn ignores_stale_adoption_and_detects_its_effects() {
+    let mut checker = two_incarnations();
+    assert_eq!(checker.observe(SHARD, Index(1), Some(&adopt(9, 2, Standing::Live)), &[]), Ok(()));
+    assert_eq!(checker.observe(SHARD, Index(2), Some(&adopt(5, 1, Standing::Live)), &[]), Ok(()));
     let leased = [task(TaskState::Leased)];
-    assert_eq!(judge.see(SHARD, Index(3), Some(&assign(2)), &leased), Ok(()));
-    assert_eq!(law(judge.see(SHARD, Index(4), Some(&assign(1)), &leased)), Some(Law::Adoption));
+    assert_eq!(checker.observe(SHARD, Index(3), Some(&assign(2)), &leased), Ok(()));
+    assert_violates(checker.observe(SHARD, Index(4), Some(&assign(1)), &leased), Law::Adoption);
     let state = Ledger::new(&quorate_types::Faults::none());
-    assert_eq!(law(judge.compare(SHARD, &state)), Some(Law::Adoption), "it has adopted nobody");
+    assert_violates(checker.compare(SHARD, &state), Law::Adoption); // The state has no adoptions.
 }
 
 #[test]
-fn a_lease_that_outlives_its_life_is_seen() {
-    let lives = || {
-        let mut judge = two_lives();
+fn detects_lease_outliving_incarnation() {
+    let agents = || {
+        let mut checker = two_incarnations();
         let first = adopt(5, 1, Standing::Live);
-        assert_eq!(judge.see(SHARD, Index(1), Some(&first), &[]), Ok(()));
+        assert_eq!(checker.observe(SHARD, Index(1), Some(&first), &[]), Ok(()));
         let leased = [task(TaskState::Leased)];
-        assert_eq!(judge.see(SHARD, Index(2), Some(&assign(1)), &leased), Ok(()));
-        judge
+        assert_eq!(checker.observe(SHARD, Index(2), Some(&assign(1)), &leased), Ok(()));
+        checker
     };
     let second = adopt(8, 2, Standing::Live);
     let queued = [task(TaskState::Queued)];
-    assert_eq!(lives().see(SHARD, Index(3), Some(&second), &queued), Ok(()));
-    assert_eq!(law(lives().see(SHARD, Index(3), Some(&second), &[])), Some(Law::Adoption));
+    assert_eq!(agents().observe(SHARD, Index(3), Some(&second), &queued), Ok(()));
+    assert_violates(agents().observe(SHARD, Index(3), Some(&second), &[]), Law::Adoption);
 }
 
 #[test]
-fn a_policy_that_was_not_activated_is_seen() {
+fn detects_adoption_of_inactive_policy() {
     let policy = PolicyAdoption {
         slot: "balancer".to_owned(),
         epoch: PolicyEpoch(1),
         name: "round-robin".to_owned(),
     };
     let policy = ShardCommand::AdoptPolicy(policy).into();
-    let seen = Epochs::default().see(SHARD, Index(1), Some(&policy), &[]);
-    assert_eq!(law(seen), Some(Law::Adoption));
+    let seen = Epochs::default().observe(SHARD, Index(1), Some(&policy), &[]);
+    assert_violates(seen, Law::Adoption);
 }

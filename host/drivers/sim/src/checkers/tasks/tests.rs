@@ -1,9 +1,10 @@
-//! Histories by hand, each with one thing that must not be.
+//! Hand-written task histories, each with one violation.
 
 use TaskState::{Cancelled, Completed, DeadLetter, Leased, Queued, Retrying};
 use quorate_types::{TaskSpec, Time};
 
 use super::*;
+use crate::law::assert_violates;
 
 const T: TaskId = TaskId(7);
 
@@ -22,19 +23,15 @@ fn event(state: TaskState, token: u64) -> EventKind {
     }
 }
 
-/// The judge after these (state, token), and what it said of the last.
+/// The checker after these (state, token) events, and the invariant that the last one violated.
 fn after(history: &[(TaskState, u64)]) -> (Tasks, Option<Law>) {
-    let (mut judge, mut law) = (Tasks::default(), None);
+    let (mut checker, mut invariant) = (Tasks::default(), None);
     for (state, token) in history {
-        assert_eq!(law, None, "only the last is wrong");
-        let verdict = judge.see(Index(1), &event(*state, *token), &mut Tally::default());
-        law = verdict.err().map(|breach| breach.law);
+        assert_eq!(invariant, None, "only the last event may fail");
+        let verdict = checker.observe(Index(1), &event(*state, *token), &mut Tally::default());
+        invariant = verdict.err().map(|error| error.invariant);
     }
-    (judge, law)
-}
-
-fn law(verdict: Verdict) -> Option<Law> {
-    verdict.err().map(|breach| breach.law)
+    (checker, invariant)
 }
 
 fn view(state: TaskState, result: Option<Payload>) -> TaskView {
@@ -54,28 +51,28 @@ fn view(state: TaskState, result: Option<Payload>) -> TaskView {
 }
 
 #[test]
-fn a_life_in_order_is_let_pass() {
-    let life = [(Queued, 0), (Leased, 1), (Queued, 1), (Leased, 2), (Retrying, 2), (Leased, 3)];
-    assert_eq!(after(&life).1, None);
+fn accepts_valid_history() {
+    let history = [(Queued, 0), (Leased, 1), (Queued, 1), (Leased, 2), (Retrying, 2), (Leased, 3)];
+    assert_eq!(after(&history).1, None);
     for end in [Completed, DeadLetter, Cancelled] {
-        let life: Vec<_> = life.into_iter().chain([(end, 3)]).collect();
-        assert_eq!(after(&life).1, None, "{end}");
+        let history: Vec<_> = history.into_iter().chain([(end, 3)]).collect();
+        assert_eq!(after(&history).1, None, "{end}");
     }
 }
 
 #[test]
-fn what_happens_after_an_end_is_seen() {
+fn detects_invalid_transitions() {
     let ended = [(Queued, 0), (Leased, 1), (Completed, 1)];
     for again in [Completed, Queued, Leased, Cancelled] {
-        let life: Vec<_> = ended.into_iter().chain([(again, 1)]).collect();
-        assert_eq!(after(&life).1, Some(Law::Conservation), "{again}");
+        let history: Vec<_> = ended.into_iter().chain([(again, 1)]).collect();
+        assert_eq!(after(&history).1, Some(Law::Conservation), "{again}");
     }
     assert_eq!(after(&[(Completed, 1)]).1, Some(Law::Conservation), "never submitted");
     assert_eq!(after(&[(Queued, 0), (Completed, 1)]).1, Some(Law::Conservation), "never leased");
 }
 
 #[test]
-fn a_stale_token_is_seen() {
+fn detects_stale_token() {
     let other = [(Queued, 0), (Leased, 1), (Queued, 1), (Leased, 2), (Completed, 1)];
     assert_eq!(after(&other).1, Some(Law::Fencing));
     let reused = [(Queued, 0), (Leased, 2), (Queued, 2), (Leased, 2)];
@@ -83,54 +80,57 @@ fn a_stale_token_is_seen() {
 }
 
 #[test]
-fn an_ack_of_what_is_not_so_is_seen() {
-    let (mut judge, _) = after(&[(Queued, 0), (Leased, 1)]);
+fn detects_false_acknowledgements() {
+    let (mut checker, _) = after(&[(Queued, 0), (Leased, 1)]);
     let result = Payload::default();
-    assert_eq!(judge.acknowledged("key", T, result.clone()), Ok(()));
-    let other = judge.acknowledged("key", TaskId(8), result.clone());
-    assert_eq!(law(other), Some(Law::Idempotency));
-    let unknown = judge.acknowledged("other", TaskId(9), result);
-    assert_eq!(law(unknown), Some(Law::ReadYourWrites));
-    assert_eq!(law(judge.completed(T, Token(1))), Some(Law::Fencing));
-    assert_eq!(law(judge.cancelled(T)), Some(Law::ReadYourWrites));
+    assert_eq!(checker.acknowledged("key", T, result.clone()), Ok(()));
+    let other = checker.acknowledged("key", TaskId(8), result.clone());
+    assert_violates(other, Law::Idempotency);
+    let unknown = checker.acknowledged("other", TaskId(9), result);
+    assert_violates(unknown, Law::ReadYourWrites);
+    assert_violates(checker.completed(T, Token(1)), Law::Fencing);
+    assert_violates(checker.cancelled(T), Law::ReadYourWrites);
 
-    let (judge, _) = after(&[(Queued, 0), (Leased, 1), (Completed, 1)]);
-    assert_eq!(judge.completed(T, Token(1)), Ok(()));
-    assert_eq!(law(judge.completed(T, Token(2))), Some(Law::Fencing));
-    assert_eq!(judge.read(T, Some(Completed), Completed), Ok(()));
-    assert_eq!(judge.read(T, Some(Leased), Completed), Ok(()));
-    assert_eq!(law(judge.read(T, Some(Completed), Leased)), Some(Law::ReadYourWrites));
+    let (checker, _) = after(&[(Queued, 0), (Leased, 1), (Completed, 1)]);
+    assert_eq!(checker.completed(T, Token(1)), Ok(()));
+    assert_violates(checker.completed(T, Token(2)), Law::Fencing);
+    assert_eq!(checker.read(T, Some(Completed), Completed), Ok(()));
+    assert_eq!(checker.read(T, Some(Leased), Completed), Ok(()));
+    assert_violates(checker.read(T, Some(Completed), Leased), Law::ReadYourWrites);
 }
 
 #[test]
-fn a_lost_unfinished_or_wrong_task_is_seen_at_the_end() {
-    let (mut judge, _) = after(&[(Queued, 0), (Leased, 1)]);
-    let right = Payload::Inline("right".into());
-    assert_eq!(judge.acknowledged("key", T, right.clone()), Ok(()));
-    assert!(!judge.is_settled());
-    assert_eq!(law(judge.end(|_| None, 1)), Some(Law::Conservation));
-    assert_eq!(law(judge.end(|_| Some(view(Leased, None)), 1)), Some(Law::Liveness));
+fn final_check_detects_lost_unfinished_or_wrong_task() {
+    let (mut checker, _) = after(&[(Queued, 0), (Leased, 1)]);
+    let expected = Payload::Inline("right".into());
+    assert_eq!(checker.acknowledged("key", T, expected.clone()), Ok(()));
+    assert!(!checker.is_settled());
+    assert_violates(checker.end(|_| None, 1), Law::Conservation);
+    assert_violates(checker.end(|_| Some(view(Leased, None)), 1), Law::Liveness);
 
-    let done = judge.see(Index(2), &event(Completed, 1), &mut Tally::default());
+    let done = checker.observe(Index(2), &event(Completed, 1), &mut Tally::default());
     assert_eq!(done, Ok(()));
-    assert!(judge.is_settled());
+    assert!(checker.is_settled());
     let end = |state, result: &Payload, counted| {
-        law(judge.end(|_| Some(view(state, Some(result.clone()))), counted))
+        checker
+            .end(|_| Some(view(state, Some(result.clone()))), counted)
+            .err()
+            .map(|error| error.invariant)
     };
-    assert_eq!(end(Completed, &right, 1), None);
+    assert_eq!(end(Completed, &expected, 1), None);
     assert_eq!(end(Completed, &Payload::default(), 1), Some(Law::Conservation));
-    assert_eq!(end(Cancelled, &right, 1), Some(Law::Conservation));
-    assert_eq!(end(Completed, &right, 2), Some(Law::Conservation));
+    assert_eq!(end(Cancelled, &expected, 1), Some(Law::Conservation));
+    assert_eq!(end(Completed, &expected, 2), Some(Law::Conservation));
 }
 
 #[test]
-fn a_task_that_does_not_end_is_held_up_from_when_it_was_awaited() {
-    let (mut judge, _) = after(&[(Queued, 0), (Leased, 1)]);
-    judge.awaits(T, Duration::from_secs(3));
-    assert_eq!(judge.held_up(Duration::from_secs(2)), None, "it was acknowledged later");
-    assert_eq!(judge.held_up(Duration::from_secs(3)), Some((T, Some(Leased))));
-    assert_eq!(judge.see(Index(2), &event(Completed, 1), &mut Tally::default()), Ok(()));
-    assert_eq!(judge.held_up(Duration::from_secs(3)), None);
-    judge.awaits(T, Duration::from_secs(3));
-    assert_eq!(judge.held_up(Duration::from_secs(3)), None, "it had ended already");
+fn awaited_task_is_stalled_until_it_finishes() {
+    let (mut checker, _) = after(&[(Queued, 0), (Leased, 1)]);
+    checker.awaits(T, Duration::from_secs(3));
+    assert_eq!(checker.stalled(Duration::from_secs(2)), None, "the task was acknowledged later");
+    assert_eq!(checker.stalled(Duration::from_secs(3)), Some((T, Some(Leased))));
+    assert_eq!(checker.observe(Index(2), &event(Completed, 1), &mut Tally::default()), Ok(()));
+    assert_eq!(checker.stalled(Duration::from_secs(3)), None);
+    checker.awaits(T, Duration::from_secs(3));
+    assert_eq!(checker.stalled(Duration::from_secs(3)), None, "the task had already finished");
 }

@@ -1,5 +1,5 @@
-//! The channels that the trait asks for. Each keeps its state behind a lock that is
-//! held for moments; wakers are called outside it, in the order in which they came.
+//! The channels and mutex that `AsyncRuntime` requires. Each holds its internal lock only briefly,
+//! and calls wakers outside the lock, in arrival order.
 
 pub(super) mod mpsc;
 pub(super) mod mutex;
@@ -13,7 +13,7 @@ pub(crate) use watch::SimWatch;
 
 use std::task::Waker;
 
-/// Those who wait for one thing, by a number that each is given.
+/// A queue of wakers, each with a waiter id.
 #[derive(Debug, Default)]
 struct Waiters {
     last: u64,
@@ -21,26 +21,25 @@ struct Waiters {
 }
 
 impl Waiters {
-    /// `id` waits, under this waker; whoever has none yet is given one.
+    /// Registers or updates the waker of `id`, and assigns an id if there is none.
     fn wait(&mut self, id: &mut Option<u64>, waker: &Waker) {
         let number = *id.get_or_insert_with(|| {
             self.last += 1;
             self.last
         });
         match self.waiting.iter_mut().find(|(waiting, _)| *waiting == number) {
-            Some((_, kept)) if kept.will_wake(waker) => {}
-            Some((_, kept)) => *kept = waker.clone(),
+            Some((_, stored)) if stored.will_wake(waker) => {}
+            Some((_, stored)) => *stored = waker.clone(),
             None => self.waiting.push((number, waker.clone())),
         }
     }
 
-    /// `id` no longer waits.
     fn leave(&mut self, id: Option<u64>) -> Option<Waker> {
         let at = self.waiting.iter().position(|(waiting, _)| Some(*waiting) == id)?;
         Some(self.waiting.remove(at).1)
     }
 
-    /// All of them, to be woken outside the lock.
+    /// Removes all waiters, for the caller to wake outside the lock.
     fn take(&mut self) -> Vec<(u64, Waker)> {
         std::mem::take(&mut self.waiting)
     }
@@ -62,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_gives_up_leaves_the_line() {
+    fn dropped_waiter_leaves_the_queue() {
         let mut context = Context::from_waker(Waker::noop());
         let (sender, mut receiver) = SimWatch::channel(0);
         assert!(pin!(receiver.changed()).poll(&mut context).is_pending());

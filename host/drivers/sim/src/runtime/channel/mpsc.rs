@@ -1,4 +1,4 @@
-//! A bounded queue from many to one.
+//! A bounded multi-producer, single-consumer channel.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -13,7 +13,7 @@ use super::{Waiters, wake_all};
 use crate::runtime::sleep::wake_at;
 use crate::world::locked;
 
-struct State<T> {
+struct Queue<T> {
     queue: VecDeque<T>,
     capacity: usize,
     senders: usize,
@@ -22,15 +22,14 @@ struct State<T> {
     writers: Waiters,
 }
 
-type Shared<T> = Arc<Mutex<State<T>>>;
+type Shared<T> = Arc<Mutex<Queue<T>>>;
 
-/// The kind of channel.
 #[derive(Debug)]
 pub(crate) struct SimMpsc;
 
 pub(crate) struct Sender<T>(Shared<T>);
 
-pub(crate) struct WeakSender<T>(Weak<Mutex<State<T>>>);
+pub(crate) struct WeakSender<T>(Weak<Mutex<Queue<T>>>);
 
 pub(crate) struct Receiver<T>(Shared<T>);
 
@@ -40,8 +39,8 @@ impl Mpsc for SimMpsc {
     type WeakSender<T: OptionalSend> = WeakSender<T>;
 
     fn channel<T: OptionalSend>(buffer: usize) -> (Sender<T>, Receiver<T>) {
-        assert!(buffer > 0, "a queue of nothing takes nothing");
-        let shared = Arc::new(Mutex::new(State {
+        assert!(buffer > 0, "channel capacity must be positive");
+        let shared = Arc::new(Mutex::new(Queue {
             queue: VecDeque::new(),
             capacity: buffer,
             senders: 1,
@@ -74,8 +73,8 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// Sends where there is room and somebody who reads, or gives it back. A reader that waits is woken
-    /// when it is `due`, after the run's beginning: it would only go to sleep until then.
+    /// Sends `msg`, or returns it if the channel is full or closed. A waiting receiver is woken at
+    /// virtual time `due`, because it would only sleep until then.
     pub(crate) fn try_send(&self, msg: T, due: Duration) -> Result<(), T> {
         let mut state = locked(&self.0);
         if !state.has_receiver || state.queue.len() >= state.capacity {
@@ -91,10 +90,10 @@ impl<T> Sender<T> {
     }
 }
 
-/// A place in the line of those who wait for room; left when it is dropped.
-struct Turn<'a, T>(&'a Shared<T>, Option<u64>);
+/// A sender's entry in the wait queue, removed on drop.
+struct WaitGuard<'a, T>(&'a Shared<T>, Option<u64>);
 
-impl<T> Drop for Turn<'_, T> {
+impl<T> Drop for WaitGuard<'_, T> {
     fn drop(&mut self) {
         if self.1.is_some() {
             let waker = locked(self.0).writers.leave(self.1);
@@ -106,13 +105,13 @@ impl<T> Drop for Turn<'_, T> {
 impl<T: OptionalSend> MpscSender<SimMpsc, T> for Sender<T> {
     async fn send(&self, msg: T) -> Result<(), SendError<T>> {
         let mut msg = Some(msg);
-        // Lent to the closure: what it would copy of the turn could not leave the line.
-        let mut turn = Turn(&self.0, None);
+        // The closure must borrow the guard: a copy of its id would not be removed on drop.
+        let mut guard = WaitGuard(&self.0, None);
         poll_fn(|context| {
-            let mut state = locked(turn.0);
-            let room = state.queue.len() < state.capacity;
-            let Some(taken) = msg.take_if(|_| room || !state.has_receiver) else {
-                state.writers.wait(&mut turn.1, context.waker());
+            let mut state = locked(guard.0);
+            let has_capacity = state.queue.len() < state.capacity;
+            let Some(taken) = msg.take_if(|_| has_capacity || !state.has_receiver) else {
+                state.writers.wait(&mut guard.1, context.waker());
                 return Poll::Pending;
             };
             if !state.has_receiver {
@@ -155,8 +154,7 @@ impl<T: OptionalSend> MpscWeakSender<SimMpsc, T> for WeakSender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The next one; whoever waits for room is woken, all of them, so that one who has given up
-    /// meanwhile holds up nobody.
+    /// Pops a message and wakes all blocked senders, so that a cancelled one cannot stall the rest.
     fn next(&self, reader: Option<&Waker>) -> Result<T, TryRecvError> {
         let mut state = locked(&self.0);
         let Some(value) = state.queue.pop_front() else {
@@ -164,7 +162,7 @@ impl<T> Receiver<T> {
                 return Err(TryRecvError::Disconnected);
             }
             if let Some(reader) = reader
-                && !state.reader.as_ref().is_some_and(|kept| kept.will_wake(reader))
+                && !state.reader.as_ref().is_some_and(|stored| stored.will_wake(reader))
             {
                 state.reader = Some(reader.clone());
             }
@@ -199,7 +197,7 @@ impl<T> Drop for Receiver<T> {
             (std::mem::take(&mut state.queue), state.writers.take())
         };
         wake_all(writers);
-        drop(left); // Outside the lock: what was sent may hold anything.
+        drop(left); // Outside the lock: a message's destructor may do anything.
     }
 }
 

@@ -1,5 +1,5 @@
-//! A lock that is awaited. Whoever holds it holds the value itself, which comes
-//! back when the guard goes: a standard guard could not go with a task.
+//! An async mutex. The guard owns the value and returns it on drop, because a standard guard is not
+//! `Send` and so cannot be held by a task.
 
 use std::future::poll_fn;
 use std::ops::{Deref, DerefMut};
@@ -11,21 +11,21 @@ use openraft_rt::{Mutex, OptionalSend};
 use super::{Waiters, wake_all};
 use crate::world::locked;
 
-struct State<T> {
-    /// Absent while somebody holds it.
+struct Locked<T> {
+    /// `None` while the mutex is locked.
     value: Option<Box<T>>,
     waiters: Waiters,
 }
 
-pub(crate) struct SimMutex<T>(StdMutex<State<T>>);
+pub(crate) struct SimMutex<T>(StdMutex<Locked<T>>);
 
 pub(crate) struct Guard<'a, T> {
     lock: &'a SimMutex<T>,
     value: Option<Box<T>>,
 }
 
-/// Only `drop` takes it.
-const HELD: &str = "a guard holds its value until it goes";
+/// Only `drop` takes the value out of a guard.
+const HELD: &str = "a guard owns its value until dropped";
 
 impl<T> Deref for Guard<'_, T> {
     type Target = T;
@@ -57,10 +57,10 @@ impl<T> Drop for Guard<'_, T> {
     }
 }
 
-/// A place among those who wait; left when it is dropped.
-struct Turn<'a, T>(&'a SimMutex<T>, Option<u64>);
+/// An entry in the wait queue, removed on drop.
+struct WaitGuard<'a, T>(&'a SimMutex<T>, Option<u64>);
 
-impl<T> Drop for Turn<'_, T> {
+impl<T> Drop for WaitGuard<'_, T> {
     fn drop(&mut self) {
         if self.1.is_some() {
             let waker = locked(&self.0.0).waiters.leave(self.1);
@@ -74,19 +74,19 @@ impl<T: OptionalSend + 'static> Mutex<T> for SimMutex<T> {
 
     fn new(value: T) -> Self {
         let value = Some(Box::new(value));
-        Self(StdMutex::new(State { value, waiters: Waiters::default() }))
+        Self(StdMutex::new(Locked { value, waiters: Waiters::default() }))
     }
 
     async fn lock(&self) -> Guard<'_, T> {
-        // Lent to the closure: what it would copy of the turn could not leave the line.
-        let mut turn = Turn(self, None);
+        // The closure must borrow the guard: a copy of its id would not be removed on drop.
+        let mut guard = WaitGuard(self, None);
         poll_fn(|context| {
-            let lock = turn.0;
+            let lock = guard.0;
             let mut state = locked(&lock.0);
             match state.value.take() {
                 Some(value) => Poll::Ready(Guard { lock, value: Some(value) }),
                 None => {
-                    state.waiters.wait(&mut turn.1, context.waker());
+                    state.waiters.wait(&mut guard.1, context.waker());
                     Poll::Pending
                 }
             }

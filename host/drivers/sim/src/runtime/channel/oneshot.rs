@@ -1,4 +1,4 @@
-//! One value from one to one.
+//! A channel that carries a single value.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,35 +10,33 @@ use openraft_rt::{Oneshot, OneshotSender, OptionalSend};
 use crate::world::locked;
 
 #[derive(Debug)]
-struct State<T> {
+struct Slot<T> {
     value: Option<T>,
     has_sender: bool,
     has_receiver: bool,
     waker: Option<Waker>,
 }
 
-/// Its sender went without a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the sender is gone")]
-pub(crate) struct Gone;
+#[error("sender dropped without sending")]
+pub(crate) struct Canceled;
 
-/// The kind of channel.
 #[derive(Debug)]
 pub(crate) struct SimOneshot;
 
 #[derive(Debug)]
-pub(crate) struct Sender<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct Sender<T>(Arc<Mutex<Slot<T>>>);
 
 #[derive(Debug)]
-pub(crate) struct Receiver<T>(Arc<Mutex<State<T>>>);
+pub(crate) struct Receiver<T>(Arc<Mutex<Slot<T>>>);
 
 impl Oneshot for SimOneshot {
     type Sender<T: OptionalSend> = Sender<T>;
     type Receiver<T: OptionalSend> = Receiver<T>;
-    type ReceiverError = Gone;
+    type ReceiverError = Canceled;
 
     fn channel<T: OptionalSend>() -> (Sender<T>, Receiver<T>) {
-        let state = State { value: None, has_sender: true, has_receiver: true, waker: None };
+        let state = Slot { value: None, has_sender: true, has_receiver: true, waker: None };
         let state = Arc::new(Mutex::new(state));
         (Sender(Arc::clone(&state)), Receiver(state))
     }
@@ -52,7 +50,7 @@ impl<T: OptionalSend> OneshotSender<T> for Sender<T> {
         }
         state.value = Some(value);
         Ok(())
-        // Dropping the sender wakes whoever waits.
+        // Dropping the sender wakes the receiver.
     }
 }
 
@@ -70,7 +68,7 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T> Future for Receiver<T> {
-    type Output = Result<T, Gone>;
+    type Output = Result<T, Canceled>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let mut state = locked(&self.0);
@@ -78,7 +76,7 @@ impl<T> Future for Receiver<T> {
             return Poll::Ready(Ok(value));
         }
         if !state.has_sender {
-            return Poll::Ready(Err(Gone));
+            return Poll::Ready(Err(Canceled));
         }
         if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
             state.waker = Some(context.waker().clone());
@@ -94,6 +92,6 @@ impl<T> Drop for Receiver<T> {
             state.has_receiver = false;
             (state.value.take(), state.waker.take())
         };
-        drop(left); // Outside the lock: a value may hold anything.
+        drop(left); // Outside the lock: the value's destructor may do anything.
     }
 }

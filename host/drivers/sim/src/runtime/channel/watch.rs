@@ -1,4 +1,4 @@
-//! The newest value, for all who look.
+//! A watch channel: all receivers see the latest value.
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,24 +12,23 @@ use openraft_rt::{OptionalSend, OptionalSync, Watch, WatchReceiver, WatchSender}
 use super::{Waiters, wake_all};
 use crate::world::locked;
 
-/// The kind of channel.
 #[derive(Debug)]
 pub(crate) struct SimWatch;
 
-struct Gate {
+struct WaitState {
     senders: usize,
     waiters: Waiters,
 }
 
-/// openraft changes seven of these in each turn of its loop, and most have nobody who waits: what
-/// says so is read without the lock. A run has one thread, so that needs no ordering.
+/// openraft updates seven of these per loop iteration, and most have no waiter, so that case avoids
+/// the lock. A run has one thread, so relaxed ordering is enough.
 struct Channel<T> {
     newest: RwLock<T>,
     version: AtomicU64,
     receivers: AtomicUsize,
-    /// Whether anybody came to the gate since it was last opened.
+    /// Whether a receiver has started waiting since the last wake-up.
     is_awaited: AtomicBool,
-    gate: Mutex<Gate>,
+    wait_state: Mutex<WaitState>,
 }
 
 impl<T> Channel<T> {
@@ -37,7 +36,7 @@ impl<T> Channel<T> {
         self.newest.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the value where `change` says that it did, and wakes.
+    /// Applies `change`, and wakes the receivers if it returns true.
     fn change(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         if !change(&mut self.newest.write().unwrap_or_else(PoisonError::into_inner)) {
             return false;
@@ -45,7 +44,7 @@ impl<T> Channel<T> {
         self.version.store(self.version.load(Relaxed) + 1, Relaxed);
         if self.is_awaited.load(Relaxed) {
             self.is_awaited.store(false, Relaxed);
-            let waiting = locked(&self.gate).waiters.take();
+            let waiting = locked(&self.wait_state).waiters.take();
             wake_all(waiting);
         }
         true
@@ -75,7 +74,7 @@ impl Watch for SimWatch {
             version: AtomicU64::new(0),
             receivers: AtomicUsize::new(1),
             is_awaited: AtomicBool::new(false),
-            gate: Mutex::new(Gate { senders: 1, waiters: Waiters::default() }),
+            wait_state: Mutex::new(WaitState { senders: 1, waiters: Waiters::default() }),
         });
         (Sender(Arc::clone(&channel)), Receiver { channel, seen: 0 })
     }
@@ -83,7 +82,7 @@ impl Watch for SimWatch {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        locked(&self.0.gate).senders += 1;
+        locked(&self.0.wait_state).senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
@@ -91,12 +90,12 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let waiting = {
-            let mut gate = locked(&self.0.gate);
-            gate.senders -= 1;
-            if gate.senders > 0 {
+            let mut wait_state = locked(&self.0.wait_state);
+            wait_state.senders -= 1;
+            if wait_state.senders > 0 {
                 return;
             }
-            gate.waiters.take()
+            wait_state.waiters.take()
         };
         wake_all(waiting);
     }
@@ -145,13 +144,13 @@ impl<T> Drop for Receiver<T> {
     }
 }
 
-/// A place among those who wait; left when it is dropped.
-struct Turn<'a, T>(&'a Channel<T>, Option<u64>);
+/// An entry in the wait queue, removed on drop.
+struct WaitGuard<'a, T>(&'a Channel<T>, Option<u64>);
 
-impl<T> Drop for Turn<'_, T> {
+impl<T> Drop for WaitGuard<'_, T> {
     fn drop(&mut self) {
         if self.1.is_some() && self.0.is_awaited.load(Relaxed) {
-            let waker = locked(&self.0.gate).waiters.leave(self.1);
+            let waker = locked(&self.0.wait_state).waiters.leave(self.1);
             drop(waker);
         }
     }
@@ -160,18 +159,18 @@ impl<T> Drop for Turn<'_, T> {
 impl<T: OptionalSend + OptionalSync> WatchReceiver<SimWatch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         let seen = &mut self.seen;
-        let mut turn = Turn(&self.channel, None);
+        let mut guard = WaitGuard(&self.channel, None);
         poll_fn(|context| {
-            let version = turn.0.version.load(Relaxed);
+            let version = guard.0.version.load(Relaxed);
             if std::mem::replace(seen, version) != version {
                 return Poll::Ready(Ok(()));
             }
-            let mut gate = locked(&turn.0.gate);
-            if gate.senders == 0 {
+            let mut wait_state = locked(&guard.0.wait_state);
+            if wait_state.senders == 0 {
                 return Poll::Ready(Err(RecvError(())));
             }
-            gate.waiters.wait(&mut turn.1, context.waker());
-            turn.0.is_awaited.store(true, Relaxed);
+            wait_state.waiters.wait(&mut guard.1, context.waker());
+            guard.0.is_awaited.store(true, Relaxed);
             Poll::Pending
         })
         .await
@@ -190,6 +189,6 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<SimWatch, T> for Receiver<T> 
 #[cfg(test)]
 impl<T> Sender<T> {
     pub(super) fn waiting(&self) -> usize {
-        locked(&self.0.gate).waiters.waiting.len()
+        locked(&self.0.wait_state).waiters.waiting.len()
     }
 }

@@ -1,10 +1,10 @@
-//! Acts on keys by number, as the store's own words.
+//! Converts the checker's model operations into KV requests.
 
 use quorate_types::kv::{self, Compare, Expect, Op, Txn, Value};
 
-use crate::checkers::keys::{Act, Ask, Is, KEYS};
+use crate::checkers::keys::{Action, Condition, KEYS, KeyOp};
 
-/// Keys by their number.
+/// The key names, by index.
 pub(super) const NAMES: [&str; KEYS] = ["a", "b", "c"];
 
 pub(super) fn path(segment: &str, key: usize) -> String {
@@ -15,40 +15,43 @@ pub(super) fn prefix(segment: &str) -> String {
     format!("{segment}/")
 }
 
-pub(super) fn wire_of(segment: &str, act: &Act) -> kv::Act {
-    let ops = |asks: &[Ask]| asks.iter().map(|ask| op_of(segment, *ask)).collect();
+pub(super) fn to_request(segment: &str, act: &Action) -> kv::Act {
+    let ops = |ops: &[KeyOp]| ops.iter().map(|op| to_op(segment, *op)).collect();
     match act {
-        Act::One(ask) => kv::Act::Op(op_of(segment, *ask)),
-        Act::Txn { compare, then, otherwise } => {
-            let compare = compare
-                .iter()
-                .map(|(key, is)| Compare { key: path(segment, *key), is: expect_of(*is) });
+        Action::One(op) => kv::Act::Op(to_op(segment, *op)),
+        Action::Txn { compare, then, otherwise } => {
+            let compare = compare.iter().map(|(key, condition)| Compare {
+                key: path(segment, *key),
+                is: to_expect(*condition),
+            });
             let (then, otherwise) = (ops(then), ops(otherwise));
             kv::Act::Txn(Txn { compare: compare.collect(), then, otherwise })
         }
-        Act::Range => unreachable!("a range is read, not logged"),
+        Action::Range => unreachable!("a range is a read, not a log command"),
     }
 }
 
-fn op_of(segment: &str, ask: Ask) -> Op {
-    match ask {
-        Ask::Get(key) => Op::Get { key: path(segment, key) },
-        Ask::Put(key, value, is) => Op::Put {
+fn to_op(segment: &str, op: KeyOp) -> Op {
+    match op {
+        KeyOp::Get(key) => Op::Get { key: path(segment, key) },
+        KeyOp::Put(key, value, condition) => Op::Put {
             key: path(segment, key),
             value: Value::from(value.to_string().as_str()),
             lease: None,
-            expect: is.map(expect_of),
+            expect: condition.map(to_expect),
         },
-        Ask::Delete(key, is) => Op::Delete { key: path(segment, key), expect: is.map(expect_of) },
-        Ask::DeleteAll => Op::DeleteRange { prefix: prefix(segment) },
+        KeyOp::Delete(key, condition) => {
+            Op::Delete { key: path(segment, key), expect: condition.map(to_expect) }
+        }
+        KeyOp::DeleteAll => Op::DeleteRange { prefix: prefix(segment) },
     }
 }
 
-fn expect_of(is: Is) -> Expect {
-    match is {
-        Is::Absent => Expect::Absent,
-        Is::Present => Expect::Present,
-        Is::Version(version) => Expect::Version(version),
-        Is::Value(value) => Expect::Value(Value::from(value.to_string().as_str())),
+fn to_expect(condition: Condition) -> Expect {
+    match condition {
+        Condition::Absent => Expect::Absent,
+        Condition::Present => Expect::Present,
+        Condition::Version(version) => Expect::Version(version),
+        Condition::Value(value) => Expect::Value(Value::from(value.to_string().as_str())),
     }
 }
