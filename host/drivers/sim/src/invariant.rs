@@ -41,8 +41,7 @@ pub enum Law {
     Lock,
     /// A watch delivers every change once and in order, or reports a compaction.
     Watch,
-    /// A shard adopts the system group's decisions in order, and assigns nothing to an incarnation
-    /// that it knows has ended.
+    /// A shard adopts system decisions in order, and assigns nothing to a retired incarnation.
     Adoption,
     /// An acknowledged write has been applied, and later reads see it.
     ReadYourWrites,
@@ -106,7 +105,6 @@ pub(crate) struct CheckError {
     pub(crate) message: String,
 }
 
-/// The result of a check.
 pub(crate) type Verdict = Result<(), CheckError>;
 
 impl Law {

@@ -61,8 +61,7 @@ const HEAD: usize = 0;
 
 impl Events {
     fn new<A>(operations: &[Operation<A>]) -> Self {
-        // At equal times starts sort before ends, so the operations overlap, which is more
-        // permissive.
+        // At equal times starts sort first, so the operations overlap, which is more permissive.
         let mut times: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * operations.len());
         for (number, operation) in operations.iter().enumerate() {
             times.push((operation.begin, false, number));

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use quorate_types::rng::Rng;
 
-/// FNV-1a over 8-byte words and then the length. Not cryptographic, but fast enough to run on every
-/// event and log entry.
+/// FNV-1a over 8-byte words, then the length. Not cryptographic: it runs on every event and entry.
 pub(crate) fn bytes_hash(bytes: &[u8]) -> u64 {
     const PRIME: u64 = 0x0100_0000_01b3;
     let fold = |hash: u64, word: u64| (hash ^ word).wrapping_mul(PRIME).rotate_left(23);

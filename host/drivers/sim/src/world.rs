@@ -2,28 +2,24 @@
 //! network and clients report their observations here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::runtime::{SimRuntime, elapsed};
+use crate::runtime::elapsed;
 use quorate_ledger::{Ledger, Views};
-use quorate_storage::Log;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Digest, EventKind, GroupId, Index, Layout, NodeId, Term};
 
 use crate::checkers::{Checkers, GroupChecker};
-use crate::disk::SimDisk;
-use crate::law::{CheckError, Law, Verdict, Violation};
-use crate::tally::Tally;
+use crate::disk::SimLog;
+use crate::invariant::{CheckError, Law, Verdict, Violation};
+use crate::stats::Tally;
+use crate::sync::locked;
 use crate::trace::Trace;
-
-/// A node's log on a simulated disk.
-pub(crate) type SimLog = Log<SimRuntime, SimDisk>;
 
 /// Further violations are dropped, because they add no information.
 const VIOLATIONS_MAX: usize = 16;
 
-/// The recorded output of a run.
 struct Journal {
     trace: Trace,
     violations: Vec<Violation>,
@@ -36,13 +32,11 @@ struct WorldState {
     checkers: Checkers,
     /// One checker per group, created when the first log is opened.
     groups: BTreeMap<GroupId, GroupChecker>,
-    /// The initial voters of every group.
     initial_voters: BTreeSet<NodeId>,
     stable: Option<StablePeriod>,
 }
 
-/// A period without new faults in which some nodes reach a quorum of every group. Those nodes must
-/// soon serve requests.
+/// A period without new faults, in which the nodes that reach a quorum must soon serve requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StablePeriod {
     pub(crate) since: Duration,
@@ -54,10 +48,6 @@ pub(crate) struct StablePeriod {
 /// The shared state of a run. Clones share it.
 #[derive(Clone)]
 pub(crate) struct World(Arc<Mutex<WorldState>>);
-
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl World {
     pub(crate) fn new(keep_lines: bool, initial_voters: BTreeSet<NodeId>) -> Self {
@@ -247,10 +237,9 @@ impl World {
     ) {
         let mut state = locked(&self.0);
         let WorldState { journal, checkers, groups, .. } = &mut *state;
-        let take_new_commands =
-            groups.get_mut(&group).and_then(|checker| checker.take_new_commands(node, index));
-        let Some(mut commands) = take_new_commands else { return };
-        commands.iter().for_each(|(_at, command)| checkers.keys.observe(command));
+        let unseen = groups.get_mut(&group).and_then(|checker| checker.unseen(node, index));
+        let Some(mut commands) = unseen else { return };
+        commands.iter().for_each(|(_at, command)| checkers.keys.applied(command));
         let newest = commands.pop_if(|(at, _)| *at == index).map(|(_, command)| command);
         for (at, command) in commands {
             journal.record_in(group, checkers.epochs.observe(group, at, Some(&command), &[]));
@@ -270,7 +259,6 @@ impl World {
         }
     }
 
-    /// Whether every acknowledged task has finished.
     pub(crate) fn is_settled(&self) -> bool {
         locked(&self.0).checkers.tasks.is_settled()
     }

@@ -100,11 +100,11 @@ fn run(seeds: Range<u64>, plan: &Plan) -> Summary {
 fn no_seed_breaks_an_invariant(tier: Tier) {
     let _serial = serialize();
     // Every range holds a multiple of 20, a seed that runs twice to check determinism.
-    let whole = run(tier.pick(17..21, 1..221), &Plan::default());
-    for (name, count) in whole.tally.counts() {
+    let mixed = run(tier.pick(17..21, 1..221), &Plan::default());
+    for (name, count) in mixed.tally.counts() {
         let rare = RARE.contains(&name);
-        let enough = tier.pick(rare || count > 0, count > whole.seeds / if rare { 50 } else { 4 });
-        assert!(enough, "too few {name} to mean anything: {whole}");
+        let enough = tier.pick(rare || count > 0, count > mixed.seeds / if rare { 50 } else { 4 });
+        assert!(enough, "too few {name} to mean anything: {mixed}");
     }
     let keys = Plan { store_only: true, ..Plan::default() };
     let busy = run(tier.pick(15..21, 1..581), &Plan { rate: Some(10), ..keys.clone() });
@@ -115,7 +115,7 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     for store in [&busy, &quiet] {
         assert!(store.tally.keys > 100 * store.seeds, "too few key operations: {store}");
     }
-    let all = [whole, busy, quiet];
+    let all = [mixed, busy, quiet];
     let simulated: Duration = all.iter().map(|one| one.simulated).sum();
     let faults: u64 = all.iter().map(|one| one.faults).sum();
     log(&format!(
@@ -274,13 +274,13 @@ fn silent_leader_is_replaced_after_one_election(tier: Tier) {
 
 fn jitter_causes_no_election_in_an_idle_cluster(tier: Tier) {
     let _serial = serialize();
-    let (duration, jitter_ms) = (Duration::from_secs(tier.pick(120, 3_600)), 20);
+    let (time, jitter_ms) = (Duration::from_secs(tier.pick(120, 3_600)), 20);
     std::thread::scope(|scope| {
         for profile in PROFILES {
             scope.spawn(move || {
-                let (elections, violations) = idle_elections(profile, 1_000 * jitter_ms, 1, duration);
+                let (elections, violations) = idle_elections(profile, 1_000 * jitter_ms, 1, time);
                 log(&format!(
-                    "{profile:?}: {elections} false elections in {duration:?} with {jitter_ms} ms of jitter"
+                    "{profile:?}: {elections} elections in {time:?} with {jitter_ms} ms of jitter"
                 ));
                 assert_eq!((elections, violations), (0, Vec::new()), "{profile:?}");
             });

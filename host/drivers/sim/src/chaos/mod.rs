@@ -3,6 +3,8 @@
 //! A node hit by bit rot or a misdirected write is repaired by its peers, or refuses to start and
 //! stays down. A minority may stop answering, but must never answer wrongly.
 
+pub(crate) mod schedule;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -11,10 +13,11 @@ use quorate_types::member::{MemberRequest, NewLeader};
 use quorate_types::quorum::majority;
 use quorate_types::{Door as _, GroupId, NodeId, Request};
 
-use crate::fleet::Cluster;
-use crate::node::{ClusterEnv, SimNode};
+use crate::chaos::schedule::{Fault, FaultKind, Shape, Target};
+use crate::cluster::Cluster;
+use crate::cluster::node::{ClusterEnv, SimNode};
+use crate::disk::DiskFault;
 use crate::runtime::{self, SimRuntime, elapsed};
-use crate::schedule::{DiskFault, Fault, FaultKind, Shape, Target};
 
 /// The longest wait for an unsynced write. An idle node has none.
 const UNSYNCED_WAIT: Duration = Duration::from_millis(300);
@@ -22,7 +25,6 @@ const UNSYNCED_POLL: Duration = Duration::from_micros(100);
 /// A node that was partitioned hears from its peers within this time.
 const TRUNCATION_WAIT: Duration = Duration::from_millis(800);
 const TRUNCATION_POLL: Duration = Duration::from_micros(500);
-/// The delay between power returning and the node starting.
 const BOOT_DELAY: Duration = Duration::from_millis(5);
 
 const TRANSFER_TIMEOUT_MS: u64 = 2_000;
@@ -106,7 +108,6 @@ impl FaultInjector {
             .collect()
     }
 
-    /// Undoes all faults.
     pub(crate) fn heal(&mut self) {
         self.due.clear();
         self.env.world.set_stable(BTreeSet::new());

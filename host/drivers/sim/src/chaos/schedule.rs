@@ -1,5 +1,4 @@
-//! The fault schedule. Faults are drawn as a list before the run starts, so that a failing seed can
-//! be replayed with a subset of them.
+//! The fault schedule: a list drawn before the run, so that a seed can replay a subset of it.
 //!
 //! Each seed also draws which kinds of fault it uses and how often they occur (swarm testing: Groce
 //! et al., ISSTA 2012), because using every kind at once hides bugs that a few kinds expose.
@@ -9,9 +8,9 @@ use std::time::Duration;
 
 use quorate_types::rng::Rng;
 
-use crate::knobs::{Knobs, Plan};
+use crate::config::{Knobs, Plan};
+use crate::disk::DiskFault;
 
-/// The node that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     /// The node at this zero-based index.
@@ -37,32 +36,23 @@ pub(crate) enum Shape {
     Star,
 }
 
-/// A way in which a disk fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DiskFault {
-    /// Writes and syncs are very slow.
-    Stall,
-    /// Writes that need more space fail.
-    Full,
-    /// The next write fails.
-    Write,
-    /// The next sync fails, and the writes before it never become durable.
-    Sync,
-    /// A read fails after this many succeed. The node is restarted, because a running node rarely
-    /// reads.
-    Read(u32),
-}
-
-/// The effect of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultKind {
     /// A power loss: immediately, or `after_write` after the first unsynced write.
-    Crash { target: Target, after_write: Option<Duration> },
+    Crash {
+        target: Target,
+        after_write: Option<Duration>,
+    },
     /// A partition for `cut`, then a power loss `after` the node truncates its uncommitted entries.
-    CrashOnRejoin { target: Target, cut: Duration, after: Duration },
+    CrashOnRejoin {
+        target: Target,
+        cut: Duration,
+        after: Duration,
+    },
     /// A power loss on all nodes, `after_write` after the leader's first unsynced write.
-    Blackout { after_write: Duration },
-    /// A network partition.
+    Blackout {
+        after_write: Duration,
+    },
     Cut(Target, Shape),
     /// The process is suspended and later resumed, as by SIGSTOP.
     Freeze(Target),
@@ -71,8 +61,10 @@ pub(crate) enum FaultKind {
     /// The wall clock jumps by this many milliseconds.
     ClockJump(Target, i64),
     /// A leadership transfer, requested at `target`. Without an index `to`, the leader chooses.
-    TransferLeader { target: Target, to: Option<usize> },
-    /// A disk failure.
+    TransferLeader {
+        target: Target,
+        to: Option<usize>,
+    },
     Disk(Target, DiskFault),
     /// A durable bit flips while the power is off. The number seeds the choice of bit.
     Rot(Target, u64),
@@ -82,7 +74,6 @@ pub(crate) enum FaultKind {
     Misdirect(Target, u64),
 }
 
-/// One scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     /// The virtual time of the injection.

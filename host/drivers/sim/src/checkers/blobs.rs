@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_types::{Digest, NodeId, Refusal};
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 
 /// How many acknowledged blobs are read at the end of a run.
 const READ_MAX: usize = 12;
@@ -39,7 +39,7 @@ impl Blobs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     #[test]
     fn detects_lost_or_wrong_blob() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 
 /// The body prefix of a non-idempotent call.
 pub(crate) const ONCE: &str = "once-";
@@ -19,7 +19,6 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    /// Records that an agent started this attempt.
     pub(crate) fn ran(&mut self, body: &Bytes, attempt: u32) -> Verdict {
         let ran = self.ran.entry(body.clone()).or_default();
         let before = ran.clone();
@@ -36,7 +35,6 @@ impl Calls {
         Ok(())
     }
 
-    /// Checks the reply that the caller received.
     pub(crate) fn answered(&self, body: &Bytes, reply: &Bytes, expected: &Bytes) -> Verdict {
         let name = String::from_utf8_lossy(body);
         if reply != expected {
@@ -54,7 +52,7 @@ impl Calls {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     #[test]
     fn detects_repeated_calls_and_wrong_replies() {

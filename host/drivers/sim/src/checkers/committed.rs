@@ -16,7 +16,7 @@ use quorate_types::{Index, NodeId, Term};
 
 use super::LogView;
 use super::voters::{Voters, voters_in};
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 use crate::trace::bytes_hash;
 
 /// How many of the newest committed entries are looked up in a log.
@@ -36,7 +36,6 @@ impl Committed {
         self.applied.remove(&node);
     }
 
-    /// Records that `node` installed a snapshot at `index`.
     pub(crate) fn restored(&mut self, node: NodeId, index: Index) {
         self.applied.insert(node, index);
         let covered = self.covered.entry(node).or_insert(index);
@@ -55,8 +54,7 @@ impl Committed {
         }
     }
 
-    /// Checks the entries that `node` applied up to `index`, and passes new voter changes to
-    /// `voters`.
+    /// Checks the entries that `node` applied up to `index`, and passes on new voter changes.
     pub(crate) fn observe(
         &mut self,
         node: NodeId,
@@ -150,9 +148,9 @@ fn holds(log: &impl LogView, index: Index, term: Term) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::book::tests::{FakeLog, fake_log};
+    use super::super::log_view::tests::{FakeLog, fake_log};
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);
@@ -176,16 +174,12 @@ mod tests {
         assert_eq!(checker.observe(N2, Index(2), &log, &mut three()), Ok(()));
         // The first entry of a batch is checked like the last.
         let other = fake_log(&[(1, 1, "x"), (2, 1, "b")]);
-        assert_violates(
-            checker.observe(N3, Index(2), &other, &mut three()),
-            Law::StateMachineSafety,
-        );
+        let verdict = checker.observe(N3, Index(2), &other, &mut three());
+        assert_violates(verdict, Law::StateMachineSafety);
         let later = fake_log(&[(1, 1, "a"), (2, 2, "b")]);
         checker.forget(N3);
-        assert_violates(
-            checker.observe(N3, Index(2), &later, &mut three()),
-            Law::StateMachineSafety,
-        );
+        let verdict = checker.observe(N3, Index(2), &later, &mut three());
+        assert_violates(verdict, Law::StateMachineSafety);
     }
 
     #[test]
@@ -195,10 +189,8 @@ mod tests {
         let stale = fake_log(&[(1, 1, "a"), (2, 0, "left over"), (3, 1, "c")]);
         assert_eq!(checker.observe(N2, Index(3), &stale, &mut three()), Ok(()));
         let other = fake_log(&[(1, 1, "a"), (2, 1, "b"), (3, 1, "x")]);
-        assert_violates(
-            checker.observe(N1, Index(3), &other, &mut three()),
-            Law::StateMachineSafety,
-        );
+        let verdict = checker.observe(N1, Index(3), &other, &mut three());
+        assert_violates(verdict, Law::StateMachineSafety);
     }
 
     #[test]

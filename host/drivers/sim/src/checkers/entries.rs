@@ -7,7 +7,7 @@ use quorate_types::{Index, NodeId, Term};
 
 use super::LogView;
 use super::voters::{Sets, voters_in};
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 use crate::trace::bytes_hash;
 
 /// How many entries are checked again when a log may have been truncated.
@@ -70,7 +70,7 @@ impl Entries {
             match (first.previous, entry.previous) {
                 (Some(one), Some(other)) if one != other => {
                     return Law::LogMatching.violated(format!(
-                        "entry {index} of term {term} follows term {other} on {node}, {one} elsewhere"
+                        "entry {index} of term {term} follows {other} on {node}, not {one}"
                     ));
                 }
                 (None, Some(_)) => first.previous = entry.previous,
@@ -83,9 +83,9 @@ impl Entries {
 
 #[cfg(test)]
 mod tests {
-    use super::super::book::tests::fake_log;
+    use super::super::log_view::tests::fake_log;
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     #[test]
     fn detects_two_payloads_at_same_index_and_term() {

@@ -17,7 +17,7 @@ use quorate_types::{
     AgentId, EventKind, GroupId, Incarnation, Index, PolicyEpoch, TaskId, TaskState,
 };
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 
 /// An agent's newest incarnation, and whether it is live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ impl Epochs {
             if expected != got {
                 let at = view.index();
                 return Law::Adoption.violated(format!(
-                    "{agent} is assignable as incarnation {got:?} at {at}, but was adopted as {expected:?}"
+                    "{agent} is assignable as {got:?} at {at}, but was adopted as {expected:?}"
                 ));
             }
         }
@@ -147,7 +147,7 @@ impl ShardModel {
         };
         if adopted != expected {
             return Law::Adoption.violated(format!(
-                "{agent} is adopted at {index} as {adopted:?}; the system group had {expected:?} at {from}"
+                "{agent} was adopted at {index} as {adopted:?}, but was {expected:?} at {from}"
             ));
         }
         let Some(state) = adopted else {

@@ -8,8 +8,8 @@ use quorate_storage::Record;
 use quorate_types::{Digest, GroupId, Index, NodeId, Term};
 
 use super::{GroupLog, LogView as _, committed, entries, leaders, states, terms, voters};
-use crate::law::Verdict;
-use crate::world::SimLog;
+use crate::disk::SimLog;
+use crate::invariant::Verdict;
 
 /// Checks one group across all nodes and restarts.
 pub(crate) struct GroupChecker {
@@ -79,11 +79,7 @@ impl GroupChecker {
 
     /// The commands up to `index` that no node applied before, limited to the kinds that checkers
     /// read. `None` if another node has already applied `index`.
-    pub(crate) fn take_new_commands(
-        &mut self,
-        node: NodeId,
-        index: Index,
-    ) -> Option<Vec<(Index, Command)>> {
+    pub(crate) fn unseen(&mut self, node: NodeId, index: Index) -> Option<Vec<(Index, Command)>> {
         let from = self.applied;
         if index <= from {
             return None;
@@ -149,8 +145,7 @@ impl GroupChecker {
     }
 }
 
-/// Decodes a record if it is an assignment, adoption or KV command. Most other commands are larger,
-/// and no checker reads them.
+/// Decodes assignment, adoption and KV commands. No checker reads the other, larger ones.
 fn decode_checked(record: Record) -> Option<Command> {
     const ASSIGN: u16 = 102;
     const KV: u16 = 110;

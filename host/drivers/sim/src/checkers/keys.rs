@@ -11,18 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_ledger::{Command, ShardCommand};
 use quorate_types::kv::{ClientId, Nonce, Revision};
 
-use crate::law::{Law, Verdict};
-use crate::linear::{Counterexample, Model, Operation, check_within};
+use crate::invariant::{Law, Verdict};
+use crate::linearizability::{Counterexample, Model, Operation, check_within};
 
-/// The number of keys per segment.
 pub(crate) const KEYS: usize = 3;
-/// A search that takes more steps is abandoned and fails its seed. A linearizable history takes a
-/// few steps per operation.
+/// A longer search is abandoned and fails its seed. Valid histories take a few steps per operation.
 const STEPS_MAX: u64 = 2_000_000;
 
 /// A key's value and version (the number of puts since its creation).
 pub(crate) type Cell = Option<(u64, u64)>;
-/// The keys of one segment.
 pub(crate) type Cells = [Cell; KEYS];
 
 /// A condition on a key.
@@ -51,7 +48,6 @@ pub(crate) enum Action {
     Range,
 }
 
-/// The result of a [`KeyOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OpResult {
     Got(Cell),
@@ -61,7 +57,6 @@ pub(crate) enum OpResult {
     Deleted(u64),
 }
 
-/// The result of an [`Action`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
     One(OpResult),
@@ -81,7 +76,6 @@ pub(crate) struct Batch {
     pub(crate) answers: Option<Vec<Answer>>,
 }
 
-/// The sequential model of a segment.
 pub(crate) struct SegmentModel;
 
 impl Model for SegmentModel {
@@ -96,7 +90,7 @@ impl Model for SegmentModel {
         let mut after = *state;
         for (at, action) in seen.actions.iter().enumerate() {
             let answer = perform(&mut after, action);
-            if seen.answers.as_ref().is_some_and(|reply| reply.get(at) != Some(&answer)) {
+            if seen.answers.as_ref().is_some_and(|result| result.get(at) != Some(&answer)) {
                 return None;
             }
         }
@@ -154,7 +148,6 @@ fn holds(cell: Cell, condition: Condition) -> bool {
 /// An operation with its request id, if it has one.
 type HistoryEntry = (Operation<Batch>, Option<Nonce>);
 
-/// The histories of all segments.
 #[derive(Default)]
 pub(crate) struct Keys {
     histories: BTreeMap<String, Vec<HistoryEntry>>,
@@ -165,21 +158,16 @@ pub(crate) struct Keys {
 
 impl Keys {
     /// Adds an operation, answered or not, to a segment's history.
-    pub(crate) fn done(
-        &mut self,
-        segment: &str,
-        operation: Operation<Batch>,
-        nonce: Option<Nonce>,
-    ) {
+    pub(crate) fn done(&mut self, segment: &str, op: Operation<Batch>, nonce: Option<Nonce>) {
         let reads = |action: &Action| matches!(action, Action::Range | Action::One(KeyOp::Get(_)));
         // An unanswered read constrains nothing.
-        if operation.end.is_some() || !operation.act.actions.iter().all(reads) {
-            self.histories.entry(segment.to_owned()).or_default().push((operation, nonce));
+        if op.end.is_some() || !op.act.actions.iter().all(reads) {
+            self.histories.entry(segment.to_owned()).or_default().push((op, nonce));
         }
     }
 
     /// Records the request ids in an applied command.
-    pub(crate) fn observe(&mut self, command: &Command) {
+    pub(crate) fn applied(&mut self, command: &Command) {
         if let Command::Shard(ShardCommand::Kv(requests)) = command {
             let nonces = requests.iter().filter_map(|request| request.nonce);
             self.applied.extend(nonces.map(|nonce| (nonce.client, nonce.seq)));
@@ -187,7 +175,7 @@ impl Keys {
     }
 
     /// Checks a node's report that the key had `value` at revision `at`.
-    pub(crate) fn observe_value(
+    pub(crate) fn observe(
         &mut self,
         segment: &str,
         key: usize,
@@ -202,7 +190,6 @@ impl Keys {
             .violated(format!("{segment}/{key} has both {first} and {value} at revision {at}"))
     }
 
-    /// The segments that have a history.
     pub(crate) fn segments(&self) -> Vec<String> {
         self.histories.keys().cloned().collect()
     }
@@ -235,14 +222,11 @@ fn search(segment: &str, all: &[Operation<Batch>], guessed: usize) -> Verdict {
     let is_conclusive = guess == Some(Ok(())) || guessed == all.len();
     match if is_conclusive { guess.clone() } else { check(all) } {
         Some(Ok(())) => Ok(()),
-        Some(Err(stuck)) => Law::Linearizable.violated(describe_failure(segment, all, &stuck)),
+        Some(Err(stuck)) => Law::Linearizable.violated(explain(segment, all, &stuck)),
         None => {
             let mut message = format!("search of `{segment}` abandoned after {STEPS_MAX} steps");
             if let Some(Err(stuck)) = guess {
-                message += &format!(
-                    "; applied operations only: {}",
-                    describe_failure(segment, all, &stuck)
-                );
+                message += &format!("; applied operations only: {}", explain(segment, all, &stuck));
             }
             Law::Checkable.violated(message)
         }
@@ -250,11 +234,7 @@ fn search(segment: &str, all: &[Operation<Batch>], guessed: usize) -> Verdict {
 }
 
 /// Describes the operation that cannot be linearized, and the last few before it.
-fn describe_failure(
-    segment: &str,
-    operations: &[Operation<Batch>],
-    stuck: &Counterexample,
-) -> String {
+fn explain(segment: &str, operations: &[Operation<Batch>], stuck: &Counterexample) -> String {
     const SHOWN: usize = 4;
     let describe = |number: &usize| {
         operations.get(*number).map(|Operation { begin: start, end, act: action }| {
@@ -274,8 +254,8 @@ mod tests {
     use super::*;
 
     fn done(start: u64, end: u64, action: Action, answer: Answer) -> Operation<Batch> {
-        let action = Batch { actions: vec![action], answers: Some(vec![answer]) };
-        Operation { begin: start, end: Some(end), act: action }
+        let op = Batch { actions: vec![action], answers: Some(vec![answer]) };
+        Operation { begin: start, end: Some(end), act: op }
     }
 
     fn violated(operations: &[Operation<Batch>]) -> Option<Law> {
@@ -287,8 +267,8 @@ mod tests {
     #[test]
     fn detects_stale_range_and_duplicate_put() {
         let put = |start, value, version| {
-            let (action, reply) = (KeyOp::Put(0, value, None), OpResult::Put(version));
-            done(start, start + 1, Action::One(action), Answer::One(reply))
+            let (op, result) = (KeyOp::Put(0, value, None), OpResult::Put(version));
+            done(start, start + 1, Action::One(op), Answer::One(result))
         };
         let range =
             |start, cell| done(start, start + 1, Action::Range, Answer::Range([cell, None, None]));
@@ -297,16 +277,8 @@ mod tests {
         assert_eq!(violated(&[put(1, 7, 1), put(3, 8, 3)]), Some(Law::Linearizable));
         let maybe = Batch { actions: vec![Action::One(KeyOp::Put(0, 9, None))], answers: None };
         let maybe = Operation { begin: 2, end: None, act: maybe };
-        assert_eq!(
-            violated(&[put(1, 7, 1), maybe.clone(), put(3, 8, 3)]),
-            None,
-            "the put may have happened"
-        );
-        assert_eq!(
-            violated(&[put(1, 7, 1), maybe, range(9, Some((7, 1)))]),
-            None,
-            "the put may have been lost"
-        );
+        assert_eq!(violated(&[put(1, 7, 1), maybe.clone(), put(3, 8, 3)]), None, "applied");
+        assert_eq!(violated(&[put(1, 7, 1), maybe, range(9, Some((7, 1)))]), None, "lost");
     }
 
     #[test]
@@ -318,12 +290,8 @@ mod tests {
         let refused = done(1, 2, txn.clone(), Answer::Conflict);
         assert_eq!(violated(&[refused.clone(), get(None)]), None);
         assert_eq!(violated(&[refused, get(Some((1, 1)))]), Some(Law::Linearizable));
-        let put = done(
-            1,
-            2,
-            Action::One(KeyOp::Put(0, 5, Some(Condition::Absent))),
-            Answer::One(OpResult::Put(1)),
-        );
+        let put = Action::One(KeyOp::Put(0, 5, Some(Condition::Absent)));
+        let put = done(1, 2, put, Answer::One(OpResult::Put(1)));
         let results = vec![OpResult::Deleted(1)];
         let other = done(3, 4, txn, Answer::Txn { held: false, results });
         assert_eq!(violated(&[put, other]), None);
@@ -333,16 +301,13 @@ mod tests {
     fn after_an_outage(cell: Cell) -> Option<Law> {
         let mut checker = Keys::default();
         for (seq, key) in (1..=40).zip((0..KEYS).cycle()) {
-            let action =
+            let op =
                 Batch { actions: vec![Action::One(KeyOp::Put(key, seq, None))], answers: None };
             let nonce = Nonce { client: ClientId(1), seq, below: seq };
-            checker.done("s", Operation { begin: seq, end: None, act: action }, Some(nonce));
+            checker.done("s", Operation { begin: seq, end: None, act: op }, Some(nonce));
         }
-        checker.done(
-            "s",
-            done(50, 51, Action::One(KeyOp::Get(0)), Answer::One(OpResult::Got(cell))),
-            None,
-        );
+        let get = done(50, 51, Action::One(KeyOp::Get(0)), Answer::One(OpResult::Got(cell)));
+        checker.done("s", get, None);
         checker.end().err().map(|error| error.invariant)
     }
 
@@ -356,8 +321,8 @@ mod tests {
     #[test]
     fn detects_two_values_at_one_revision() {
         let mut checker = Keys::default();
-        assert_eq!(checker.observe_value("s", 0, Revision::default(), 1), Ok(()));
-        assert_eq!(checker.observe_value("s", 1, Revision::default(), 2), Ok(()));
-        assert!(checker.observe_value("s", 0, Revision::default(), 2).is_err());
+        assert_eq!(checker.observe("s", 0, Revision::default(), 1), Ok(()));
+        assert_eq!(checker.observe("s", 1, Revision::default(), 2), Ok(()));
+        assert!(checker.observe("s", 0, Revision::default(), 2).is_err());
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{NodeId, Term};
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 
 #[derive(Default)]
 pub(crate) struct Leaders(BTreeMap<Term, NodeId>);
@@ -22,7 +22,7 @@ impl Leaders {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     #[test]
     fn detects_two_leaders_in_one_term() {

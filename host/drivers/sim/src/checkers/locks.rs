@@ -13,7 +13,7 @@ use quorate_types::kv::{KvWatch, LeaseId, Revision, SeatKind, Subject, What};
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{GroupId, Token};
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{CheckError, Law, Verdict};
 
 /// The lock and the election that the workload contends for.
 pub(crate) const LOCK_NAMES: [(SeatKind, &str); 2] =
@@ -32,7 +32,6 @@ struct LockState {
     holders: BTreeMap<Revision, Option<Holder>>,
     /// Holders up to this revision are unknown, because the change log overflowed.
     unknown: Revision,
-    /// The newest token.
     token: Token,
     /// The token of each write whose writer first checked for a newer token.
     written: BTreeMap<Revision, Token>,
@@ -157,7 +156,7 @@ impl Locks {
         self.leases.get(&earlier).map_or(Ok(()), |state| state.check_end(earlier, now)).map_err(
             |error| {
                 let message = format!("{name} went to {holder:?}: {}", error.message);
-                crate::law::CheckError { message, ..error }
+                CheckError { message, ..error }
             },
         )
     }
@@ -219,7 +218,7 @@ mod tests {
     use quorate_types::Index;
 
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     const A: LeaseId = LeaseId(1);
     const B: LeaseId = LeaseId(2);

@@ -5,7 +5,7 @@ use std::ops::Range;
 use quorate_storage::Record;
 use quorate_types::{GroupId, Index, Term};
 
-use crate::world::SimLog;
+use crate::disk::SimLog;
 
 /// A node's log, or a fake one in a test.
 pub(crate) trait LogView {

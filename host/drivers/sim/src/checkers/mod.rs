@@ -21,15 +21,15 @@
 //! log lacks a committed entry.
 
 mod blobs;
-mod book;
 mod calls;
 mod committed;
-mod court;
 mod entries;
 mod epochs;
+mod group;
 pub(crate) mod keys;
 mod leaders;
 mod locks;
+mod log_view;
 mod policies;
 mod states;
 mod tasks;
@@ -37,10 +37,10 @@ mod terms;
 mod voters;
 mod watches;
 
-pub(crate) use book::{GroupLog, LogView};
 pub(crate) use calls::{AGAIN, ONCE};
-pub(crate) use court::GroupChecker;
+pub(crate) use group::GroupChecker;
 pub(crate) use locks::LOCK_NAMES;
+pub(crate) use log_view::{GroupLog, LogView};
 
 /// The checkers that span all groups, nodes and restarts.
 #[derive(Default)]

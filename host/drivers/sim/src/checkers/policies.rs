@@ -1,11 +1,10 @@
-//! Checks that each shard adopts a policy at one log index, and that no later assignment uses an
-//! older epoch.
+//! Checks that a shard adopts each policy once, and that no later assignment uses an older epoch.
 
 use std::collections::BTreeMap;
 
 use quorate_types::{EventKind, GroupId, Index, PolicyEpoch};
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 
 #[derive(Default)]
 pub(crate) struct Policies {
@@ -64,7 +63,7 @@ mod tests {
     use quorate_types::{AgentId, TaskId, TaskState, Token};
 
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     const G: GroupId = GroupId::SYSTEM;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{Digest, Index, NodeId};
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 
 #[derive(Default)]
 pub(crate) struct States(BTreeMap<Index, Digest>);
@@ -20,13 +20,8 @@ impl States {
     }
 
     /// Checks that the incremental digest equals the recomputed one.
-    pub(crate) fn recompute(
-        &self,
-        node: NodeId,
-        incremental: Digest,
-        recomputed: Digest,
-    ) -> Verdict {
-        if incremental == recomputed {
+    pub(crate) fn recompute(&self, node: NodeId, stored: Digest, actual: Digest) -> Verdict {
+        if stored == actual {
             return Ok(());
         }
         Law::StateDigest.violated(format!("the digest of {node} does not match its state"))
@@ -36,7 +31,7 @@ impl States {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     #[test]
     fn detects_two_states_at_one_index() {

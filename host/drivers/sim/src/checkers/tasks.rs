@@ -10,8 +10,8 @@ use std::time::Duration;
 use quorate_types::view::TaskView;
 use quorate_types::{EventKind, Index, Payload, TaskId, TaskState, Token};
 
-use crate::law::{Law, Verdict};
-use crate::tally::Tally;
+use crate::invariant::{Law, Verdict};
+use crate::stats::Tally;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct TaskEntry {
@@ -98,8 +98,7 @@ impl Tasks {
         Ok(())
     }
 
-    /// Checks an acknowledged submission, and records its expected result. An idempotency key must
-    /// always map to the same task.
+    /// Checks that an idempotency key always maps to one task, and records the expected result.
     pub(crate) fn acknowledged(&mut self, key: &str, task: TaskId, result: Payload) -> Verdict {
         let first = *self.acknowledged.entry(key.to_owned()).or_insert(task);
         if first != task {
@@ -155,12 +154,10 @@ impl Tasks {
         Ok(())
     }
 
-    /// The task's state according to the log.
     pub(crate) fn state(&self, task: TaskId) -> Option<TaskState> {
         self.entries.get(&task).map(|entry| entry.state)
     }
 
-    /// Whether every acknowledged task has finished.
     pub(crate) fn is_settled(&self) -> bool {
         let is_final = |task: &TaskId| self.state(*task).is_some_and(TaskState::is_final);
         self.acknowledged.values().all(is_final)

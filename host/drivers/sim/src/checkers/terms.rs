@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{NodeId, Term};
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 
 #[derive(Default)]
 pub(crate) struct Terms(BTreeMap<NodeId, Term>);
@@ -28,7 +28,7 @@ impl Terms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     #[test]
     fn detects_term_regression_after_restart() {

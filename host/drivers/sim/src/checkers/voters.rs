@@ -13,12 +13,11 @@ use quorate_storage::Record;
 use quorate_types::quorum::majority;
 use quorate_types::{Index, NodeId, Term};
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 
 /// One voter set, or two during joint consensus.
 pub(crate) type Sets = Vec<BTreeSet<NodeId>>;
 
-/// The largest number of voters in a group.
 const SIZE_MAX: usize = 7;
 
 /// The voter sets in a record, if it is a membership entry.
@@ -108,7 +107,7 @@ impl Voters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     fn set<const N: usize>(ids: [u64; N]) -> BTreeSet<NodeId> {
         ids.map(NodeId).into()

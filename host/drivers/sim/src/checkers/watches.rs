@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_types::GroupId;
 use quorate_types::kv::{Changes, Revision, What};
 
-use crate::law::{Law, Verdict};
+use crate::invariant::{Law, Verdict};
 
 /// One watch, across all the nodes that it resumes on.
 struct Watcher {
@@ -39,7 +39,6 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// Records a watch that starts after revision `from`.
     pub(crate) fn started(&mut self, watcher: u64, subject: &str, from: Revision) {
         let (subject, delivered) = (subject.to_owned(), BTreeSet::new());
         let fresh = Watcher { subject, from, seen: from, delivered, fell_behind: false };
@@ -61,7 +60,7 @@ impl Watches {
         }
         let (subject, seen) = (&watcher.subject, watcher.seen);
         Law::Watch.violated(format!(
-            "a watch of {subject} at {seen} got a compaction error, but compaction is at {compacted}"
+            "a watch of {subject} at {seen} got a compaction error, but is past {compacted}"
         ))
     }
 
@@ -70,7 +69,6 @@ impl Watches {
         check_same(&mut self.first_seen, subject, at, what)
     }
 
-    /// Records an acknowledged change.
     pub(crate) fn acknowledged(&mut self, subject: &str, at: Revision) {
         self.acknowledged.entry(subject.to_owned()).or_default().insert(at);
     }
@@ -144,7 +142,7 @@ mod tests {
     use quorate_types::kv::Change;
 
     use super::*;
-    use crate::law::assert_violates;
+    use crate::invariant::assert_violates;
 
     fn at(index: u64) -> Revision {
         Revision { index: Index(index), ordinal: 0 }
@@ -194,10 +192,8 @@ mod tests {
         assert_violates(checker.falls_behind(1, GroupId(0)), Law::Watch); // Not behind.
         assert_eq!(checker.falls_behind(2, GroupId(0)), Ok(()));
         assert_eq!(checker.listed("s", at(4), &deleted.changes[0].what), Ok(()));
-        assert_violates(
-            checker.listed("s", at(2), &changes(&[(2, "b")], 2).changes[0].what),
-            Law::Watch,
-        );
+        let verdict = checker.listed("s", at(2), &changes(&[(2, "b")], 2).changes[0].what);
+        assert_violates(verdict, Law::Watch);
         checker.started(2, "s", at(4));
         assert_eq!(checker.end(), Ok(()), "the list covers the gap");
         assert_eq!(checker.delivered(1, &changes(&[(5, "a")], 5)), Ok(()));

@@ -16,8 +16,9 @@ use quorate_types::word::{Listener, Word};
 use quorate_types::{Digest, Payload, Refusal};
 
 use crate::disk::SimDisk;
-use crate::wire::SimTransport;
-use crate::world::{World, locked};
+use crate::network::SimTransport;
+use crate::sync::locked;
+use crate::world::World;
 
 type SimBlobs = BlobExchange<SimRuntime, SimDisk, SimTransport>;
 
@@ -98,7 +99,7 @@ impl Guests for FakeAgents {
         Box::pin(async { Ok(Fit::default()) })
     }
 
-    fn keep_learnt(&self, _learnt: Bytes) -> Pending<()> {
+    fn keep_learnt(&self, _state: Bytes) -> Pending<()> {
         Box::pin(async {})
     }
 }

@@ -1,5 +1,4 @@
-//! One incarnation of a node, started in the same steps as in `quorate-node`: open, repair, admit,
-//! run.
+//! One incarnation of a node, started as in `quorate-node`: open, repair, admit, run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -24,13 +23,16 @@ use quorate_types::{
     CapabilitySet, Door as _, Era, EventKind, Faults, GroupId, Inbox, Index, NodeId, Term,
 };
 
-use super::{CAPABILITY, ClusterEnv, Health, OpenedLog, SimHandle, address_of, peer_of, signer_of};
+use super::node::{
+    CAPABILITY, ClusterEnv, Health, OpenedLog, SimHandle, address_of, peer_of, signer_of,
+};
+use crate::cluster::fake_agents::FakeAgents;
 use crate::disk::SimDisk;
-use crate::guests::FakeAgents;
-use crate::law::Law;
+use crate::invariant::Law;
+use crate::network::SimTransport;
 use crate::runtime::{self, SimRuntime};
-use crate::wire::SimTransport;
-use crate::world::{World, locked};
+use crate::sync::locked;
+use crate::world::World;
 
 /// Small enough that a run rolls and recycles segments, but far larger than a record.
 const SEGMENT_BYTES: u32 = 256 << 10;
@@ -277,8 +279,7 @@ impl Observer for CheckedObserver {
 
     fn leadership(&self, group: GroupId, leader: Option<NodeId>, term: Term) {
         if !self.is_over() {
-            // A term that a failing disk did not persist may appear here, but was never sent to a
-            // peer.
+            // A failing disk may not have persisted this term, but then no peer has seen it.
             if !self.disk.has_failed() {
                 self.world.leadership(self.id, group, leader, term);
             }

@@ -1,13 +1,17 @@
 //! A simulated cluster: its set of nodes, which changes as members join and leave.
 
+pub(crate) mod fake_agents;
+mod incarnation;
+pub(crate) mod node;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use quorate_types::NodeId;
 use quorate_types::quorum::spare;
 
-use crate::node::{SimHandle, SimNode};
-use crate::world::locked;
+use crate::cluster::node::{SimHandle, SimNode};
+use crate::sync::locked;
 
 /// The nodes of a cluster. Clones share them.
 #[derive(Clone, Default)]
@@ -67,8 +71,7 @@ impl Cluster {
         locked(&self.0).sets = sets;
     }
 
-    /// Whether a node may lose its data permanently. A majority of every voter set must keep
-    /// theirs.
+    /// Whether a node may lose its data. A majority of every voter set must keep theirs.
     pub(crate) fn may_lose_data(&self, id: NodeId) -> bool {
         let state = locked(&self.0);
         let is_lost = |other: &NodeId| {

@@ -3,8 +3,6 @@
 //! An incarnation starts as a task of its node, so power can fail during startup. Every task that
 //! it spawns uses the node's clock and ends with the node.
 
-mod life;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,12 +15,13 @@ use quorate_types::member::peer_of_key;
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, Faults, GroupId, NodeId};
 
-use self::life::NodeIncarnation;
-use crate::disk::SimDisk;
-use crate::knobs::Knobs;
+use super::incarnation::NodeIncarnation;
+use crate::config::Knobs;
+use crate::disk::{SimDisk, SimLog};
+use crate::network::{SimNetwork, SimTransport};
 use crate::runtime::{self, SimRuntime};
-use crate::wire::{SimNetwork, SimTransport};
-use crate::world::{SimLog, World, locked};
+use crate::sync::locked;
+use crate::world::World;
 
 /// A node's client API.
 pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimTransport>;
@@ -31,7 +30,7 @@ pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimTransport>;
 pub(crate) type Handles = Arc<Mutex<BTreeMap<NodeId, (u64, SimHandle)>>>;
 
 /// An incarnation's log, set once it is open.
-type OpenedLog = Arc<OnceLock<SimLog>>;
+pub(super) type OpenedLog = Arc<OnceLock<SimLog>>;
 
 /// The capability of every hosted agent.
 pub(crate) const CAPABILITY: &str = "work";
@@ -46,13 +45,12 @@ pub(crate) struct ClusterEnv {
     pub(crate) all_handles: Handles,
     pub(crate) faults: Faults,
     pub(crate) knobs: Knobs,
-    /// The initial voters.
     pub(crate) initial_voters: BTreeSet<NodeId>,
 }
 
 impl ClusterEnv {
     /// Ends the node's tasks and disconnects it from the network and the checkers.
-    fn end_process(&self, id: NodeId) {
+    pub(super) fn end_process(&self, id: NodeId) {
         let handles = [&self.handles, &self.all_handles].map(|handles| locked(handles).remove(&id));
         self.network.detach(id);
         self.world.stopped(id);
@@ -86,7 +84,7 @@ pub(crate) struct SimNode {
 
 /// The condition of the current incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Health {
+pub(super) enum Health {
     /// The data directory is new, and admission needs replies from more than a quorum.
     New,
     /// The node is waiting for peers to repair its data.
@@ -99,7 +97,6 @@ enum Health {
 }
 
 impl SimNode {
-    /// Creates an initial voter.
     pub(crate) fn new(env: ClusterEnv, id: NodeId, rng: Rng) -> Self {
         let config_members = env.initial_voters.clone();
         Self::with_members(env, id, rng, config_members)
@@ -117,19 +114,18 @@ impl SimNode {
         Self::with_members(env, id, rng, members)
     }
 
-    fn with_members(
-        env: ClusterEnv,
-        id: NodeId,
-        mut rng: Rng,
-        config_members: BTreeSet<NodeId>,
-    ) -> Self {
+    fn with_members(env: ClusterEnv, id: NodeId, mut rng: Rng, peers: BTreeSet<NodeId>) -> Self {
         let (world, sync_us_max) = (env.world.clone(), env.knobs.sync_us_max);
-        let disk = SimDisk::new(world, id, rng.next_u64(), sync_us_max, &env.faults);
+        let observer = Arc::new(move |kind: &str, sizes| {
+            world.note(id, kind, sizes);
+            world.check_log(id);
+        });
+        let disk = SimDisk::new(observer, rng.next_u64(), sync_us_max, &env.faults);
         let health = Arc::new(Mutex::new(Health::New));
         Self {
             id,
             env,
-            config_members,
+            config_members: peers,
             logged: BTreeSet::new(),
             feature_level: None,
             disk,
@@ -153,7 +149,6 @@ impl SimNode {
         self.feature_level = feature_level;
     }
 
-    /// Whether the node runs an older binary.
     pub(crate) fn is_older(&self) -> bool {
         self.feature_level.is_some()
     }
@@ -189,7 +184,6 @@ impl SimNode {
         self.handle().and_then(leads).is_some()
     }
 
-    /// Whether the node has stopped and needs a restart.
     pub(crate) fn has_stopped(&self) -> bool {
         *locked(&self.health) == Health::Stopped
             || self.log.get().and_then(SimLog::failure).is_some()
@@ -232,7 +226,6 @@ impl SimNode {
         self.drained.load(Ordering::Relaxed)
     }
 
-    /// Routes clients to the node again.
     pub(crate) fn undrain(&mut self) {
         if self.drained.swap(false, Ordering::Relaxed)
             && let Some((incarnation, handle)) = locked(&self.env.all_handles).get(&self.id)
@@ -304,7 +297,7 @@ pub(crate) fn peer_of(id: NodeId) -> String {
 }
 
 /// The node's signer. Keys are the same in every seed, so they are cached.
-fn signer_of(id: NodeId) -> Signer {
+pub(super) fn signer_of(id: NodeId) -> Signer {
     static KNOWN: Mutex<BTreeMap<NodeId, Signer>> = Mutex::new(BTreeMap::new());
     let make = || Signer::from_seed(Digest::of(&id.0.to_be_bytes()).0);
     locked(&KNOWN).entry(id).or_insert_with(make).clone()

@@ -1,5 +1,7 @@
 //! The configuration of a run: the user's [`Plan`], and the [`Knobs`] that a seed draws within it.
 
+pub(crate) mod bug_names;
+
 use std::collections::BTreeSet;
 
 use quorate_ledger::FEATURE_LEVEL_KNOWN;
@@ -7,7 +9,7 @@ use quorate_raft::{Compaction, LogSize, Profile};
 use quorate_types::rng::Rng;
 use quorate_types::{Faults, Layout};
 
-use crate::planted::enabled_bugs;
+use self::bug_names::enabled_bugs;
 use crate::runtime::Clock;
 
 /// Options for running seeds.
@@ -99,7 +101,6 @@ impl Plan {
 /// The parameters of one run, drawn from its seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Knobs {
-    /// The initial number of voters.
     pub(crate) nodes: u64,
     pub(crate) rate: u64,
     /// Either one combined group, or the system group and two or three shards.
@@ -113,55 +114,53 @@ pub(crate) struct Knobs {
     pub(crate) compaction: Compaction,
     pub(crate) log_size: LogSize,
     pub(crate) profile: Profile,
-    /// The largest clock rate error, in parts per million.
+    /// The largest errors of clocks: in their rate, and in their wall time.
     pub(crate) skew_ppm: u64,
     pub(crate) wall_off_ms: u64,
     /// The most voters that membership changes may reach. With 0, only nodes that lost data change.
     pub(crate) voters_max: u64,
     /// If set, some nodes start on an older binary with this feature level and are upgraded later.
     pub(crate) older: Option<u32>,
-    /// How many KV changes are retained for watchers. In half of the seeds, some watchers fall
-    /// behind.
+    /// How many KV changes are retained. In half of the seeds, some watchers fall behind.
     pub(crate) changes_kept: Option<usize>,
 }
 
 impl Knobs {
-    /// Draws the knobs from the freshly seeded `rng`, which then goes on to draw the rest of the
-    /// run.
+    /// Draws the knobs from the freshly seeded `rng`, which then draws the rest of the run.
     pub(crate) fn draw(plan: &Plan, rng: &mut Rng) -> Self {
         // A separate stream, so that fixing these values in the plan changes no other draw.
-        let mut apart = rng.clone().fork();
-        let drawn = match apart.below(8) {
+        let mut side_rng = rng.clone().fork();
+        let drawn = match side_rng.below(8) {
             0..6 => 1,
             6 => 2,
             _seven => 3,
         };
         let shards = plan.shards.unwrap_or(drawn);
         // Extra nodes more than double the cost, so only one seed in six changes membership.
-        let voters_max = match apart.below(24) {
+        let voters_max = match side_rng.below(24) {
             0 => 3,
             1 | 2 => 5,
             3 => 7,
             _stay => 0,
         };
         // Five nodes cost more than twice as much as three, and seven cost five times as much.
-        let drawn = match apart.below(96) {
+        let drawn = match side_rng.below(96) {
             0 => 7,
             1 | 2 => 5,
             _three => 3,
         };
         let nodes = plan.nodes.unwrap_or(drawn);
-        let older = match apart.below(16) {
+        let older = match side_rng.below(16) {
             0 => Some(1),
             1 => Some(FEATURE_LEVEL_KNOWN - 1),
             _newest => None,
         };
-        let far = apart.chance(60_000) && plan.profile.is_none();
+        let wan = side_rng.chance(60_000) && plan.profile.is_none();
         // Timers cost more than requests, so most KV-only seeds use the slowest profile.
-        let slow = plan.store_only && apart.chance(800_000);
+        let slow = plan.store_only && side_rng.chance(800_000);
         let changes_kept =
-            [None, None, Some(16), Some(64)][usize::try_from(apart.below(4)).unwrap_or(0)];
-        let log_size = if apart.chance(200_000) { LOG_SMALL } else { LogSize::default() };
+            [None, None, Some(16), Some(64)][usize::try_from(side_rng.below(4)).unwrap_or(0)];
+        let log_size = if side_rng.chance(200_000) { LOG_SMALL } else { LogSize::default() };
         let drawn = 1 + rng.below(6);
         let mut pick = |choices: [u64; 3]| {
             let [a, b, c] = choices;
@@ -194,8 +193,8 @@ impl Knobs {
             older,
             changes_kept,
         };
-        let profile = if far || slow { Profile::Wan } else { drawn.profile };
-        let delay_us_max = if far { WAN_US_MAX } else { drawn.delay_us_max };
+        let profile = if wan || slow { Profile::Wan } else { drawn.profile };
+        let delay_us_max = if wan { WAN_US_MAX } else { drawn.delay_us_max };
         Self { profile: plan.profile.unwrap_or(profile), delay_us_max, ..drawn }
     }
 

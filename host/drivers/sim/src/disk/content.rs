@@ -110,8 +110,7 @@ impl Content {
         });
     }
 
-    /// Writes to a wrong offset, destroying the bytes there and leaving the intended range
-    /// unchanged.
+    /// Overwrites the bytes at a wrong offset, and leaves the intended range unchanged.
     pub(super) fn misdirect(&mut self, number: u64, offset: usize, new: Bytes, draw: u64) {
         let sectors = self.now.len() / SECTOR;
         let drawn = usize::try_from(draw).unwrap_or(0) % sectors.max(1);

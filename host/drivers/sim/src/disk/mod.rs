@@ -9,7 +9,7 @@
 //! no node could distinguish their loss from their never having been written.
 
 mod content;
-mod platter;
+mod state;
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,37 +17,48 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
-use quorate_types::{Disk, DiskFile, Faults, NodeId, Open};
+use quorate_types::{Disk, DiskFile, Faults, Open};
 
 use self::content::Content;
-use self::platter::{DiskState, entries_in};
+use self::state::{DiskState, entries_in};
 use crate::runtime::SimRuntime;
-use crate::schedule::DiskFault;
-use crate::world::{World, locked};
+use crate::sync::locked;
 
 /// The extra latency of each access to a stalled disk.
 const STALL: Duration = Duration::from_millis(700);
 
+/// A node's log on a simulated disk.
+pub(crate) type SimLog = quorate_storage::Log<SimRuntime, SimDisk>;
+
+/// Called after each change to the disk, with the kind of change and two numbers for the trace.
+type Observer = Arc<dyn Fn(&str, (u64, u64)) + Send + Sync>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DiskFault {
+    /// Writes and syncs are very slow.
+    Stall,
+    /// Writes that need more space fail.
+    Full,
+    Write,
+    /// The next sync fails, and the writes before it never become durable.
+    Sync,
+    /// The node restarts, since a running one rarely reads, and a read fails after this many.
+    Read(u32),
+}
+
 /// A node's data directory. Clones share it.
 #[derive(Clone)]
 pub(crate) struct SimDisk {
-    world: World,
-    node: NodeId,
+    observer: Observer,
     state: Arc<Mutex<DiskState>>,
     incarnation: u64,
     faults: Arc<Faults>,
 }
 
 impl SimDisk {
-    pub(crate) fn new(
-        world: World,
-        node: NodeId,
-        seed: u64,
-        sync_us_max: u64,
-        faults: &Faults,
-    ) -> Self {
+    pub(crate) fn new(observer: Observer, seed: u64, sync_us_max: u64, faults: &Faults) -> Self {
         let state = Arc::new(Mutex::new(DiskState::new(seed, sync_us_max)));
-        Self { world, node, state, incarnation: 0, faults: Arc::new(faults.clone()) }
+        Self { observer, state, incarnation: 0, faults: Arc::new(faults.clone()) }
     }
 
     /// Whether a power loss now could lose data.
@@ -142,8 +153,7 @@ impl SimDisk {
     }
 
     fn notify(&self, kind: &str, sizes: (u64, u64)) {
-        self.world.note(self.node, kind, sizes);
-        self.world.check_log(self.node);
+        (self.observer)(kind, sizes);
     }
 
     async fn delay(&self, syncs: bool) -> io::Result<()> {

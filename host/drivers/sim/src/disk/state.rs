@@ -19,7 +19,6 @@ enum DirChange {
     Move(String, String, u64),
 }
 
-/// The active faults of a disk.
 #[derive(Default)]
 pub(super) struct ActiveFaults {
     /// The extra latency of each access.
@@ -84,7 +83,6 @@ impl DiskState {
         self.next
     }
 
-    /// Draws the latency of one access.
     pub(super) fn latency(&mut self, syncs: bool) -> Duration {
         let most = if syncs { self.sync_us_max } else { 100 };
         Duration::from_micros(50 + self.rng.below(most)) + self.active.stall
@@ -141,7 +139,7 @@ impl DiskState {
             names.values().any(|named| named == id)
                 || durable.values().any(|named| named == id)
                 || dir_changes.iter().any(|change| {
-                    matches!(change, DirChange::Set(_, set) | DirChange::Move(_, _, set) if set == id)
+                    matches!(change, DirChange::Set(_, to) | DirChange::Move(_, _, to) if to == id)
                 })
         });
     }

@@ -8,7 +8,7 @@ use quorate_types::rng::Rng;
 use quorate_types::{Gone, Lane, NodeId, SendError, WireEvent};
 
 use super::{DELAY_US_MIN, SharedInbox};
-use crate::knobs::Knobs;
+use crate::config::Knobs;
 use crate::runtime::{self, MpscSender};
 
 /// A directed link: (from, to).

@@ -9,7 +9,7 @@
 //! Each lane is driven by a task of the receiving node, so it stops and pauses with that node.
 //! Connection events are delivered in order, and before any later frame.
 
-mod air;
+mod links;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -20,10 +20,11 @@ use openraft_rt::{AsyncRuntime as _, Mpsc as _, MpscReceiver as _};
 use quorate_types::door::Borrowed;
 use quorate_types::{Gone, Inbox, Lane, NodeId, SendError, Wire, WireEvent};
 
-use self::air::{ConnectionEnd, LaneId, Link, Links, Packet};
-use crate::knobs::Knobs;
+use self::links::{ConnectionEnd, LaneId, Link, Links, Packet};
+use crate::config::Knobs;
 use crate::runtime::{self, MpscReceiver, SimMpsc, SimRuntime, WORLD};
-use crate::world::{World, locked};
+use crate::sync::locked;
+use crate::world::World;
 
 type SharedInbox = Arc<dyn AnyInbox>;
 
@@ -40,7 +41,6 @@ impl<I: Inbox> AnyInbox for I {
 
 /// The capacity of a lane in frames, as in the real transport. A full lane fails the send.
 const QUEUE_MAX: usize = 256;
-/// The smallest one-way delay.
 const DELAY_US_MIN: u64 = 200;
 /// The time to notice a dead process, whose machine refuses connections.
 const REFUSED_AFTER: Duration = Duration::from_millis(2);
@@ -103,8 +103,7 @@ impl SimNetwork {
         }
     }
 
-    /// Closes one end of a connection soon: after frames in flight, and not while its node is
-    /// paused.
+    /// Closes one end of a connection after the frames in flight, unless its node is paused.
     fn close_later(&self, ConnectionEnd { link, connection, latency }: ConnectionEnd, how: Gone) {
         let network = self.clone();
         drop(runtime::spawn_at(link.0, async move {
@@ -121,7 +120,6 @@ impl SimNetwork {
         }));
     }
 
-    /// Sets the peers that `node` accepts.
     pub(crate) fn set_peers(&self, node: NodeId, peers: BTreeSet<NodeId>) {
         let notified = locked(&self.state).set_peers(node, peers);
         self.notify(notified);
@@ -191,7 +189,6 @@ impl SimNetwork {
         locked(&self.state).is_healthy(link)
     }
 
-    /// Adds latency to these links.
     pub(crate) fn slow(&self, links: &[Link], by: Duration) {
         let by_us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         locked(&self.state).slow.extend(links.iter().map(|link| (*link, by_us)));
@@ -273,7 +270,7 @@ impl SimNetwork {
         }
     }
 
-    fn enqueue(
+    fn send(
         &self,
         from: &SimTransport,
         to: NodeId,
@@ -334,7 +331,7 @@ pub(crate) struct SimTransport {
 
 impl Wire for SimTransport {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        self.network.enqueue(self, to, lane, frame)?;
+        self.network.send(self, to, lane, frame)?;
         // Check each entry before it leaves the node's memory: here, or on its way to the disk.
         if lane == Lane::Append {
             self.network.world.check_log(self.node);
@@ -349,8 +346,8 @@ mod tests {
     use quorate_raft::Profile;
 
     use super::*;
-    use crate::knobs::Plan;
-    use crate::run::simulate;
+    use crate::config::Plan;
+    use crate::runner::simulate;
 
     const N1: NodeId = NodeId(1);
     const N2: NodeId = NodeId(2);

@@ -7,12 +7,12 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::desk::Watchdog;
-use crate::knobs::Plan;
-use crate::law::{Law, Violation};
-use crate::run::{Outcome, run_seed};
-use crate::tally::Tally;
-use crate::world::locked;
+use crate::config::Plan;
+use crate::invariant::{Law, Violation};
+use crate::runner::watchdog::Watchdog;
+use crate::runner::{Outcome, replay_hint, run_seed};
+use crate::stats::Tally;
+use crate::sync::locked;
 
 /// One seed in this many runs twice, to check determinism.
 const REPEAT_EVERY: u64 = 20;
@@ -56,14 +56,6 @@ pub struct Failure {
     pub complaints: Vec<Violation>,
     /// The command that replays the seed.
     pub command: String,
-}
-
-/// The commit that this binary was built from, with the suffix `-dirty` if there were uncommitted
-/// changes. `unknown` outside a git repository.
-pub const COMMIT: &str = env!("QUORATE_COMMIT");
-
-pub(crate) fn replay_hint(command: &str) -> String {
-    format!("replay with: {command} (at commit {COMMIT})")
 }
 
 impl Failure {

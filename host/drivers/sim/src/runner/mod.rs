@@ -1,5 +1,10 @@
-//! Runs one seed: starts the cluster and workloads, injects faults, heals them and runs the final
-//! checks.
+//! Runs one seed: starts the cluster and workloads, injects and heals faults, and checks the
+//! result.
+
+pub(crate) mod batch;
+pub(crate) mod injected_bugs;
+pub(crate) mod shrink;
+mod watchdog;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,17 +19,15 @@ use quorate_types::rng::Rng;
 use quorate_types::{Digest, Door as _, NodeId, Request};
 
 use crate::chaos::FaultInjector;
-use crate::fleet::Cluster;
-use crate::knobs::{Knobs, Plan};
-use crate::law::{Law, Violation};
-use crate::many::replay_hint;
-use crate::members;
-use crate::node::{ClusterEnv, Handles, SimHandle, SimNode};
-use crate::schedule::{self, Fault};
-use crate::tally::Tally;
-use crate::updates::{self, RollingUpgrade};
-use crate::wire::SimNetwork;
-use crate::workload::{self, Api};
+use crate::chaos::schedule::{self, Fault};
+use crate::cluster::Cluster;
+use crate::cluster::node::{ClusterEnv, Handles, SimHandle, SimNode};
+use crate::config::{Knobs, Plan};
+use crate::invariant::{Law, Violation};
+use crate::network::SimNetwork;
+use crate::stats::Tally;
+use crate::workload::rolling_upgrade::{self, RollingUpgrade};
+use crate::workload::{self, Api, membership};
 use crate::world::World;
 
 /// After all faults are healed, every acknowledged task must finish within this time.
@@ -32,6 +35,14 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTLE_STEP: Duration = Duration::from_millis(100);
 /// After that, every node must be able to read every group within this time.
 const READ_TIMEOUT_MS: u64 = 2_000;
+
+/// The commit that this binary was built from, with the suffix `-dirty` if there were uncommitted
+/// changes. `unknown` outside a git repository.
+pub const COMMIT: &str = env!("QUORATE_COMMIT");
+
+pub(crate) fn replay_hint(command: &str) -> String {
+    format!("replay with: {command} (at commit {COMMIT})")
+}
 
 thread_local! {
     /// The panic messages of the run on this thread.
@@ -194,7 +205,7 @@ async fn run(seed: u64, plan: Plan, world: World) {
         planned.into_iter().enumerate().filter(|(number, _)| chosen(number)).collect();
     let api = Api::new(world.clone(), handles, duration).for_store(plan.store_only);
     workload::start(&api, &mut rng, knobs.rate, knobs.profile);
-    let operator = members::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
+    let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());
     let updates = knobs.older.map(|_| {
         let updates = RollingUpgrade::new(api.clone(), cluster.clone(), rng.fork());
@@ -204,7 +215,7 @@ async fn run(seed: u64, plan: Plan, world: World) {
     if !world.has_violations() {
         chaos.heal();
         // Let changes in progress finish or give up.
-        if members::may_change(&knobs, &cluster) {
+        if membership::may_change(&knobs, &cluster) {
             drop(SimRuntime::timeout(SETTLE_TIMEOUT, operator).await);
         }
         if let Some(updates) = updates {
@@ -213,15 +224,14 @@ async fn run(seed: u64, plan: Plan, world: World) {
         settle(&world, &cluster, &api, &mut rng).await;
         // Check only after settling, because a node may have just restarted.
         if knobs.older.is_some() {
-            updates::check_final(&world, &cluster);
+            rolling_upgrade::check_final(&world, &cluster);
         }
     }
     chaos.end();
     network.end();
 }
 
-/// Waits until all acknowledged tasks have finished and all nodes agree, then runs the final
-/// checks.
+/// Waits until all acknowledged tasks finish and all nodes agree, then runs the final checks.
 pub(crate) async fn settle(world: &World, cluster: &Cluster, api: &Api, rng: &mut Rng) {
     let end = SimInstant::now() + SETTLE_TIMEOUT;
     // Clients without a reply resubmit their tasks, and those acknowledgements count too.

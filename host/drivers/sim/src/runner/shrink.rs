@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::knobs::Plan;
-use crate::law::{Law, Violation};
-use crate::run::{draw_faults, run_seed};
+use crate::config::Plan;
+use crate::invariant::{Law, Violation};
+use crate::runner::{draw_faults, run_seed};
 
 /// A minimised fault schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]

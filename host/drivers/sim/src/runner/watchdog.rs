@@ -7,9 +7,9 @@ use std::io::Write as _;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::knobs::Plan;
-use crate::many::replay_hint;
-use crate::world::locked;
+use crate::config::Plan;
+use crate::runner::replay_hint;
+use crate::sync::locked;
 
 /// The slowest seed takes a few seconds. A seed counts as hung once it has run for this long and
 /// also for as long as it simulates.

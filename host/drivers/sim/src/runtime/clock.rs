@@ -13,7 +13,6 @@ const MILLION: u64 = 1_000_000;
 /// A larger skew is not realistic, and is clamped.
 const SKEW_PPM_MAX: i32 = 200_000;
 
-/// The parameters of a node's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Clock {
     /// The monotonic clock's initial offset from virtual time.

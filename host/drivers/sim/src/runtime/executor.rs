@@ -1,5 +1,4 @@
-//! The executor loop: polls a random ready task, or advances time to the next timer if none is
-//! ready.
+//! The executor loop: polls a random ready task, or else advances time to the next timer.
 //!
 //! `AsyncRuntime` has only static functions, so the run's [`Core`] is a thread-local. The core is
 //! never borrowed while a task is polled or dropped, because both may spawn, sleep and wake.

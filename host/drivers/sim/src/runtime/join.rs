@@ -11,7 +11,6 @@ use pin_project_lite::pin_project;
 
 use super::channel::{SimOneshot, oneshot};
 
-/// The reason a task has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JoinError {
     /// The task panicked with this message.

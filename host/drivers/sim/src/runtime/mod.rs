@@ -14,13 +14,13 @@
 //! [`SimRuntime::block_on`]. Channels wake waiters in arrival order. Nothing reads a real clock,
 //! and `spawn_blocking` returns an error.
 
-mod chance;
 mod channel;
 mod clock;
 mod executor;
 mod instant;
 mod join;
 mod ready;
+mod rng;
 mod sleep;
 mod state;
 mod tasks;
@@ -37,13 +37,13 @@ use std::time::Duration;
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
 use quorate_types::{NodeId, Time};
 
-pub(crate) use self::chance::SimRng;
 pub(crate) use self::channel::mpsc::{Receiver as MpscReceiver, Sender as MpscSender};
 pub(crate) use self::channel::{SimMpsc, SimMutex, SimOneshot, SimWatch};
 pub(crate) use self::clock::Clock;
 pub(crate) use self::executor::TIME_STALLED;
 pub(crate) use self::instant::SimInstant;
 pub(crate) use self::join::{JoinError, JoinHandle};
+pub(crate) use self::rng::SimRng;
 pub(crate) use self::sleep::{Elapsed, Sleep, Timeout};
 use self::state::Core;
 
@@ -142,7 +142,6 @@ pub(crate) fn sleep_until(at: Duration) -> Sleep {
     Sleep::at(at)
 }
 
-/// The wall-clock time on `node`.
 pub(crate) fn wall(node: NodeId) -> Time {
     executor::with_core(|core| core.clocks.wall(node, core.now()))
 }

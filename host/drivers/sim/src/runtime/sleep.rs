@@ -87,7 +87,6 @@ impl fmt::Display for Elapsed {
 impl std::error::Error for Elapsed {}
 
 pin_project! {
-    /// A future with a deadline.
     #[derive(Debug)]
     #[must_use = "futures do nothing unless awaited"]
     pub(crate) struct Timeout<F> {

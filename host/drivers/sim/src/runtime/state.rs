@@ -61,7 +61,6 @@ impl Core {
         self.now - EPOCH
     }
 
-    /// The time on the current node's clock.
     pub(super) fn local_now(&self) -> u64 {
         self.clocks.local(self.current, self.now)
     }
@@ -99,7 +98,6 @@ impl Core {
         true
     }
 
-    /// Pops the waker of the next expired timer.
     pub(super) fn due(&mut self) -> Option<Waker> {
         self.timers.due(self.now)
     }

@@ -10,7 +10,6 @@ use quorate_types::NodeId;
 
 use super::ready::{Ready, TaskKey, TaskWaker};
 
-/// A task's future and waker.
 pub(super) struct TaskFuture {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
     waker: Waker,
@@ -97,7 +96,6 @@ impl TaskSlab {
         }
     }
 
-    /// Frees the slot of a finished task.
     pub(super) fn end(&mut self, id: TaskKey) {
         if self.at(id).is_some() {
             self.clear(id.slot);

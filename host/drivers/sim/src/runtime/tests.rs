@@ -75,7 +75,6 @@ fn task_uses_clock_of_its_node() {
     });
 }
 
-/// Increments a counter on drop.
 struct DropCounter(Arc<AtomicU64>);
 
 impl Drop for DropCounter {

@@ -36,7 +36,6 @@ impl Timers {
         id
     }
 
-    /// Replaces a timer's waker.
     pub(super) fn change(&mut self, id: TimerId, waker: &Waker) {
         if let Some(Some((number, stored))) = self.slots.get_mut(id.slot)
             && *number == id.number
@@ -58,7 +57,6 @@ impl Timers {
         matches!(self.slots.get(id.slot), Some(Some((number, _))) if *number == id.number)
     }
 
-    /// The earliest deadline.
     pub(super) fn next(&mut self) -> Option<u64> {
         while let Some(Reverse((at, id))) = self.heap.peek() {
             if self.is_set(*id) {

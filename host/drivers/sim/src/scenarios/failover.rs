@@ -15,14 +15,15 @@ use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Door as _, GroupId, NodeId, Reply, Request};
 
-use crate::knobs::{Knobs, Plan};
-use crate::law::{Law, Violation};
-use crate::node::{SimHandle, SimNode};
-use crate::run::simulate;
+use crate::chaos::schedule::{Shape, Target};
+use crate::cluster::node::{SimHandle, SimNode};
+use crate::config::{Knobs, Plan};
+use crate::invariant::{Law, Violation};
+use crate::runner::simulate;
 use crate::runtime::{SimRuntime, elapsed, spawn_at};
-use crate::schedule::{Shape, Target};
-use crate::stage::Fixture;
-use crate::world::{World, locked};
+use crate::scenarios::Fixture;
+use crate::sync::locked;
+use crate::world::World;
 
 const PUT_INTERVAL: Duration = Duration::from_millis(2);
 /// Puts start between one and two times this long before the leader exits.
@@ -107,7 +108,7 @@ async fn run(scenario: Failover, world: World, acks: Acks) {
     }
     let exited_at = elapsed();
     world.fault(&format!("{leader} is {:?}", scenario.exit), 1);
-    exit_leader(&fixture, scenario.exit, leader, (node, &handle));
+    exit_now(&fixture, scenario.exit, leader, (node, &handle));
     while locked(&acks).iter().filter(|(sent, _)| *sent > exited_at).count() < AFTER {
         if elapsed() > exited_at + Duration::from_millis(TIMEOUT_MS) {
             world.report(Law::Liveness, format!("puts did not resume in {scenario:?}"));
@@ -121,12 +122,7 @@ async fn run(scenario: Failover, world: World, acks: Acks) {
     fixture.end();
 }
 
-fn exit_leader(
-    fixture: &Fixture,
-    exit: Exit,
-    leader: NodeId,
-    (node, handle): (NodeId, &SimHandle),
-) {
+fn exit_now(fixture: &Fixture, exit: Exit, leader: NodeId, (node, handle): (NodeId, &SimHandle)) {
     match exit {
         Exit::Killed => drop(fixture.cluster.on(leader, SimNode::kill)),
         Exit::Silent => {

@@ -1,5 +1,9 @@
 //! Scripted scenarios, which draw no random faults, and the cluster fixture that they share.
 
+pub(crate) mod failover;
+pub(crate) mod partition;
+pub(crate) mod rolling_upgrade;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,11 +13,11 @@ use quorate_types::rng::Rng;
 use quorate_types::{Faults, NodeId};
 
 use crate::chaos::FaultInjector;
-use crate::fleet::Cluster;
-use crate::knobs::Knobs;
-use crate::node::{ClusterEnv, Handles, SimNode};
+use crate::cluster::Cluster;
+use crate::cluster::node::{ClusterEnv, Handles, SimNode};
+use crate::config::Knobs;
+use crate::network::SimNetwork;
 use crate::runtime::SimRuntime;
-use crate::wire::SimNetwork;
 use crate::workload::Api;
 use crate::world::World;
 

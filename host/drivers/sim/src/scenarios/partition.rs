@@ -12,24 +12,23 @@ use quorate_types::quorum::majority;
 use quorate_types::rng::Rng;
 use quorate_types::{GroupId, NodeId, Payload, Reply, Request, Submission, TaskSpec, Term};
 
-use crate::knobs::{Knobs, Plan};
-use crate::law::{Law, Violation};
-use crate::run::simulate;
+use crate::chaos::schedule::{Shape, Target};
+use crate::config::{Knobs, Plan};
+use crate::invariant::{Law, Violation};
+use crate::network::SimNetwork;
+use crate::runner::simulate;
 use crate::runtime::{SimRuntime, elapsed, spawn_at};
-use crate::schedule::{Shape, Target};
-use crate::stage::Fixture;
-use crate::wire::SimNetwork;
+use crate::scenarios::Fixture;
+use crate::sync::locked;
 use crate::workload::Api;
-use crate::world::{World, locked};
+use crate::world::World;
 
 /// Writers start this long before the partition.
 const BUSY: Duration = Duration::from_secs(1);
-/// The duration of the partition.
 const HOLD: Duration = Duration::from_secs(8);
 /// The longest time that a connected quorum may lack a leader or fail to acknowledge writes.
 pub const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The timeout of each write.
 const TIMEOUT_MS: u64 = 400;
 const PAUSE: Duration = Duration::from_millis(20);
 const IDLE_NODES: usize = 3;
@@ -109,8 +108,7 @@ pub struct Scene {
 pub struct Seen {
     /// The longest time without a leader that a quorum follows and can reply to.
     pub leaderless: Duration,
-    /// The longest time without an acknowledged write. In an idle scenario, writes start only at
-    /// the end.
+    /// The longest time without an acknowledged write. Idle scenarios write only at the end.
     pub unserved: Duration,
     /// The violations found.
     // RENAME: violations
@@ -235,7 +233,6 @@ async fn run(scenario: Scene, world: World, found: Arc<Mutex<Seen>>) {
     fixture.end();
 }
 
-/// Starts one writer per node.
 fn write_everywhere(fixture: &Fixture, acks: &AckGaps, duration: Duration) {
     *locked(acks) = (elapsed(), Duration::ZERO);
     let api = fixture.api(duration);

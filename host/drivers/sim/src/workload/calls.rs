@@ -10,9 +10,9 @@ use quorate_types::{Door as _, Refusal, TraceId};
 
 use super::{Api, with_slack};
 use crate::checkers::{AGAIN, ONCE};
-use crate::guests::output_of;
-use crate::law::Law;
-use crate::node::CAPABILITY;
+use crate::cluster::fake_agents::output_of;
+use crate::cluster::node::CAPABILITY;
+use crate::invariant::Law;
 
 enum CallEnd {
     Reply(Bytes),

@@ -4,7 +4,7 @@
 //! Clients contend for a few keys in a few segments, and move to new segments to keep histories
 //! short.
 
-mod words;
+mod operations;
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Refusal, Reply, Request};
 
-use self::words::{NAMES, path, prefix, to_request};
+use self::operations::{NAMES, path, prefix, to_request};
 use super::{Api, TIMEOUT_MS, number_in};
 use crate::checkers::keys::{Action, Answer, Batch, Cell, Cells, Condition, KEYS, KeyOp, OpResult};
-use crate::law::Law;
-use crate::linear::Operation;
+use crate::invariant::Law;
+use crate::linearizability::Operation;
 use crate::runtime::{SimRuntime, elapsed};
 
 /// The number of segments in use at a time.
@@ -55,7 +55,6 @@ enum Sent {
 /// An observed (key, revision, value).
 type ObservedValue = (usize, kv::Revision, u64);
 
-/// Runs one client until the workload ends.
 pub(super) async fn client(api: Api, mut rng: Rng, number: u64, pause: Duration) {
     let id = ClientId((u128::from(rng.next_u64()) << 64) | u128::from(number));
     let mut client = Client { api, rng, id, seq: 0, values_written: 0, number };
@@ -85,9 +84,8 @@ pub(crate) async fn read_all(api: &Api, rng: &mut Rng) {
             api.world().report(Law::Liveness, message);
             continue;
         };
-        let action =
-            Batch { actions: vec![Action::Range], answers: Some(vec![Answer::Range(cells)]) };
-        let operation = Operation { begin: start, end: Some(now_ns()), act: action };
+        let op = Batch { actions: vec![Action::Range], answers: Some(vec![Answer::Range(cells)]) };
+        let operation = Operation { begin: start, end: Some(now_ns()), act: op };
         api.world().update(|checkers| checkers.keys.done(&segment, operation, None));
     }
     api.world().check(|checkers| checkers.keys.end());
@@ -131,7 +129,7 @@ fn decode_record(api: &Api, segment: &str, record: &KvRecord) -> Option<(usize, 
     let (Some(key), Some(value)) = (key, number_in(record)) else {
         return unexpected_reply(api, record);
     };
-    api.world().check(|checkers| checkers.keys.observe_value(segment, key, record.modified, value));
+    api.world().check(|checkers| checkers.keys.observe(segment, key, record.modified, value));
     Some((key, Some((value, record.version))))
 }
 
@@ -178,8 +176,8 @@ impl Client {
         };
         let Some(answer) = answer else { return };
         self.api.world().count(|stats| stats.keys += 1);
-        let action = Batch { actions: vec![action], answers: Some(vec![answer]) };
-        self.note(&segment, Operation { begin: start, end: Some(now_ns()), act: action }, None);
+        let op = Batch { actions: vec![action], answers: Some(vec![answer]) };
+        self.note(&segment, Operation { begin: start, end: Some(now_ns()), act: op }, None);
     }
 
     async fn get(&mut self, segment: &str, key: usize) -> Option<Answer> {
@@ -247,38 +245,37 @@ impl Client {
     }
 
     async fn write(&mut self) {
-        let acts = self.draw();
+        let actions = self.draw();
         self.seq += 1;
         let nonce = Nonce { client: self.id, seq: self.seq, below: self.seq };
-        let encoded = acts.iter().map(|(segment, action)| to_request(segment, action)).collect();
+        let encoded = actions.iter().map(|(segment, action)| to_request(segment, action)).collect();
         let namespace = NAMESPACE_DEFAULT.to_owned();
         let request = KvRequest { namespace, nonce: Some(nonce), acts: encoded };
         let start = now_ns();
-        let answers = match self.send(&request, &acts).await {
+        let answers = match self.send(&request, &actions).await {
             Sent::NotApplied => return,
-            Sent::Unknown => acts.iter().map(|_| None).collect(),
+            Sent::Unknown => actions.iter().map(|_| None).collect(),
             Sent::Answered(each) => each,
         };
         let end = now_ns();
-        self.record_operations(nonce, &acts, answers, (start, end));
+        self.record_operations(nonce, &actions, answers, (start, end));
     }
 
-    /// Records one operation per segment. Its outcome is known only if all its actions were
-    /// answered.
+    /// Records one operation per segment, with a known outcome if all its actions were answered.
     fn record_operations(
         &mut self,
         nonce: Nonce,
-        acts: &[(String, Action)],
+        actions: &[(String, Action)],
         answers: Vec<Option<(Answer, Vec<ObservedValue>)>>,
         (start, end): (u64, u64),
     ) {
-        let mut segments: Vec<&String> = acts.iter().map(|(segment, _)| segment).collect();
+        let mut segments: Vec<&String> = actions.iter().map(|(segment, _)| segment).collect();
         segments.dedup();
         segments.sort_unstable();
         segments.dedup();
         for segment in segments {
             let (mut own, mut reply) = (Vec::new(), Some(Vec::new()));
-            for ((of, action), answer) in acts.iter().zip(&answers) {
+            for ((of, action), answer) in actions.iter().zip(&answers) {
                 if of != segment {
                     continue;
                 }
@@ -287,10 +284,9 @@ impl Client {
                     reply = None;
                     continue;
                 };
+                let world = self.api.world();
                 for (key, at, value) in held {
-                    self.api
-                        .world()
-                        .check(|checkers| checkers.keys.observe_value(segment, *key, *at, *value));
+                    world.check(|checkers| checkers.keys.observe(segment, *key, *at, *value));
                 }
                 if let Some(reply) = &mut reply {
                     reply.push(answer.clone());
@@ -301,17 +297,14 @@ impl Client {
                 stats.keys += u64::from(known);
                 stats.keys_unknown += u64::from(!known);
             });
-            let action = Batch { actions: own, answers: reply };
-            self.note(
-                segment,
-                Operation { begin: start, end: known.then_some(end), act: action },
-                Some(nonce),
-            );
+            let op = Batch { actions: own, answers: reply };
+            let operation = Operation { begin: start, end: known.then_some(end), act: op };
+            self.note(segment, operation, Some(nonce));
         }
     }
 
     /// Sends a request until it is fully answered or the client gives up.
-    async fn send(&mut self, request: &KvRequest, acts: &[(String, Action)]) -> Sent {
+    async fn send(&mut self, request: &KvRequest, actions: &[(String, Action)]) -> Sent {
         let tries = 1 + usize::try_from(self.rng.below(3)).unwrap_or(0);
         let mut end = Sent::Unknown;
         for nth in 0..tries.min(TRIES) {
@@ -320,7 +313,7 @@ impl Client {
             match answer {
                 Some(Ok(Reply::Kv(mut each))) if each.len() == 1 => {
                     let each = each.pop().unwrap_or_default();
-                    let read: Vec<_> = acts
+                    let read: Vec<_> = actions
                         .iter()
                         .zip(&each)
                         .map(|((_, action), one)| self.action_result(action, one))

@@ -18,7 +18,7 @@ use quorate_types::{
 };
 
 use super::{Api, Endpoint, number_in};
-use crate::law::Law;
+use crate::invariant::Law;
 use crate::runtime::{SimRuntime, elapsed};
 use crate::world::StablePeriod;
 
@@ -32,7 +32,6 @@ const SERVED_WITHIN_FAR: Duration = Duration::from_secs(10);
 /// reassigned, and may still fail and back off a few times.
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
 
 struct Probe {
@@ -43,7 +42,6 @@ struct Probe {
     served_within: Duration,
 }
 
-/// Runs the probe until the workload ends.
 pub(super) async fn run(api: Api, mut rng: Rng, profile: Profile) {
     let id = ClientId(u128::from(rng.next_u64()) << 64);
     let served_within = match profile {
@@ -69,17 +67,16 @@ pub(super) async fn run(api: Api, mut rng: Rng, profile: Profile) {
 }
 
 impl Probe {
-    /// Probes until all groups respond or the bound passes. Returns false if interrupted by another
-    /// fault.
+    /// Probes until all groups respond or the bound passes. Returns false after another fault.
     async fn await_service(&mut self, stable: &StablePeriod) -> bool {
         let due = stable.since + self.served_within;
-        let mut endpoint = None;
+        let mut via = None;
         loop {
             // A node that has just restarted becomes available a little later.
-            endpoint = endpoint.filter(|endpoint| self.api.is_open(endpoint));
-            endpoint = endpoint.or_else(|| self.api.one_of(&stable.handles, &mut self.rng));
-            let result = match &endpoint {
-                Some(endpoint) => self.probe_all(endpoint, due).await,
+            via = via.filter(|via| self.api.is_open(via));
+            via = via.or_else(|| self.api.one_of(&stable.handles, &mut self.rng));
+            let result = match &via {
+                Some(via) => self.probe_all(via, due).await,
                 None => Err("no node is available".to_owned()),
             };
             if result.is_ok() {
@@ -92,8 +89,7 @@ impl Probe {
             if let Err(error) = result
                 && elapsed() >= due
             {
-                let (at, since) =
-                    (endpoint.map(|endpoint| endpoint.node), stable.since.as_secs_f64());
+                let (at, since) = (via.map(|via| via.node), stable.since.as_secs_f64());
                 let message =
                     format!("{at:?} has had a quorum since {since:.3} s, but fails: {error}");
                 self.api.world().report(Law::Liveness, message);
@@ -104,53 +100,53 @@ impl Probe {
     }
 
     /// Makes a write and a read in each group.
-    async fn probe_all(&mut self, endpoint: &Endpoint, due: Duration) -> Result<(), String> {
-        let layout = endpoint.handle.layout();
+    async fn probe_all(&mut self, via: &Endpoint, due: Duration) -> Result<(), String> {
+        let layout = via.handle.layout();
         for group in layout.groups() {
             if layout.role(group) == Role::System {
-                self.probe_system(endpoint, due).await?;
+                self.probe_system(via, due).await?;
                 continue;
             }
             let mut segments = (0..).map(|number| format!("v{number}"));
             let is_here = |segment: &String| group_of(layout, NAMESPACE_DEFAULT, segment) == group;
             let segment = segments.find(is_here).unwrap_or_default();
-            self.probe_shard(endpoint, due, format!("{segment}/seen")).await?;
+            self.probe_shard(via, due, format!("{segment}/seen")).await?;
         }
         Ok(())
     }
 
     async fn request(
         &self,
-        endpoint: &Endpoint,
+        via: &Endpoint,
         due: Duration,
         request: Request,
     ) -> Result<Reply, String> {
         let left = due.saturating_sub(elapsed()).max(PAUSE);
         let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-        match self.api.request(endpoint, "sentry", request, timeout_ms).await {
+        match self.api.request(via, "sentry", request, timeout_ms).await {
             Some(Ok(reply)) => Ok(reply),
             Some(Err(error)) => Err(error.to_string()),
             None => Err("no reply".to_owned()),
         }
     }
 
-    async fn probe_system(&self, endpoint: &Endpoint, due: Duration) -> Result<(), String> {
+    async fn probe_system(&self, via: &Endpoint, due: Duration) -> Result<(), String> {
         let spec = AgentSpec {
             namespace: NAMESPACE_DEFAULT.to_owned(),
             name: "sentry".to_owned(),
-            node: endpoint.node,
+            node: via.node,
             node_incarnation: Incarnation::default(),
             capabilities: CapabilitySet::from(vec!["standing".to_owned()]),
             slots: 1,
             hosted: false,
         };
-        self.request(endpoint, due, Request::Register(spec)).await?;
-        self.request(endpoint, due, Request::Fresh(vec![GroupId::SYSTEM])).await.map(drop)
+        self.request(via, due, Request::Register(spec)).await?;
+        self.request(via, due, Request::Fresh(vec![GroupId::SYSTEM])).await.map(drop)
     }
 
     async fn probe_shard(
         &mut self,
-        endpoint: &Endpoint,
+        via: &Endpoint,
         due: Duration,
         key: String,
     ) -> Result<(), String> {
@@ -160,7 +156,7 @@ impl Probe {
         let put = Act::Op(Op::Put { key: key.clone(), value, lease: None, expect: None });
         let nonce = Some(Nonce { client: self.id, seq, below: seq });
         let request = KvRequest { namespace: namespace.clone(), nonce, acts: vec![put] };
-        let Reply::Kv(each) = self.request(endpoint, due, Request::Kv(vec![request])).await? else {
+        let Reply::Kv(each) = self.request(via, due, Request::Kv(vec![request])).await? else {
             return Err("unexpected reply to a write".to_owned());
         };
         match each.into_iter().flatten().next() {
@@ -169,7 +165,7 @@ impl Probe {
             other => return Err(format!("{other:?}")),
         }
         let read = Request::KvRead(vec![KvRead::Get { namespace, key }], Consistency::Linearizable);
-        let Reply::KvFound(each, _) = self.request(endpoint, due, read).await? else {
+        let Reply::KvFound(each, _) = self.request(via, due, read).await? else {
             return Err("unexpected reply to a read".to_owned());
         };
         let found = match each.into_iter().next() {
@@ -178,7 +174,7 @@ impl Probe {
             other => return Err(format!("{other:?}")),
         };
         if found != Some(seq) {
-            let message = format!("{} read {found:?} after writing {seq}", endpoint.node);
+            let message = format!("{} read {found:?} after writing {seq}", via.node);
             self.api.world().report(Law::ReadYourWrites, message);
         }
         Ok(())

@@ -16,7 +16,7 @@ use quorate_types::{Refusal, Reply, Request, Token};
 
 use super::{Api, number_in};
 use crate::checkers::LOCK_NAMES;
-use crate::law::Law;
+use crate::invariant::Law;
 use crate::runtime::{SimRuntime, elapsed};
 
 /// A lock and the two keys that it guards. The holder checks the token in `guarded` before writing,
@@ -39,10 +39,8 @@ const fn lock(number: usize, segment: &'static str, keys: [&'static str; 2]) -> 
 pub(super) const LOCKS: [Lock; 2] =
     [lock(0, "m0", ["m0/guarded", "m0/held"]), lock(1, "m1", ["m1/guarded", "m1/held"])];
 
-/// The lease TTLs, in milliseconds.
 const TTLS: [u64; 3] = [600, 1_500, 3_000];
-/// After all faults are healed, a lock must be free within this time. A new leader restarts every
-/// lease's TTL.
+/// A lock must be free this soon after healing. A new leader restarts every lease's TTL.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Contender {

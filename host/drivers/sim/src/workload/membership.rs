@@ -12,9 +12,9 @@ use quorate_types::member::{MemberRequest, NewMember, NewVoters};
 use quorate_types::rng::Rng;
 use quorate_types::{GroupId, NodeId, Refusal, Reply, Request};
 
-use crate::fleet::Cluster;
-use crate::knobs::Knobs;
-use crate::node::{ClusterEnv, SimHandle, SimNode, address_of, peer_of};
+use crate::cluster::Cluster;
+use crate::cluster::node::{ClusterEnv, SimHandle, SimNode, address_of, peer_of};
+use crate::config::Knobs;
 use crate::runtime::{SimRuntime, elapsed};
 use crate::workload::Api;
 
@@ -198,7 +198,6 @@ impl Operator {
         }
     }
 
-    /// Replaces a voter with a new node.
     async fn replace(&mut self, current: &Membership, old: NodeId) {
         let Some(new) = self.join(current).await else { return };
         let mut voters = current.voters.clone();
@@ -282,9 +281,9 @@ mod tests {
     use quorate_raft::Profile;
 
     use super::*;
-    use crate::knobs::Plan;
-    use crate::run::{settle, simulate};
-    use crate::stage::Fixture;
+    use crate::config::Plan;
+    use crate::runner::{settle, simulate};
+    use crate::scenarios::Fixture;
     use crate::world::World;
 
     /// Node 1 is down while both peers that it knows are replaced.

@@ -4,9 +4,11 @@
 
 mod calls;
 pub(crate) mod keys;
+mod liveness_probe;
 pub(crate) mod locks;
-mod sentry;
-mod swaps;
+pub(crate) mod membership;
+mod policies;
+pub(crate) mod rolling_upgrade;
 mod tasks;
 pub(crate) mod watchers;
 mod workers;
@@ -22,26 +24,22 @@ use quorate_types::kv::KvRecord;
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, Door as _, NodeId, Refusal, Reply, Request};
 
-use crate::law::Law;
-use crate::node::{Handles, SimHandle};
-use crate::world::{World, locked};
+use crate::cluster::node::{Handles, SimHandle};
+use crate::invariant::Law;
+use crate::sync::locked;
+use crate::world::World;
 
-/// The default request timeout.
 const TIMEOUT_MS: u64 = 2_000;
 /// The allowance for a node's rounding of deadlines. Computation takes no virtual time.
 const SLACK: Duration = Duration::from_millis(50);
 /// A reply may also be late by its timeout divided by this, to allow for clock skew.
 const SLACK_PART: u32 = 32;
-/// A paused node replies within this time or never: pauses are shorter, and its deadline has
-/// passed.
+/// A paused node replies this soon or never: pauses are shorter, and its deadline has passed.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 /// A blob upload tries one peer after another, each with its own timeout.
 const BLOB_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of external workers.
 const WORKERS: usize = 2;
-/// The number of KV clients.
 const CLIENTS: u64 = 3;
-/// The number of lock contenders.
 const CONTENDERS: usize = 2;
 /// One watcher per lock, and one for the keys that each lock guards.
 const WATCHERS: u64 = 4;
@@ -52,7 +50,6 @@ pub(crate) struct Api {
     world: World,
     handles: Handles,
     until: SimInstant,
-    /// Whether only the KV workload runs.
     store_only: bool,
 }
 
@@ -90,7 +87,6 @@ impl Api {
         &self.world
     }
 
-    /// The time until the workload ends.
     fn remaining(&self) -> Duration {
         self.until.saturating_duration_since(SimInstant::now())
     }
@@ -152,7 +148,6 @@ impl Api {
         answer.ok()?.ok()
     }
 
-    /// Sends a request to a random node.
     async fn request_any(
         &self,
         rng: &mut Rng,
@@ -208,9 +203,9 @@ fn number_in(record: &KvRecord) -> Option<u64> {
 pub(crate) fn start(api: &Api, rng: &mut Rng, rate: u64, profile: Profile) {
     if !api.store_only {
         drop(SimRuntime::spawn(generate_requests(api.clone(), rng.fork(), rate)));
-        drop(SimRuntime::spawn(swaps::operate(api.clone(), rng.fork())));
+        drop(SimRuntime::spawn(policies::run(api.clone(), rng.fork())));
     }
-    drop(SimRuntime::spawn(sentry::run(api.clone(), rng.fork(), profile)));
+    drop(SimRuntime::spawn(liveness_probe::run(api.clone(), rng.fork(), profile)));
     // The KV clients together send at the same rate.
     let pause = Duration::from_micros(1_000_000 * CLIENTS / rate.max(1));
     for number in 1..=CLIENTS {
@@ -241,7 +236,7 @@ async fn generate_requests(api: Api, mut rng: Rng, rate: u64) {
         match rng.below(100) {
             0..60 => drop(SimRuntime::spawn(tasks::inline(api, own, count))),
             60..64 => drop(SimRuntime::spawn(tasks::with_blob(api, own, count))),
-            64..74 => drop(SimRuntime::spawn(tasks::outside(api, own, count))),
+            64..74 => drop(SimRuntime::spawn(tasks::external(api, own, count))),
             _call => drop(SimRuntime::spawn(calls::call(api, own, count))),
         }
     }

@@ -23,7 +23,7 @@ fn plan(rng: &mut Rng) -> Plan {
     Plan { stages, soak_ms: 2_000 * rng.below(2), ..Plan::default() }
 }
 
-pub(super) async fn operate(api: Api, mut rng: Rng) {
+pub(super) async fn run(api: Api, mut rng: Rng) {
     let mut count = 0_usize;
     loop {
         SimRuntime::sleep(Duration::from_millis(4_000 + rng.below(12_000))).await;

@@ -5,25 +5,20 @@
 //! which the usual checkers verify.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use quorate_ledger::FEATURE_LEVEL_KNOWN;
-use quorate_raft::Profile;
 use quorate_types::member::{MemberRequest, NewLevel};
 use quorate_types::rng::Rng;
 use quorate_types::{NodeId, Reply, Request};
 
-use crate::fleet::Cluster;
-use crate::knobs::{Knobs, Plan};
-use crate::law::{Law, Violation};
-use crate::node::SimNode;
-use crate::run::simulate;
+use crate::cluster::Cluster;
+use crate::cluster::node::SimNode;
+use crate::invariant::Law;
 use crate::runtime::{SimRuntime, elapsed};
-use crate::stage::Fixture;
-use crate::workload::{self, Api};
-use crate::world::{World, locked};
+use crate::workload::Api;
+use crate::world::World;
 
 /// Raising the level queries every member and then commits an entry.
 const TIMEOUT_MS: u64 = 12_000;
@@ -50,8 +45,7 @@ impl RollingUpgrade {
                 self.sleep_ms(500, 9_500).await;
             }
             self.upgrade(node).await;
-            // Usually too early: the request is rejected, or raises the level as far as all
-            // support.
+            // Usually too early: the request fails, or raises the level as far as all support.
             if self.rng.chance(400_000) {
                 self.raise().await;
             }
@@ -113,13 +107,12 @@ impl RollingUpgrade {
 }
 
 /// The highest feature level that any node has applied.
-fn level(cluster: &Cluster) -> u32 {
+pub(crate) fn level(cluster: &Cluster) -> u32 {
     let handles = cluster.handles().into_iter().filter_map(|(_, handle)| handle);
     handles.map(|handle| handle.views().system().feature_level()).max().unwrap_or(0)
 }
 
-/// The final check: the feature level must be the newest, unless a member is lost, because a lost
-/// member's version is unknown.
+/// Checks that the feature level is the newest, unless a member of unknown version is lost.
 pub(crate) fn check_final(world: &World, cluster: &Cluster) {
     let lost = cluster.ids_where(|node| !node.is_healthy());
     let agreed = level(cluster);
@@ -127,44 +120,4 @@ pub(crate) fn check_final(world: &World, cluster: &Cluster) {
         let message = format!("all nodes were upgraded, but the feature level is still {agreed}");
         world.report(Law::Liveness, message);
     }
-}
-
-/// The results of a rolling upgrade.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UpgradeReport {
-    /// The cluster's feature level before the first upgrade and after the last.
-    pub levels: [u32; 2],
-    /// The number of task submissions acknowledged.
-    pub acks: u64,
-    /// The violations found.
-    // RENAME: violations
-    pub complaints: Vec<Violation>,
-}
-
-/// Upgrades three nodes under load. `known` is each node's initial feature level (`None`: newest).
-// RENAME: run_rolling_upgrade
-pub fn play_updates(known: [Option<u32>; 3]) -> UpgradeReport {
-    let levels = Arc::new(Mutex::new([0; 2]));
-    let found = Arc::clone(&levels);
-    let plan = Plan { nodes: Some(3), ..Plan::default() };
-    let (outcome, _lines) = simulate(1, &plan, false, move |world| run(world, known, found));
-    let levels = *locked(&levels);
-    UpgradeReport { levels, acks: outcome.tally.acks, complaints: outcome.complaints }
-}
-
-async fn run(world: World, known: [Option<u32>; 3], levels: Arc<Mutex<[u32; 2]>>) {
-    let mut rng = Rng::new(1);
-    let knobs = Knobs::calm(Profile::Default);
-    let mut fixture = Fixture::start(world, &mut rng, &known, knobs).await;
-    let api = fixture.api(Duration::from_secs(30));
-    workload::start(&api, &mut rng, 10, Profile::Default);
-    SimRuntime::sleep(Duration::from_secs(5)).await;
-    locked(&levels)[0] = level(&fixture.cluster);
-    let updates = RollingUpgrade::new(api, fixture.cluster.clone(), rng.fork());
-    if SimRuntime::timeout(Duration::from_secs(60), updates.roll_out()).await.is_ok() {
-        locked(&levels)[1] = level(&fixture.cluster);
-    }
-    // Check that all nodes can read entries written at the new level.
-    SimRuntime::sleep(Duration::from_secs(5)).await;
-    fixture.end();
 }

@@ -14,9 +14,9 @@ use quorate_types::{
 
 use super::workers::EXTERNAL;
 use super::{Api, TIMEOUT_MS};
-use crate::guests::{LARGE, result_of};
-use crate::law::Law;
-use crate::node::CAPABILITY;
+use crate::cluster::fake_agents::{LARGE, result_of};
+use crate::cluster::node::CAPABILITY;
+use crate::invariant::Law;
 
 /// How many times an owner submits a task before it gives up.
 const TRIES: usize = 12;
@@ -30,7 +30,7 @@ pub(super) async fn inline(api: Api, rng: Rng, count: u64) {
     submit(api, rng, CAPABILITY, Payload::Inline(content.clone()), &content).await;
 }
 
-pub(super) async fn outside(api: Api, rng: Rng, count: u64) {
+pub(super) async fn external(api: Api, rng: Rng, count: u64) {
     let content = Bytes::from(format!("outside-{count}"));
     submit(api, rng, EXTERNAL, Payload::Inline(content.clone()), &content).await;
 }
@@ -110,9 +110,9 @@ async fn submit(api: Api, mut rng: Rng, capability: &str, input: Payload, conten
 }
 
 async fn follow_up(api: Api, mut rng: Rng, task: TaskId) {
-    let message = rng.below(100);
+    let choice = rng.below(100);
     SimRuntime::sleep(Duration::from_millis(rng.below(400))).await;
-    match message {
+    match choice {
         0..6 => cancel(&api, &mut rng, task).await,
         6..18 => read(&api, &mut rng, task).await,
         18..21 => read_for_a_while(&api, &mut rng, task).await,

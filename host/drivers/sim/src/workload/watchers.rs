@@ -13,7 +13,7 @@ use quorate_types::{Door as _, Refusal, Reply, Request};
 
 use super::Api;
 use super::locks::LOCKS;
-use crate::law::Law;
+use crate::invariant::Law;
 use crate::runtime::SimRuntime;
 
 /// The delay before resuming. A stopping node ends watches at once but stays reachable for a while.
@@ -108,11 +108,11 @@ async fn list(api: &Api, rng: &mut Rng, subject: &Subject, name: &str) -> Revisi
                 let put = |record: KvRecord| (record.modified, What::Put(record));
                 (page.keys.into_iter().map(put).collect(), page.as_of)
             }
-            Some(Ok(KvFound::Seat(seat, as_of))) => {
-                let (kind, name, holder) = (seat.kind, seat.name, seat.holder);
+            Some(Ok(KvFound::Seat(lock, as_of))) => {
+                let (kind, name, holder) = (lock.kind, lock.name, lock.holder);
                 let since = holder.as_ref().map(|holder| holder.revision);
-                let seat = since.map(|since| (since, What::Seat { kind, name, holder }));
-                (Vec::from_iter(seat), as_of)
+                let lock = since.map(|since| (since, What::Seat { kind, name, holder }));
+                (Vec::from_iter(lock), as_of)
             }
             Some(Ok(_) | Err(_)) | None => {
                 SimRuntime::sleep(POLL_INTERVAL / 10).await;

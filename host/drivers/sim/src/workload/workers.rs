@@ -13,14 +13,13 @@ use quorate_types::{
 };
 
 use super::{Api, Endpoint, TIMEOUT_MS};
-use crate::guests::output_of;
-use crate::law::Law;
+use crate::cluster::fake_agents::output_of;
+use crate::invariant::Law;
 
 /// The capability that only external workers have.
 pub(crate) const EXTERNAL: &str = "outside";
 
 const SLOTS: u32 = 4;
-/// The long-poll timeout.
 const WAIT_MS: u64 = 1_000;
 /// How many times a worker sends a completion before it gives up.
 const TRIES: usize = 5;

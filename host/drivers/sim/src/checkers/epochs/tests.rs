@@ -2,7 +2,7 @@ use quorate_ledger::PolicyAdoption;
 use quorate_types::{LoadReading, NodeId, Token};
 
 use super::*;
-use crate::law::assert_violates;
+use crate::invariant::assert_violates;
 
 const SYSTEM: GroupId = GroupId::SYSTEM;
 const SHARD: GroupId = GroupId(1);

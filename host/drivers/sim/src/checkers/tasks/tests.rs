@@ -4,7 +4,7 @@ use TaskState::{Cancelled, Completed, DeadLetter, Leased, Queued, Retrying};
 use quorate_types::{TaskSpec, Time};
 
 use super::*;
-use crate::law::assert_violates;
+use crate::invariant::assert_violates;
 
 const T: TaskId = TaskId(7);
 

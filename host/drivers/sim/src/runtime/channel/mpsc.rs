@@ -11,7 +11,7 @@ use openraft_rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, OptionalSend};
 
 use super::{Waiters, wake_all};
 use crate::runtime::sleep::wake_at;
-use crate::world::locked;
+use crate::sync::locked;
 
 struct Queue<T> {
     queue: VecDeque<T>,

@@ -9,7 +9,7 @@ use std::task::Poll;
 use openraft_rt::{Mutex, OptionalSend};
 
 use super::{Waiters, wake_all};
-use crate::world::locked;
+use crate::sync::locked;
 
 struct Locked<T> {
     /// `None` while the mutex is locked.

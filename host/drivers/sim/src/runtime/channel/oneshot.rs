@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use openraft_rt::{Oneshot, OneshotSender, OptionalSend};
 
-use crate::world::locked;
+use crate::sync::locked;
 
 #[derive(Debug)]
 struct Slot<T> {

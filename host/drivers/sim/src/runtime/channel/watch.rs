@@ -10,7 +10,7 @@ use openraft_rt::watch::{RecvError, SendError};
 use openraft_rt::{OptionalSend, OptionalSync, Watch, WatchReceiver, WatchSender};
 
 use super::{Waiters, wake_all};
-use crate::world::locked;
+use crate::sync::locked;
 
 #[derive(Debug)]
 pub(crate) struct SimWatch;

@@ -4,7 +4,6 @@ use quorate_types::kv::{self, Compare, Expect, Op, Txn, Value};
 
 use crate::checkers::keys::{Action, Condition, KEYS, KeyOp};
 
-/// The key names, by index.
 pub(super) const NAMES: [&str; KEYS] = ["a", "b", "c"];
 
 pub(super) fn path(segment: &str, key: usize) -> String {

@@ -1,0 +1,58 @@
+//! A rolling upgrade of three nodes under load, without other faults.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use openraft_rt::AsyncRuntime as _;
+use quorate_raft::Profile;
+use quorate_types::rng::Rng;
+
+use super::Fixture;
+use crate::config::{Knobs, Plan};
+use crate::invariant::Violation;
+use crate::runner::simulate;
+use crate::runtime::SimRuntime;
+use crate::sync::locked;
+use crate::workload;
+use crate::workload::rolling_upgrade::{RollingUpgrade, level};
+use crate::world::World;
+
+/// The results of a rolling upgrade.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UpgradeReport {
+    /// The cluster's feature level before the first upgrade and after the last.
+    pub levels: [u32; 2],
+    /// The number of task submissions acknowledged.
+    pub acks: u64,
+    /// The violations found.
+    // RENAME: violations
+    pub complaints: Vec<Violation>,
+}
+
+/// Upgrades three nodes under load. `known` is each node's initial feature level (`None`: newest).
+// RENAME: run_rolling_upgrade
+pub fn play_updates(known: [Option<u32>; 3]) -> UpgradeReport {
+    let levels = Arc::new(Mutex::new([0; 2]));
+    let found = Arc::clone(&levels);
+    let plan = Plan { nodes: Some(3), ..Plan::default() };
+    let (outcome, _lines) = simulate(1, &plan, false, move |world| run(world, known, found));
+    let levels = *locked(&levels);
+    UpgradeReport { levels, acks: outcome.tally.acks, complaints: outcome.complaints }
+}
+
+async fn run(world: World, known: [Option<u32>; 3], levels: Arc<Mutex<[u32; 2]>>) {
+    let mut rng = Rng::new(1);
+    let knobs = Knobs::calm(Profile::Default);
+    let mut fixture = Fixture::start(world, &mut rng, &known, knobs).await;
+    let api = fixture.api(Duration::from_secs(30));
+    workload::start(&api, &mut rng, 10, Profile::Default);
+    SimRuntime::sleep(Duration::from_secs(5)).await;
+    locked(&levels)[0] = level(&fixture.cluster);
+    let updates = RollingUpgrade::new(api, fixture.cluster.clone(), rng.fork());
+    if SimRuntime::timeout(Duration::from_secs(60), updates.roll_out()).await.is_ok() {
+        locked(&levels)[1] = level(&fixture.cluster);
+    }
+    // Check that all nodes can read entries written at the new level.
+    SimRuntime::sleep(Duration::from_secs(5)).await;
+    fixture.end();
+}
