@@ -1,32 +1,25 @@
-//! Whether this node may take part from its data directory.
+//! Admission control: decides whether this node may vote from its data directory.
 //!
-//! A voter whose directory was emptied, swapped for a new one, or put back from a
-//! copy has forgotten what it voted and acknowledged, and a second vote in one
-//! term, or a missing entry behind an acknowledgement, loses what others were
-//! promised. It cannot know that by itself. So each node remembers of every other
-//! one which directory it votes from, in which *life* (counted durably at each
-//! start) and how far its log was ([`Directories`]), and every node says *here I
-//! am* to its peers, at once and then every 200 ms:
+//! A voter whose directory was wiped, replaced or restored from a copy has forgotten its votes and
+//! acknowledgements. A second vote in one term, or a missing acknowledged entry, loses committed
+//! data, and the node cannot detect this alone. So every node records each peer's directory id,
+//! boot count (incremented durably at each start) and log position ([`Directories`]), and sends its
+//! own claim to its peers on connection and then every 200 ms.
 //!
-//! * A directory that is new to a peer is entered durably. One that is not the
-//!   first that came under this node id is refused.
-//! * So is an older life, a log that ends before where it once ended, and another
-//!   process of the same life: copies of a directory, whichever comes later, and
-//!   disks that lost what they had synced. A newer life is accepted when the former
-//!   has fallen silent, and refused while both speak.
-//! * A node with a new directory begins to vote when enough others hold it: so many
-//!   that every quorum it ever stood in has one of them. With a directory that was
-//!   admitted before it waits for nobody, but frames of its log go to and come from
-//!   those alone who have accepted this life (`fence`).
-//! * A peer of another *cluster*, or of another *era* of this one, which was begun anew
-//!   since from a backup or from a survivor, is not answered at all. Which of the two
-//!   has to go is decided by quorums (`elsewhere`). A node that joins learns the era
-//!   from the first that accepts it.
-//! * A refusal ends the process, at its start or later.
+//! * A peer records a new directory durably. It rejects any later directory under the same node id.
+//! * A peer also rejects a lower boot count, a shorter log, and a second process with the same boot
+//!   count. These reveal copied directories and disks that lost synced data. A higher boot count is
+//!   accepted once the previous process is silent, and rejected while both are sending.
+//! * A node with a new directory votes only after enough peers have recorded it that each of its
+//!   quorums includes one of them. A previously admitted directory does not wait, but exchanges
+//!   Raft frames only with peers that have accepted this incarnation (`fence`).
+//! * A peer of another cluster, or of another generation (the cluster was since restored or
+//!   recovered), is ignored. Quorums decide which side must stop (`foreign_cluster`). A joining
+//!   node learns its generation from the first peer that accepts it.
+//! * A rejection ends the process, at startup or later.
 //!
-//! What this cannot see: a copy that meets only peers which the original did not
-//! meet since the copy was made. Two of three nodes would have to be replaced or
-//! cut off for that.
+//! Limit: a copy goes undetected if it meets only peers that the original has not met since the
+//! copy was made. Two of three nodes would have to be replaced or partitioned for that.
 
 #[cfg(test)]
 mod compat_tests;
@@ -55,54 +48,54 @@ pub use fence::{Fence, Porch};
 pub use refusal::AdmissionError;
 use word::{Said, Word};
 
-/// How often a peer that has not answered is told.
+/// Retry interval for claims that a peer has not answered.
 const ASK_EVERY: Duration = Duration::from_millis(50);
-/// How often all are told where this node's log ends.
+/// Interval at which every peer is sent this node's claim.
 const SAY_EVERY: Duration = Duration::from_millis(200);
-/// A process that was not heard for so long is gone: three words lost in a row.
+/// A process that is silent for this long (three lost heartbeats) is considered dead.
 const SILENT_AFTER: Duration = Duration::from_millis(650);
-/// So many words of the former life after the first of the next: they overlap. One may have been
-/// on its way.
+/// Two incarnations overlap if the old one sends this many messages after the new one's first. A
+/// single message may have been in flight.
 const OVERLAPPING_WORDS: u32 = 2;
-/// How often positions of others are written, at most.
+/// Minimum interval between writes of the peers' log positions.
 const KEEP_EVERY: Duration = Duration::from_secs(10);
-/// A node that was admitted before gives others so long to refuse it before it starts.
+/// Time that a previously admitted node gives its peers to reject it before it starts.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// How often whoever reads the log is told what this node waits for.
+/// Interval between log messages about what this node is waiting for.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
-/// How many other voters must hold a voter's directory before it votes: all but a majority less
-/// one, so that each quorum which it stands in has one of them besides itself.
+/// Returns how many other voters must record a voter's directory before it votes, so that each of
+/// its quorums includes at least one of them.
 const fn witnesses(voters: usize) -> usize {
-    // Alone it is its own quorum, and nobody remembers it.
+    // A sole voter is its own quorum and has no peer to record it.
     if voters <= 1 { 0 } else { voters + 1 - majority(voters) }
 }
 
-/// Whether enough members of a list have accepted this node. Who is not on it may have been removed,
-/// and knows nothing of what happened since.
+/// Whether enough listed members have accepted this node. An unlisted peer does not count: it may
+/// have been removed and missed everything since.
 fn are_witnesses(accepted: &BTreeSet<NodeId>, listing: &Listing) -> bool {
     let Listing::Among(members) = listing else { return false };
-    // A list that names nobody else came from somebody, and so is of the past.
+    // A list that names only this node came from a peer, so it must be outdated.
     accepted.intersection(members).count() >= witnesses(members.len()).max(1)
 }
 
-/// This node, as it presents itself.
+/// The identity and state that this node presents to its peers.
 pub struct Presence {
-    /// Its number.
+    /// The node's id.
     pub node: NodeId,
-    /// Its cluster's id.
+    /// The cluster id.
     pub cluster: String,
-    /// What it votes from.
+    /// The id of the data directory.
     pub directory: DirectoryId,
-    /// Which of the directory's lives this is.
+    /// The number of times the directory has been started.
     pub life: u64,
-    /// Drawn at this start.
+    /// Random id of this process.
     pub boot: u64,
-    /// Its directory's. Where it joins, it is learned here.
+    /// The directory's generation. A joining node learns it during admission.
     pub era: OwnEra,
-    /// Up to where its log is durable.
+    /// Returns the durable log position.
     pub position: Box<dyn Fn() -> u64 + Send + Sync>,
-    /// Who votes in the system group, as its log says; nobody before that is known.
+    /// Returns the system group's voters, or an empty set before the log has reported them.
     pub voters: Box<dyn Fn() -> BTreeSet<NodeId> + Send + Sync>,
 }
 
@@ -113,33 +106,32 @@ impl Presence {
     }
 }
 
-/// What was heard of a node.
+/// The last heartbeat received from a peer.
 struct Spoken<I> {
     boot: u64,
     at: I,
-    /// The boot of the next life that has presented itself, and words of this one since.
+    /// The boot id of a newer incarnation, and the messages from this one since that appeared.
     next: Option<(u64, u32)>,
 }
 
-/// Answers others, and presents this node to them. Clones share it.
+/// Checks the peers' claims and sends this node's own. Clones share state.
 pub struct Desk<RT: AsyncRuntime, D: Disk, W>(Arc<Inner<RT, D, W>>);
 
 struct Inner<RT: AsyncRuntime, D: Disk, W> {
     own: Presence,
     directories: RT::Mutex<Directories<D>>,
     wire: OnceLock<W>,
-    /// Those who have accepted this life.
+    /// Peers that have accepted this incarnation.
     accepted: Table<BTreeSet<NodeId>>,
-    /// Wakes whoever waits to be admitted; it looks then.
+    /// Wakes [`Desk::admit`] to check its condition again.
     changed: Queue<()>,
     refused: OnceLock<AdmissionError>,
-    /// Peers that are connected.
     up: Table<BTreeSet<NodeId>>,
-    /// Peers that wait to hear that they are accepted: only those name their cluster.
+    /// Peers that are waiting to be accepted. Only those send their cluster id.
     unanswered: Table<BTreeSet<NodeId>>,
     spoken: Table<BTreeMap<NodeId, Spoken<RT::Instant>>>,
     places: Table<Places<RT::Instant>>,
-    /// Peers that may connect only to hear that the cluster was begun anew.
+    /// Former members, which may connect only to learn of the new generation.
     formers: Arc<Table<BTreeSet<NodeId>>>,
 }
 
@@ -160,7 +152,7 @@ fn lock<T>(table: &Table<T>) -> MutexGuard<'_, T> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
-    /// A desk of this node, which remembers these of others.
+    /// Creates the admission state from this node's identity and its records of the peers.
     pub fn new(own: Presence, directories: Directories<D>) -> Self {
         let places = Table::new(Places::new(own.era.clone()));
         Self(Arc::new(Inner {
@@ -178,14 +170,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         }))
     }
 
-    /// The wire is there. Until then nobody is answered, and asks again. Called inside a task; what
-    /// is begun ends with the last clone.
+    /// Attaches the network and spawns the heartbeat task, which ends with the last clone. Earlier
+    /// claims go unanswered and are retried by their senders.
     pub fn open(&self, wire: W) {
-        assert!(self.0.wire.set(wire).is_ok(), "a node has one wire");
+        assert!(self.0.wire.set(wire).is_ok(), "the network is attached only once");
         drop(RT::spawn(present(Arc::downgrade(&self.0))));
     }
 
-    /// Why this node must end, if a peer has refused it.
+    /// Returns the rejection that requires this node to stop, if any.
     pub fn failure(&self) -> Option<&AdmissionError> {
         self.0.refused.get()
     }
@@ -194,9 +186,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         !lock(&self.0.places).is_in_doubt() && lock(&self.0.accepted).contains(&peer)
     }
 
-    /// Returns once this node may vote from its directory: `voters` are those of its file. A new
-    /// directory waits for as long as too few others answer, of those or of the members that
-    /// `listing` names: some may have been removed since the file was written.
+    /// Waits until this node may vote. `voters` are the members in its config file. A new directory
+    /// waits for enough of those, or of the members in `listing`, since some may have been removed
+    /// after the file was written.
     pub async fn admit(
         &self,
         voters: &BTreeSet<NodeId>,
@@ -206,10 +198,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         let before = self.0.directories.lock().await.of(node);
         let is_known = before.is_some_and(|before| before.directory == own.directory);
         if !is_known {
-            // One that has begun before may have others by now than its file names.
+            // Only a new directory trusts the config file; otherwise the voters may have changed.
             lock(&self.0.places).begin_among(voters.clone());
         }
-        // With a quorum less itself it can do all that it ever will.
+        // A quorum, counting this node, is all that it ever needs.
         let quorum = majority(voters.len().max(1)) - 1;
         let needed = if is_known { quorum } else { witnesses(voters.len()) };
         let begun = RT::Instant::now();
@@ -235,8 +227,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
                 tell_at = now + TELL_EVERY;
                 tracing::info!(
                     %node, directory = %own.directory, ?missing, needed,
-                    "waits for other members before it votes from a new data directory: start \
-                     them, or `quorate cluster member remove` those that will not come"
+                    "waiting for other members before voting from a new data directory; start \
+                     them, or run `quorate cluster member remove` for those that will not return"
                 );
             }
             match RT::select2(self.0.changed.pop(), RT::sleep(ASK_EVERY)).await {
@@ -244,14 +236,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
             }
         }
         if !is_known {
-            // Peers know a node by its key alone. Whoever has accepted it has given its list before.
+            // Peers identify a node by its key alone, and send their member list before accepting.
             if let Listing::As(listed) = listing() {
                 return Err(AdmissionError::OtherId { node, listed });
             }
             let settled = self.0.directories.lock().await.settle(node, own).await;
             settled.map_err(|error| AdmissionError::Disk(Arc::new(error)))?;
         }
-        tracing::info!(%node, directory = %own.directory, life = own.life, "may vote from its data directory");
+        tracing::info!(%node, directory = %own.directory, life = own.life, "admitted to vote");
         Ok(())
     }
 
@@ -260,18 +252,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         self.0.present_to(peer);
     }
 
-    /// A peer went; whether it had accepted this node.
+    /// Handles a disconnect. Returns whether the peer had accepted this node.
     fn peer_gone(&self, peer: NodeId, gone: Gone) -> bool {
         lock(&self.0.up).remove(&peer);
         lock(&self.0.places).forget(peer);
         if gone == Gone::Refused {
-            // Its process is not there any more, so its next one need not wait.
+            // The process is known to be dead, so its successor need not wait.
             lock(&self.0.spoken).remove(&peer);
         }
         lock(&self.0.accepted).remove(&peer)
     }
 
-    /// Takes a word; whether its sender has accepted this node just now.
+    /// Handles a message. Returns whether its sender has just accepted this node.
     async fn hear(&self, from: NodeId, Said { era, word }: Said) -> bool {
         match word {
             Word::Here(claim) => {
@@ -285,7 +277,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
                 }
                 false
             }
-            // Meant for another process under the same key.
+            // Addressed to another process with the same key.
             Word::Heard { boot, .. } if boot != self.0.own.boot => false,
             Word::Heard { verdict: Verdict::Sound, .. } => {
                 !self.is_former(from) && self.learns(era).await && self.0.is_accepted_newly_by(from)
@@ -295,7 +287,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
                 false
             }
             Word::Heard { verdict, known, .. } => {
-                // What a peer elsewhere remembers of this number is not about this directory.
+                // A foreign peer's record of this node id describes a different directory.
                 if !self.is_elsewhere(from) && !self.0.own.era.is_apart(era) {
                     self.0.refuse(from, verdict, known);
                 }
@@ -310,8 +302,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
-    /// What to say to a claim; nothing while it is not clear which of two lives goes on, or when
-    /// it cannot be kept.
+    /// Checks a claim. Returns `None` while two incarnations may overlap, or if the claim cannot be
+    /// persisted.
     async fn judge(&self, from: NodeId, claim: Life) -> Option<(Verdict, Life)> {
         let mut directories = self.directories.lock().await;
         let known = directories.of(from);
@@ -324,18 +316,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
             Ok(Verdict::Sound) => Some((Verdict::Sound, claim)),
             Ok(verdict) => {
                 let known = known.unwrap_or(claim);
-                tracing::warn!(node = %from, ?verdict, ?known, ?claim, "a member must not vote");
+                tracing::warn!(node = %from, ?verdict, ?known, ?claim, "rejected a member's data directory");
                 Some((verdict, known))
             }
             Err(error) => {
-                tracing::error!(%error, "a voter's directory was not kept; it asks again");
+                tracing::error!(%error, "cannot record a voter's data directory; the voter will retry");
                 None
             }
         }
     }
 
-    /// Notes who speaks. Where the next life presents itself: nothing if the former is silent, else
-    /// what to say, which may be nothing yet.
+    /// Records a heartbeat and detects overlapping incarnations. Returns `None` if there is no
+    /// overlap, and `Some(None)` while that is undecided.
     fn overlap(&self, from: NodeId, known: &Life, claim: &Life) -> Option<Option<Verdict>> {
         let now = RT::Instant::now();
         let mut spoken = lock(&self.spoken);
@@ -371,7 +363,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
         });
     }
 
-    /// Notes who has accepted this node, while it may go on; whether that is new.
+    /// Records an acceptance unless this node was rejected. Returns whether it is new.
     fn is_accepted_newly_by(&self, peer: NodeId) -> bool {
         let is_news = {
             let mut accepted = lock(&self.accepted);
@@ -381,21 +373,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
         is_news
     }
 
-    /// This process must not go on.
+    /// Marks this process as rejected.
     fn end(&self, error: AdmissionError) {
         if self.refused.set(error).is_ok() {
-            // Nothing of the log passes any more.
+            // Fences off all Raft frames.
             lock(&self.accepted).clear();
             self.ring();
         }
     }
 
     fn ring(&self) {
-        // Refused where it has rung already and nobody has looked yet.
+        // The push fails if a wake-up is already pending.
         self.changed.push(()).ok();
     }
 
-    /// Says what this node votes from. Who has not accepted it hears of its cluster first.
+    /// Sends this node's claim, preceded by the cluster id if the peer has not accepted it yet.
     fn present_to(&self, peer: NodeId) {
         let is_accepted = lock(&self.accepted).contains(&peer);
         if !is_accepted {
@@ -414,12 +406,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
         if let Some(wire) = self.wire.get()
             && let Err(error) = wire.send(to, Lane::Control, frame)
         {
-            tracing::trace!(%to, %error, "a word about directories was not taken");
+            tracing::trace!(%to, %error, "cannot send an admission message");
         }
     }
 }
 
-/// Presents this node to its peers for as long as there is a desk.
+/// Sends this node's claim to its peers until the admission state is dropped.
 async fn present<RT: AsyncRuntime, D: Disk, W: Wire>(desk: Weak<Inner<RT, D, W>>) {
     let mut kept = RT::Instant::now();
     if let Some(desk) = desk.upgrade() {
@@ -437,7 +429,7 @@ async fn present<RT: AsyncRuntime, D: Disk, W: Wire>(desk: Weak<Inner<RT, D, W>>
         if now >= kept + KEEP_EVERY {
             kept = now;
             if let Err(error) = desk.directories.lock().await.keep().await {
-                tracing::warn!(%error, "where voters' logs end was not kept");
+                tracing::warn!(%error, "cannot persist the voters' log positions");
             }
         }
     }

@@ -1,14 +1,15 @@
-//! Frames about calls that the wire had no room for. A lane holds a few MiB for a peer and drops what is
-//! more; a reply may have 64, and one with a gap is no reply. So they wait here, in order, and go as
-//! the lane empties.
+//! Buffers call frames while a peer's lane is full.
+//!
+//! A lane holds a few MiB per peer and drops the excess, but a reply can be 64 MiB and must have no
+//! gaps. Such frames wait here and are sent in order as the lane drains.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_types::{Lane, NodeId, SendError, Wire};
 
-/// What waits for one peer at most, bytes: two of the largest replies. Beyond it frames are lost, and
-/// their calls end as if their node had been.
+/// Buffer limit per peer: two of the largest replies. Further frames are dropped, and their calls
+/// fail as if the peer were lost.
 const BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug, Default)]
@@ -17,7 +18,7 @@ struct Waiting {
     bytes: usize,
 }
 
-/// By peer. None is kept where nothing waits.
+/// The buffered frames by peer. Empty buffers are removed.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog(BTreeMap<NodeId, Waiting>);
 
@@ -26,30 +27,30 @@ impl Backlog {
         self.0.is_empty()
     }
 
-    /// Sends a frame behind those that wait.
+    /// Sends a frame, or queues it behind those already buffered.
     pub(crate) fn send(&mut self, wire: &impl Wire, to: NodeId, frame: Bytes) {
         if !self.0.contains_key(&to) {
             match wire.send(to, Lane::Call, frame.clone()) {
                 Err(SendError::Full) => {}
                 Ok(()) => return,
-                Err(error) => return tracing::debug!(%to, %error, "a frame was not taken"),
+                Err(error) => return tracing::debug!(%to, %error, "cannot send a frame"),
             }
         }
         let waiting = self.0.entry(to).or_default();
         if waiting.bytes + frame.len() > BYTES_MAX {
-            return tracing::warn!(%to, "a frame about a call is lost: too much waits for the peer");
+            return tracing::warn!(%to, "dropped a call frame: the peer's backlog is full");
         }
         waiting.bytes += frame.len();
         waiting.frames.push_back(frame);
     }
 
-    /// Sends as much as there is room for.
+    /// Sends buffered frames until the lanes are full.
     pub(crate) fn flush(&mut self, wire: &impl Wire) {
         self.0.retain(|to, waiting| {
             while let Some(frame) = waiting.frames.front() {
                 match wire.send(*to, Lane::Call, frame.clone()) {
                     Err(SendError::Full) => return true,
-                    // Whoever is not connected hears of its calls' ends by that.
+                    // The disconnect itself fails the peer's calls.
                     Err(SendError::Unconnected) => return false,
                     Ok(()) | Err(SendError::TooLarge) => {}
                 }
@@ -67,7 +68,7 @@ mod tests {
 
     use super::*;
 
-    /// Holds two frames for each peer; those to node 9 have nowhere to go.
+    /// A network that holds two frames, and on which node 9 is disconnected.
     #[derive(Clone, Default)]
     struct Narrow(Arc<Mutex<Vec<Bytes>>>);
 
@@ -93,7 +94,7 @@ mod tests {
             backlog.send(&wire, NodeId(1), frame.into());
         }
         let mut all = taken();
-        // There is room again, and still it waits behind the others.
+        // The lane has capacity again, but a new frame must not overtake the backlog.
         backlog.send(&wire, NodeId(1), "f".into());
         assert!(taken().is_empty());
         while !backlog.is_empty() {

@@ -1,12 +1,9 @@
-//! A backup of the live cluster, piece by piece.
+//! Streams a backup of the live cluster.
 //!
-//! Each group is caught at a moment at which this node has applied all that was
-//! acknowledged before the backup began (a read barrier). The shards are caught
-//! first and the system group after them: what a shard has adopted is then always in
-//! the system's state too, so that a cluster made from it does not wait for a decision
-//! that was lost. A state that is caught is a few reference counts; one at a time is
-//! written out, so that beside the cluster itself a backup holds one group's snapshot
-//! or one blob.
+//! Each group is captured after a read barrier, so it includes everything acknowledged before the
+//! backup started. The shards are captured before the system group. Every decision that a shard has
+//! adopted is then also in the system state, and a restored cluster never waits for a lost one. A
+//! capture costs a few reference counts, and only one snapshot or blob is in memory at a time.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,21 +18,20 @@ use quorate_types::{
 
 use crate::handle::Handle;
 
-/// A leader that is lost is replaced within this span.
+/// Timeout of a read barrier, long enough to replace a lost leader.
 const BARRIER_MS: u64 = 10_000;
 
-/// Whose backup it is.
+/// The source that a backup's header records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// The cluster's id.
     pub cluster: String,
-    /// Which life of it.
+    /// The cluster generation.
     pub era: Era,
     /// This node.
     pub node: NodeId,
 }
 
-/// A group as it was caught.
 struct Caught {
     group: GroupId,
     index: Index,
@@ -43,12 +39,12 @@ struct Caught {
     ledger: Ledger,
 }
 
-/// What is written, groups first, then blobs, then the end.
+/// The remaining content, written in this order: groups, blobs, trailer.
 struct Content {
     writer: BackupWriter,
     groups: VecDeque<Caught>,
     blobs: BTreeSet<Digest>,
-    /// What is left of the group or blob under way.
+    /// The unwritten part of the current group or blob.
     rest: Bytes,
 }
 
@@ -58,7 +54,7 @@ enum Stage {
     Ended,
 }
 
-/// A backup under way.
+/// A backup in progress.
 pub(crate) struct Backup<RT: AsyncRuntime, D: Disk, W: Wire> {
     handle: Handle<RT, D, W>,
     with_blobs: bool,
@@ -71,7 +67,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
     }
 
     async fn piece(&mut self) -> Option<Result<Bytes, Refusal>> {
-        // Whatever interrupts it, it is not gone on with.
+        // An error or a cancellation leaves the stream ended.
         match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Begin => Some(self.begin().await),
             Stage::Writing(mut content) => {
@@ -131,7 +127,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
         Ok(first)
     }
 
-    /// These groups as they are once this node has applied all that was acknowledged before.
+    /// Captures the groups after a read barrier.
     async fn catch(&self, groups: Vec<GroupId>) -> Result<Vec<Caught>, Refusal> {
         self.handle.ask(Request::Fresh(groups.clone()), BARRIER_MS).await?;
         let rafts = &self.handle.parts().groups;

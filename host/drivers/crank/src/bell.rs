@@ -1,5 +1,4 @@
-//! Wakes whoever waits for the next change of keys, on any runtime. It carries no
-//! news: who is woken looks at the state.
+//! Wakes key watchers on any runtime. A notification carries no data; watchers re-read the state.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -11,7 +10,7 @@ use quorate_types::kv::Revision;
 
 #[derive(Default)]
 struct State {
-    /// Of each group: their revisions are counted apart, and may be equal.
+    /// Tracked per group, because different groups can have equal revisions.
     newest: BTreeMap<GroupId, Revision>,
     rung: u64,
     closed: bool,
@@ -19,7 +18,7 @@ struct State {
     waiting: BTreeMap<u64, Waker>,
 }
 
-/// Clones are the same bell.
+/// The sending side. Clones share state.
 #[derive(Clone, Default)]
 pub(crate) struct Bell(Arc<Mutex<State>>);
 
@@ -30,7 +29,7 @@ impl std::fmt::Debug for Bell {
 }
 
 impl Bell {
-    /// The newest change of a group's state that is published; rings where it is another one.
+    /// Publishes a group's newest revision, and wakes the watchers if it has changed.
     pub(crate) fn ring(&self, group: GroupId, newest: Option<Revision>) {
         let Some(newest) = newest else { return };
         let mut state = self.lock();
@@ -39,14 +38,13 @@ impl Bell {
         }
     }
 
-    /// Nobody waits any more.
+    /// Ends all current and future waits.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
         wake(state);
     }
 
-    /// An ear that has heard nothing yet.
     pub(crate) fn listen(&self) -> Ear {
         let mut state = self.lock();
         state.next += 1;
@@ -65,7 +63,7 @@ fn wake(mut state: MutexGuard<'_, State>) {
     waiting.into_values().for_each(Waker::wake);
 }
 
-/// One that waits, again and again.
+/// One watcher's reusable subscription.
 pub(crate) struct Ear {
     bell: Bell,
     id: u64,
@@ -73,12 +71,13 @@ pub(crate) struct Ear {
 }
 
 impl Ear {
-    /// How often the bell has rung. Taken before one looks, so that no ring is missed after.
+    /// Marks all notifications as seen. Call this before reading the state, so that none is missed.
     pub(crate) fn open(&mut self) {
         self.heard = self.bell.lock().rung;
     }
 
-    /// Returns at the first ring after `open`; false once the bell is closed.
+    /// Waits for the first notification after `mark_seen`. Returns false once the notifier is
+    /// closed.
     pub(crate) async fn hear(&mut self) -> bool {
         poll_fn(|context| {
             let mut state = self.bell.lock();

@@ -1,13 +1,11 @@
-//! Blobs between nodes: content by SHA-256, verified wherever it arrives.
+//! Exchanges blobs between nodes. Blobs are addressed by SHA-256 and verified on arrival.
 //!
-//! All content is pulled (`pull`). A reader asks a peer for one chunk after the other,
-//! so what is under way is one chunk a transfer and the connection's other lanes are
-//! not held up. A writer stores here, then *offers* to a peer, which pulls (or
-//! finds a small blob inside the offer), stores durably and says so: `put` answers
-//! only when two nodes hold the content, one in a cluster of one.
+//! All content is pulled one chunk at a time (`pull`), so a transfer never blocks the connection's
+//! other lanes. A writer stores a blob locally and offers it to a peer, which pulls it (small blobs
+//! travel inside the offer), stores it durably and confirms (`server`). `put` returns only when two
+//! nodes hold the blob, or one in a single-node cluster.
 //!
-//! Copies that went with their keeper are made again: `copies`. What nobody needs any
-//! more goes after a while: `collect`.
+//! `replication` replaces lost copies, and `gc` deletes unreferenced blobs.
 
 pub(crate) mod collect;
 #[cfg(test)]
@@ -31,40 +29,40 @@ use collect::Suspects;
 use copies::Keepers;
 use pull::Pulled;
 
-/// A peer that has not answered one chunk or one offer within this span is passed over.
+/// A peer that does not answer a chunk request or an offer within this time is skipped.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Chunks read for peers at once.
+/// Limit on concurrent chunk reads for peers.
 const SERVED_MAX: usize = 64;
-/// Chunks that wait to be read. Each is sent within microseconds to milliseconds, so that the last of
-/// them is in time; whoever asks beyond them hears nothing and asks elsewhere.
+/// Limit on queued chunk reads. Each takes at most milliseconds, so the last is still on time.
+/// Further requests are dropped, and their senders try another peer.
 const WAITING_MAX: usize = 1024;
-/// Offers of peers taken in at once. Counted by themselves: two nodes that pull from one another
-/// must not starve each other's reads.
+/// Limit on concurrently accepted offers. It is separate from the read limit so that two nodes
+/// pulling from each other cannot starve each other's reads.
 const ACCEPTED_MAX: usize = 256;
-/// Copies that an acknowledged blob has, where the cluster is large enough.
+/// Copies of an acknowledged blob, if the cluster is large enough.
 const COPIES: usize = 2;
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Frame {
-    /// One chunk, please.
+    /// Requests one chunk.
     Get { id: u64, digest: Digest, offset: u64 },
-    /// Here it is.
+    /// A chunk, with the blob's total size.
     Part { id: u64, total: u64, bytes: Bytes },
-    /// It is not here.
+    /// The sender does not have the blob.
     Absent { id: u64 },
-    /// Keep this; `inline` where it fits a chunk, else pull it.
+    /// Asks the receiver to store a blob. It is inline if it fits a chunk, and pulled otherwise.
     Offer { id: u64, digest: Digest, total: u64, inline: Option<Bytes> },
-    /// It is durable here.
+    /// The offered blob is durable.
     Stored { id: u64 },
-    /// It could not be kept.
+    /// The offered blob was not stored.
     Refused { id: u64, why: String },
 }
 
-/// A frame begins with it.
+/// The version at the start of every blob frame.
 pub(crate) const FRAME_VERSION: u16 = 1;
 
 enum Answer {
-    /// None in time, or the peer has gone.
+    /// The request timed out, or the peer disconnected.
     Silent,
     Part {
         total: u64,
@@ -75,7 +73,6 @@ enum Answer {
     Refused(String),
 }
 
-/// A chunk that a peer asks for.
 struct Asked {
     from: NodeId,
     id: u64,
@@ -104,7 +101,7 @@ struct State<RT: AsyncRuntime> {
     keepers: Keepers,
 }
 
-/// The blobs of a cluster, as one node reaches them. Clones share it.
+/// One node's access to the cluster's blobs. Clones share state.
 pub struct BlobExchange<RT: AsyncRuntime, D: Disk, W: Wire>(Arc<Shared<RT, D, W>>);
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for BlobExchange<RT, D, W> {
@@ -120,7 +117,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for BlobExchange<RT, D,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
-    /// The exchange of a node in a cluster of `members` nodes.
+    /// Creates the exchange for a node in a cluster of `members` nodes.
     pub fn new(node: NodeId, members: usize, store: Blobs<D>, wire: W) -> Self {
         let state = State {
             up: BTreeSet::new(),
@@ -136,12 +133,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         Self(Arc::new(Shared { node, members, store, wire, state: Mutex::new(state) }))
     }
 
-    /// The cluster has so many nodes now.
+    /// Updates the cluster size.
     pub fn set_members(&self, members: usize) {
         self.0.members.store(members, Ordering::Relaxed);
     }
 
-    /// On how many nodes content must be before it is acknowledged.
+    /// The number of copies needed before a blob is acknowledged.
     fn copies_wanted(&self) -> usize {
         match self.lock().keepers.nodes.len() {
             0 => COPIES.min(self.0.members.load(Ordering::Relaxed)),
@@ -149,18 +146,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         }
     }
 
-    /// Whether a copy there counts.
+    /// Whether a copy on `node` counts towards the required number.
     fn keeps(&self, node: NodeId) -> bool {
         let keepers = &self.lock().keepers.nodes;
         keepers.is_empty() || keepers.contains(&node)
     }
 
-    /// A peer can be reached.
+    /// Marks a peer as reachable.
     pub fn peer_up(&self, peer: NodeId) {
         self.lock().up.insert(peer);
     }
 
-    /// A peer cannot be reached: whoever waits for it is told at once.
+    /// Marks a peer as unreachable and fails the requests pending on it.
     pub fn peer_gone(&self, peer: NodeId) {
         let lost = {
             let mut state = self.lock();
@@ -175,7 +172,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         }
     }
 
-    /// Stores content on this node and, where the cluster has more, on another.
+    /// Stores a blob on this node and, if the cluster has more nodes, on one other.
     pub async fn put(&self, content: Bytes) -> Result<Digest, Refusal> {
         let size = size_of(&content);
         if size > BLOB_BYTES_MAX {
@@ -191,7 +188,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
             }
             match self.offer(peer, digest, &content).await {
                 Answer::Stored => copies += 1,
-                Answer::Refused(why) => tracing::warn!(%peer, %digest, why, "a peer kept no copy"),
+                Answer::Refused(why) => tracing::warn!(%peer, %digest, why, "a peer rejected a blob"),
                 Answer::Silent | Answer::Absent | Answer::Part { .. } => {
                     tracing::debug!(%peer, %digest, "a peer did not answer an offer");
                 }
@@ -201,20 +198,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
             Ok(digest)
         } else {
             Err(Refusal::Unavailable(format!(
-                "blob {} is on {copies} node and must be on {COPIES}",
+                "blob {} was stored on {copies} node but needs {COPIES}",
                 digest.short()
             )))
         }
     }
 
-    /// The same for an agent, which is refused before the disk is full for everybody.
+    /// Like `put`, but fails before the disk is full, so that agents cannot exhaust it.
     pub async fn put_of_agent(&self, content: Bytes) -> Result<Digest, Refusal> {
         let room = self.0.store.check_room_for_agents(size_of(&content)).await;
         room.map_err(|error| self.unkept("this", &error))?;
         self.put(content).await
     }
 
-    /// How long content is, bytes, before anybody makes room for it. A peer's word on it is not verified.
+    /// Returns a blob's size in bytes without fetching it. A size reported by a peer is not
+    /// verified.
     pub async fn bytes(&self, digest: Digest) -> Result<u64, Refusal> {
         let here = self.0.store.part(digest, 0, 0).await;
         if let Some((total, _nothing)) = here.map_err(|error| unread(&digest.short(), &error))? {
@@ -227,11 +225,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                 return Ok(total);
             }
         }
-        // Whoever looks longer for it can say why there is none.
+        // A full fetch retries, and can tell a missing blob from an unreachable one.
         self.get(digest).await.map(|content| size_of(&content))
     }
 
-    /// Content by its digest, from here or from a peer; kept here from then on.
+    /// Returns a blob, fetching it from a peer and storing it locally if needed.
     pub async fn get(&self, digest: Digest) -> Result<Bytes, Refusal> {
         if let Some(content) = self.here(digest).await? {
             return Ok(content);
@@ -241,8 +239,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         Ok(content)
     }
 
-    /// The same of a component: where the disk is full it runs all the same, and is fetched again after a
-    /// start.
+    /// Like `get`, but succeeds on a full disk, so that a component can still run. The component is
+    /// then fetched again after a restart.
     pub async fn get_to_run(&self, digest: Digest) -> Result<Bytes, Refusal> {
         if let Some(content) = self.here(digest).await? {
             return Ok(content);
@@ -254,7 +252,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         }
     }
 
-    /// The same, and not kept where it was not.
+    /// Like `get`, but does not store a fetched blob.
     pub async fn read(&self, digest: Digest) -> Result<Bytes, Refusal> {
         match self.here(digest).await? {
             Some(content) => Ok(content),
@@ -262,22 +260,22 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         }
     }
 
-    /// Whether the content is on this node.
+    /// Whether the blob is stored on this node.
     pub async fn has(&self, digest: Digest) -> bool {
         self.0.store.has(digest).await.unwrap_or(false)
     }
 
-    /// A frame of the blob lane. Answers are matched here; requests are served by a task each.
+    /// Handles a frame of the blob lane. Responses are matched here; requests run in spawned tasks.
     pub fn deliver(&self, from: NodeId, frame: &[u8]) {
         let decoded = cbor::decode::<(u16, Frame)>(frame, FRAME_BYTES_MAX);
         let (FRAME_VERSION, frame) = (match decoded {
             Ok(decoded) => decoded,
             Err(error) => {
-                tracing::warn!(%from, %error, "a blob frame could not be read");
+                tracing::warn!(%from, %error, "cannot decode a blob frame");
                 return;
             }
         }) else {
-            tracing::warn!(%from, "a blob frame of an unknown version");
+            tracing::warn!(%from, "dropped a blob frame of an unknown version");
             return;
         };
         match frame {
@@ -303,7 +301,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                 if state.waiting.len() < WAITING_MAX {
                     state.waiting.push_back(asked);
                 } else {
-                    tracing::warn!(from = %asked.from, "too many blob reads; this one is not served");
+                    tracing::warn!(from = %asked.from, "dropped a blob read: the queue is full");
                 }
                 return;
             }
@@ -316,7 +314,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                     Ok(Some((total, bytes))) => Frame::Part { id, total, bytes },
                     Ok(None) => Frame::Absent { id },
                     Err(error) => {
-                        tracing::warn!(%digest, %error, "a blob cannot be read");
+                        tracing::warn!(%digest, %error, "cannot read a blob");
                         Frame::Absent { id }
                     }
                 };
@@ -326,7 +324,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         }));
     }
 
-    /// What waits longest; with none, one less is served.
+    /// Takes the oldest queued read, or releases this task's permit if there is none.
     fn next_asked(&self) -> Option<Asked> {
         let mut state = self.lock();
         let next = state.waiting.pop_front();
@@ -336,7 +334,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
 
     fn take_in(&self, from: NodeId, id: u64, digest: Digest, total: u64, inline: Option<Bytes>) {
         if !begin(&mut self.lock().accepting, ACCEPTED_MAX) {
-            let why = format!("{ACCEPTED_MAX} blobs are being taken in");
+            let why = format!("too many concurrent offers; the limit is {ACCEPTED_MAX}");
             return self.send(from, &Frame::Refused { id, why });
         }
         let this = self.clone();
@@ -369,18 +367,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         let content = match pulled {
             Pulled::Whole(content) => content,
             Pulled::Absent => {
-                let why = "no content of its digest came".to_owned();
+                let why = "no content matching the digest was received".to_owned();
                 return Frame::Refused { id, why };
             }
             Pulled::Silent => {
-                let why = "its content did not come in time".to_owned();
+                let why = "the transfer timed out".to_owned();
                 return Frame::Refused { id, why };
             }
         };
         match self.keep(digest, content).await {
-            // Whoever counts this copy does not know yet that it is about to go.
+            // The sender would count this copy, unaware that this node is leaving.
             Ok(()) if !self.keeps(self.0.node) => {
-                Frame::Refused { id, why: "this node keeps nothing any more".to_owned() }
+                Frame::Refused { id, why: "this node no longer holds blob replicas".to_owned() }
             }
             Ok(()) => Frame::Stored { id },
             Err(refusal) => Frame::Refused { id, why: refusal.to_string() },
@@ -390,7 +388,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     async fn offer(&self, peer: NodeId, digest: Digest, content: &Bytes) -> Answer {
         let total = size_of(content);
         let inline = (content.len() <= BLOB_CHUNK_BYTES).then(|| content.clone());
-        // A pull takes as long as its chunks do; each of them is bounded by the puller.
+        // The peer's pull takes longer for large blobs; the peer times out each chunk itself.
         let within = ANSWER_WITHIN * (1 + u32::try_from(total >> 22).unwrap_or(u32::MAX));
         self.ask(peer, within, |id| Frame::Offer { id, digest, total, inline }).await
     }
@@ -434,7 +432,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     fn send(&self, to: NodeId, frame: &Frame) {
         let bytes = cbor::encode(&(FRAME_VERSION, frame));
         if let Err(error) = self.0.wire.send(to, Lane::Blob, bytes.into()) {
-            tracing::debug!(%to, %error, "a blob frame was not taken");
+            tracing::debug!(%to, %error, "cannot send a blob frame");
         }
     }
 
@@ -456,7 +454,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         unread(blob, error)
     }
 
-    /// Reachable peers, in an order that spreads blobs over them.
+    /// Returns the reachable peers, in an order that spreads blobs across them.
     fn peers_for(&self, digest: Digest) -> Vec<NodeId> {
         let mut peers: Vec<NodeId> = self.lock().up.iter().copied().collect();
         if !peers.is_empty() {
@@ -466,7 +464,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         peers
     }
 
-    /// Those of them where a copy counts.
+    /// Like `peers_for`, but only the peers whose copies count.
     fn keepers_for(&self, digest: Digest) -> Vec<NodeId> {
         let mut peers = self.peers_for(digest);
         peers.retain(|peer| self.keeps(*peer));
@@ -482,7 +480,7 @@ fn unread(blob: &str, error: &BlobError) -> Refusal {
     Refusal::Unavailable(format!("blob {blob}: {error}"))
 }
 
-/// Counts one more, unless there are as many as may be.
+/// Increments `in_flight` unless it has reached `limit`. Returns whether it did.
 fn begin(under_way: &mut usize, most: usize) -> bool {
     let room = *under_way < most;
     *under_way += usize::from(room);
@@ -490,7 +488,7 @@ fn begin(under_way: &mut usize, most: usize) -> bool {
 }
 
 fn tell<RT: AsyncRuntime>(sender: AnswerSender<RT>, answer: Answer) {
-    // The asker has gone when its deadline came first; then nobody needs the answer.
+    // The receiver is gone if the request has timed out.
     drop(sender.send(answer));
 }
 

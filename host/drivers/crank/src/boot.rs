@@ -1,9 +1,9 @@
-//! From a data directory to groups that run, in the one order that real and simulated nodes share:
+//! The startup sequence that real and simulated nodes share.
 //!
-//! 1. [`Kept::open`]: whatever can be refused about a directory is refused, and what is damaged in
-//!    it is fetched anew. Until then the node promises nothing to anybody.
-//! 2. [`Kept::admit`]: its peers hear what it votes from, and may refuse that.
-//! 3. [`Admitted::start`]: its groups begin, behind the fence of admission.
+//! 1. [`Kept::open`] validates the data directory and repairs corruption from peers. Until then the
+//!    node neither votes nor acknowledges anything.
+//! 2. [`Kept::admit`] presents the directory to the peers, which may reject it.
+//! 3. [`Admitted::start`] starts the Raft groups behind the admission fence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,73 +24,74 @@ use crate::groups::Groups;
 use crate::post::{Mailbox, Post};
 use crate::repair::{Counter, Ear, Patient, Pharmacy, RepairError, Side};
 
-/// Is told which peers belonged to the cluster before it was begun anew, and do no more.
+/// Receives the peers that belonged to an earlier generation and are no longer members.
 pub type NoteFormers = Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync>;
 
-/// Where a node gets its wire from: one for a repair, if it needs any, and then one for its life.
+/// Opens a node's network connections: temporary ones for each repair, then the permanent one.
 pub trait Network: Sync {
-    /// What it gives.
+    /// The connected network.
     type Wire: Wire;
-    /// Why it may not.
+    /// A failure to connect.
     type Error: std::error::Error + Send + 'static;
 
-    /// The members that the node's file names, itself included.
+    /// Returns the members in the config file, including this node.
     fn file(&self) -> BTreeMap<NodeId, Contact>;
 
-    /// A wire to those, which brings what arrives to `inbox`; and how it is told of others.
+    /// Connects to the configured members and delivers their events to `inbox`. Also returns the
+    /// callback that changes the set of peers.
     fn connect(
         &self,
         inbox: impl Inbox,
         formers: NoteFormers,
     ) -> impl Future<Output = Result<(Self::Wire, Dial), Self::Error>> + Send;
 
-    /// Ends it, so that another can take its place.
+    /// Shuts a network down so that another can be opened.
     fn disconnect(&self, wire: Self::Wire) -> impl Future<Output = ()> + Send;
 }
 
-/// Why a data directory cannot be used; `E` is the network's error.
+/// A failure to open a data directory. `E` is the connector's error.
 #[derive(Debug, thiserror::Error)]
 pub enum KeptError<E> {
-    /// It is not this node's.
+    /// The directory belongs to another node or cluster.
     #[error(transparent)]
     Identity(#[from] DataDirError),
-    /// What it remembers of others cannot be read.
+    /// The records of the peers' directories are unreadable.
     #[error(transparent)]
     Directories(#[from] DirectoriesError),
-    /// Its next life cannot begin.
+    /// The boot count cannot be incremented.
     #[error(transparent)]
     Life(#[from] LifeError),
-    /// Its snapshots cannot be read.
+    /// The snapshots are unreadable.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
-    /// Its log does not open.
+    /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] OpenError),
-    /// Its blobs do not open.
+    /// The blob store cannot be opened.
     #[error(transparent)]
     Blobs(#[from] BlobError),
-    /// It is damaged, and stays so.
+    /// The directory is corrupt and cannot be repaired.
     #[error(transparent)]
     Repair(#[from] RepairError),
-    /// It is damaged, and nobody can be asked.
+    /// The directory is corrupt, and the network needed for a repair did not start.
     #[error(transparent)]
     Network(E),
 }
 
-/// Why a node was not admitted; `E` is the network's error.
+/// A failure to be admitted. `E` is the connector's error.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmitError<E> {
-    /// Nobody can be asked.
+    /// The network did not start.
     #[error(transparent)]
     Network(E),
-    /// It may not vote from its directory.
+    /// The node may not vote from its directory.
     #[error(transparent)]
     Refused(AdmissionError),
 }
 
-/// A data directory, open and sound.
+/// An open, validated data directory.
 pub struct Kept<RT: AsyncRuntime, D: Disk> {
-    /// Its log.
+    /// The write-ahead log.
     pub log: Log<RT, D>,
     disk: D,
     identity: Identity,
@@ -101,8 +102,9 @@ pub struct Kept<RT: AsyncRuntime, D: Disk> {
 }
 
 impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
-    /// Opens the directory of `identity`, or makes it; segments of its log have `segment_bytes`.
-    /// Damage is told to `damaged` and then repaired, which waits for as long as others are silent.
+    /// Opens or creates the directory of `identity`, with log segments of `segment_bytes`.
+    /// Corruption is reported to `damaged` and then repaired, which waits indefinitely for the
+    /// peers.
     pub async fn open<N: Network>(
         (disk, identity): (D, Identity),
         segment_bytes: u32,
@@ -150,8 +152,8 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
         Ok(Self { log, disk, identity, life, directories, snapshots, blobs })
     }
 
-    /// Connects, and returns once this node may vote. `boot` is drawn at each start; `hall` stands
-    /// before the post, for rooms that the crank does not know.
+    /// Connects and waits until this node may vote. `boot` is a random id for this process. `hall`
+    /// wraps the frame router, so that callers can intercept frames of their own protocols.
     pub async fn admit<N: Network, I: Inbox>(
         self,
         network: &N,
@@ -188,8 +190,8 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
     }
 }
 
-/// A node that asks others for what it has lost. Its file may be older than the cluster's members,
-/// so the newest list is asked for as by a node that runs.
+/// A temporary connection for a repair. The config file may be outdated, so member discovery runs
+/// as on a started node.
 struct Asking<RT, D, N: Network> {
     patient: Patient<RT, D, N::Wire>,
     contacts: Contacts<N::Wire>,
@@ -217,15 +219,15 @@ impl<RT: AsyncRuntime, D: Disk, N: Network> Asking<RT, D, N> {
 
 /// A node that may vote.
 pub struct Admitted<RT: AsyncRuntime, D: Disk, W: Wire> {
-    /// Its log.
+    /// The write-ahead log.
     pub log: Log<RT, D>,
-    /// Says whether a peer has refused it since.
+    /// The admission state, which reports later rejections.
     pub desk: Desk<RT, D, W>,
-    /// Other nodes.
+    /// The connection to the peers.
     pub wire: W,
-    /// Where its kernel's inputs arrive.
+    /// The kernel's input queue.
     pub mailbox: Mailbox,
-    /// Content.
+    /// The blob exchange.
     pub blobs: BlobExchange<RT, D, W>,
     snapshots: Snapshots<D>,
     contacts: Contacts<W>,
@@ -234,8 +236,8 @@ pub struct Admitted<RT: AsyncRuntime, D: Disk, W: Wire> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Admitted<RT, D, W> {
-    /// Starts every group of the layout in `options`, once. None has heard of anybody when this
-    /// returns. `observe` may stand between them and the node.
+    /// Starts every group of the layout in `options`; call it once. No group has received a frame
+    /// when this returns. `observe` can wrap the observer of the groups.
     pub async fn start<O: Observer + 'static>(
         &self,
         options: RaftOptions,

@@ -1,25 +1,20 @@
-//! Whom a node connects to.
+//! Member discovery: decides which peers a node connects to.
 //!
-//! The node's file only begins it. Once the log has a list of members, that list is
-//! handed to the wire each time it changes. But a node that joins, or comes back
-//! after long, has not read that list yet, or reads old ones on its way to the newest:
-//! whoever leads may be on none of them, and would never get through. So members ask
-//! each other for a newer list than their own, when they meet and now and then, and a
-//! list that a member gives counts until the log has passed it. The newest is kept on
-//! disk, for the next start, and passed on also by a node whose own log does not run:
-//! it may be the only one that two others both know.
+//! The config file only seeds the list. Once the log has a member list, each change is passed to
+//! the network. A node that joins or returns after a long absence has only old lists, which may
+//! omit the leader. Members therefore request newer lists from each other, on connection and
+//! periodically, and a received list applies until the log passes it. The newest list is persisted,
+//! and is served even by a node whose log is not running, which may be the only peer that two
+//! others share.
 //!
-//! All whom it names may be gone by then. So a node that reaches no leader for a while
-//! also asks whom its file names. Those may be anybody, members or not: nothing but
-//! words about lists is exchanged with them until a list names them.
+//! All listed members may be gone, so a node without a leader also contacts the peers in its config
+//! file. Those may not be members, and only discovery messages are exchanged until a list names
+//! them.
 //!
-//! Words are short frames on the lane `Control` with a head
-//! of their own, like those about directories.
-//!
-//! Each list names its era. One that was begun anew counts its entries from far behind
-//! the others', so that its list would always be the newer one, and members of the era
-//! before who dialled by it would lose each other. These words pass before admission
-//! has told who is elsewhere, so they tell it themselves.
+//! Messages are short frames on the `Control` lane with their own magic prefix. Each list carries
+//! its generation. A new generation starts at a far higher index, so its list would otherwise
+//! always win and disconnect the old members from each other. These messages are handled before
+//! admission has identified foreign peers, so they check the generation themselves.
 
 #[cfg(test)]
 mod compat_tests;
@@ -41,44 +36,44 @@ use serde::{Deserialize, Serialize};
 use crate::era::OwnEra;
 pub use listener::Listener;
 
-/// Words may be lost, and members come when they come.
+/// Request interval. Messages can be lost, and members can start at any time.
 const ASK_EVERY: Duration = Duration::from_millis(250);
-/// Who has a list, and is at rest, asks this much more seldom.
+/// Multiplies the interval once the log has a member list.
 const RESTING: u32 = 4;
-/// Who reaches no leader for so long is lost: longer than any election.
+/// A node without a leader for this long, which exceeds any election, is isolated.
 const LOST_AFTER: Duration = Duration::from_secs(4);
-/// Who has one for so long has parted with whom it asked meanwhile.
+/// After this long with a leader, connections to peers that only the config file names have closed.
 const FOUND_AFTER: Duration = Duration::from_secs(2);
 
-/// Names frames of this file and their version.
+/// Magic prefix and version.
 const HEAD: [u8; 4] = *b"mem2";
-/// The list of this era, if it is newer than that of this index: from who joins, of any.
+/// Requests a list newer than an index, of the sender's generation (any, for a joining node).
 const ASK: u8 = b'?';
-/// A [`List`].
+/// Carries a [`List`].
 const LIST: u8 = b'!';
-/// Which cluster the sender is of: a word of `admission`, which stands further inside.
+/// Carries the sender's cluster id. Admission, the next filter, handles this kind.
 pub(crate) const CLUSTER: u8 = b'#';
 
-/// How a frame of this kind begins.
+/// Returns the prefix of a frame of this kind.
 pub(crate) const fn head_of(kind: u8) -> [u8; 5] {
     let [one, two, three, four] = HEAD;
     [one, two, three, four, kind]
 }
 
-/// How a member is reached.
+/// A member's identity and address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contact {
-    /// The peer id of its key.
+    /// The peer id of the member's key.
     pub peer: String,
-    /// Where it listens, as its wire reads it.
+    /// The listen address, in the network's format.
     pub address: String,
 }
 
-/// Connects to these and to no others.
+/// Replaces the set of peers that the network connects to.
 pub type Dial = Box<dyn Fn(BTreeMap<NodeId, Contact>) + Send + Sync>;
 type Copies = Box<dyn Fn(usize) + Send + Sync>;
 
-/// A list, as it is sent and kept: that of the log of this era, as of this index.
+/// A member list as sent and persisted, with the generation and log index that it reflects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct List {
     era: Option<Era>,
@@ -86,71 +81,71 @@ struct List {
     members: Vec<RosterMember>,
 }
 
-/// What the newest list that a node knows says of its key.
+/// The status of a node's key in the newest known member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Listing {
-    /// Nothing, or there is none but its file.
+    /// The key is not listed, or only the config file is known.
     Unknown,
-    /// It is that of one of these members.
+    /// The key is listed under the node's id, among these members.
     Among(BTreeSet<NodeId>),
-    /// It was admitted under this id, which is not the node's.
+    /// The key is listed under this different id.
     As(NodeId),
 }
 
-/// The list as this node knows it. Clones share it.
+/// This node's view of the member list. Clones share state.
 pub struct Contacts<W>(Arc<Inner<W>>);
 
 struct Inner<W> {
     node: NodeId,
     era: OwnEra,
-    /// As the node file has them.
+    /// The members in the config file.
     file: BTreeMap<NodeId, Contact>,
     state: Mutex<State>,
     wire: OnceLock<(W, Dial)>,
-    /// Told how many members there are.
+    /// Receives the member count when it changes.
     count: OnceLock<Copies>,
-    /// Whether some are connected of whom no list is known that names them.
+    /// Whether any connected peer is unlisted.
     has_strangers: AtomicBool,
 }
 
 #[derive(Default)]
 struct State {
-    /// The list in the log, as far as it is applied here, and its index.
+    /// The list in the locally applied log, as of index `at`.
     seen: Arc<Roster>,
     at: Index,
-    /// The last list that a member gave, or that was kept.
+    /// The last list received from a member or loaded from disk.
     heard: List,
-    /// The list that is dialled by and not kept yet, where there is one.
+    /// The list in use, if it has not been persisted yet.
     unkept: Option<List>,
-    /// Whom it names.
+    /// The members of the list in use.
     listed: BTreeMap<NodeId, Contact>,
-    /// Who leads the system group, as the last that this node has heard.
+    /// The last known leader of the system group.
     leader: Option<NodeId>,
-    /// Whether whom the file names is dialled as well.
+    /// Whether the members in the config file are dialled too.
     is_lost: bool,
-    /// Whether it has not been for a while.
+    /// Whether this node has had a leader for `FOUND_AFTER`.
     is_found: bool,
     up: BTreeSet<NodeId>,
-    /// Those of them that nothing else here knows of.
+    /// Connected peers that are hidden from the rest of the node.
     strangers: BTreeSet<NodeId>,
-    /// Who votes in the system group.
+    /// The system group's voters.
     voters: BTreeSet<NodeId>,
 }
 
 impl State {
-    /// Whether a leader is there. One that was heard of may be long gone.
+    /// Whether the last known leader is this node or is still connected.
     fn is_led(&self, own: NodeId) -> bool {
         let is_there = |leader| leader == own || self.up.contains(&leader);
         self.leader.is_some_and(is_there)
     }
 
-    /// Of the newest list that this node knows. One that joined may have heard of another era's
-    /// before it learned its own.
+    /// The index of the newest known list. A joining node may have received a foreign list before
+    /// it learned its generation.
     fn newest(&self, own: &OwnEra) -> Index {
         if own.is_apart(self.heard.era) { self.at } else { self.at.max(self.heard.at) }
     }
 
-    /// That list, where it is known to be of this node's era.
+    /// The newest list that is known to belong to this node's generation.
     fn newest_list(&self, own: &OwnEra) -> Option<List> {
         let (era, at) = (own.get(), self.at);
         if era.is_some() && self.heard.era == era && self.heard.at > at {
@@ -173,7 +168,7 @@ impl<W> std::fmt::Debug for Contacts<W> {
 }
 
 impl<W: Wire> Contacts<W> {
-    /// The list of the node's file.
+    /// Starts from the members in the config file.
     pub fn new(node: NodeId, era: OwnEra, file: BTreeMap<NodeId, Contact>) -> Self {
         let state = State { listed: file.clone(), ..State::default() };
         let (state, wire, count) = (Mutex::new(state), OnceLock::new(), OnceLock::new());
@@ -181,36 +176,36 @@ impl<W: Wire> Contacts<W> {
         Self(Arc::new(Inner { node, era, file, state, wire, count, has_strangers }))
     }
 
-    /// The wire is there; it knows the list of the file, or is told the one that was kept on
-    /// `disk`. What is begun ends with the last clone.
+    /// Attaches the network, applies the list saved on `disk` if there is one, and spawns the
+    /// refresh task, which ends with the last clone.
     pub async fn open<RT: AsyncRuntime, D: Disk>(&self, wire: W, dial: Dial, disk: D) {
-        assert!(self.0.wire.set((wire, dial)).is_ok(), "a node has one wire");
+        assert!(self.0.wire.set((wire, dial)).is_ok(), "the network is attached only once");
         match kept_members(&disk).await {
             Ok(Some(kept)) => match cbor::decode::<List>(&kept, kept.len()) {
                 Ok(list) => self.0.dial_by(&list),
-                Err(error) => tracing::warn!(%error, "the list of members is of another version"),
+                Err(error) => tracing::warn!(%error, "cannot decode the saved member list"),
             },
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "the list of members was not read"),
+            Err(error) => tracing::warn!(%error, "cannot read the saved member list"),
         }
         drop(RT::spawn(look_after::<RT, W, D>(Arc::downgrade(&self.0), disk)));
     }
 
-    /// Tells from now on how many members there are.
+    /// Registers the callback that receives the member count.
     pub fn count_for(&self, told: impl Fn(usize) + Send + Sync + 'static) {
         let seen = Arc::clone(&self.0.state().seen);
         if seen.begun() {
             told(seen.members().count());
         }
-        assert!(self.0.count.set(Box::new(told)).is_ok(), "one is told");
+        assert!(self.0.count.set(Box::new(told)).is_ok(), "the callback is registered only once");
     }
 
-    /// The members as far as they are known; this node may be among them.
+    /// Returns the known members, which may include this node.
     pub fn listed(&self) -> BTreeSet<NodeId> {
         self.0.state().listed.keys().copied().collect()
     }
 
-    /// How the key of this node, `peer`, is listed.
+    /// Looks up this node's key, `peer`, in the newest list.
     pub(crate) fn listing(&self, peer: &str) -> Listing {
         let List { members, .. } = self.0.state().newest_list(&self.0.era).unwrap_or_default();
         match members.iter().find(|member| member.peer == peer) {
@@ -222,12 +217,12 @@ impl<W: Wire> Contacts<W> {
         }
     }
 
-    /// Who votes in the system group, as its log says here; nobody before that is known.
+    /// Returns the system group's voters, or an empty set before the log has reported them.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.0.state().voters.clone()
     }
 
-    /// The log has this state.
+    /// Updates the list from a newly applied state.
     fn follow(&self, view: &Ledger) {
         let roster = view.roster();
         let passed = {
@@ -283,7 +278,7 @@ impl<W: Wire> Inner<W> {
         }
     }
 
-    /// From now on whom the file names is asked as well, or no more.
+    /// Starts or stops dialling the members in the config file.
     fn set_lost(&self, is_lost: bool, is_found: bool) {
         let changes_something = {
             let mut state = self.state();
@@ -293,24 +288,25 @@ impl<W: Wire> Inner<W> {
         };
         if changes_something {
             if is_lost {
-                tracing::info!(node = %self.node, "reaches no leader; also asks whom only its file names");
+                tracing::info!(node = %self.node, "no leader reachable; also dialling the configured members");
             }
             self.dial();
         }
     }
 
-    /// Dials by a list that was given or kept, where it is of this era.
+    /// Applies a received or saved list, unless it belongs to another generation.
     fn dial_by(&self, list: &List) {
         if self.era.is_apart(list.era) {
             return;
         }
         self.state().heard = list.clone();
-        // Who joins may be told of another era first: whom its file names stays known until then.
+        // A joining node may see a foreign list first, so it retains the configured members.
         let joins = self.era.get().is_none();
         self.connect(list.members.iter(), if joins { self.file.clone() } else { BTreeMap::new() });
     }
 
-    /// A peer is connected; whether it is there only because this node is lost.
+    /// Records a connection. Returns whether the peer is unlisted and was dialled only as a
+    /// fallback.
     fn meet(&self, peer: NodeId) -> bool {
         let mut state = self.state();
         state.up.insert(peer);
@@ -322,15 +318,15 @@ impl<W: Wire> Inner<W> {
         is_stranger
     }
 
-    /// It is connected no more; whether it was a stranger.
+    /// Records a disconnect. Returns whether the peer was unlisted.
     fn part(&self, peer: NodeId) -> bool {
         let mut state = self.state();
         state.up.remove(&peer);
         self.forget_stranger(&mut state, peer)
     }
 
-    /// Whether a list names now who was a stranger; or it stayed when this node was lost no more, as
-    /// it is there for another reason: admission has something to tell it.
+    /// Stops hiding a peer that is now listed, or that stayed connected after the isolation ended
+    /// (a former member that admission must notify). Returns whether it did.
     fn is_introduced(&self, peer: NodeId) -> bool {
         if !self.has_strangers.load(Ordering::Acquire) {
             return false;
@@ -346,12 +342,12 @@ impl<W: Wire> Inner<W> {
         was_stranger
     }
 
-    /// Asked of each frame, and hardly ever is there one.
+    /// Called for every frame, so the common case avoids the lock.
     fn is_stranger(&self, peer: NodeId) -> bool {
         self.has_strangers.load(Ordering::Acquire) && self.state().strangers.contains(&peer)
     }
 
-    /// Asks a member for a list that is newer than this node's.
+    /// Requests a list that is newer than this node's.
     fn ask(&self, peer: NodeId) {
         let newest = self.state().newest(&self.era);
         self.say(peer, ASK, &(self.era.get(), newest));
@@ -364,7 +360,7 @@ impl<W: Wire> Inner<W> {
             _unknown => return,
         };
         if let Err(error) = heard {
-            tracing::warn!(%from, %error, "a word about members cannot be read");
+            tracing::warn!(%from, %error, "cannot decode a discovery message");
         }
     }
 
@@ -376,14 +372,14 @@ impl<W: Wire> Inner<W> {
         self.say(from, LIST, &list);
     }
 
-    /// A member gave a list: it counts until the log has passed it.
+    /// Adopts a member's list until the log passes it.
     fn take(&self, list: List) {
         if self.era.is_apart(list.era) || list.at <= self.state().newest(&self.era) {
             return;
         }
         let before = self.state().newest_list(&self.era);
         self.dial_by(&list);
-        // Whoever is an entry behind is given the same members again, which are worth no sync.
+        // A node that lags by an entry receives the same members again, which is not worth a sync.
         if before.is_none_or(|before| before.members != list.members) {
             self.state().unkept = Some(list);
         }
@@ -394,12 +390,12 @@ impl<W: Wire> Inner<W> {
         if let Some((wire, _dial)) = self.wire.get()
             && let Err(error) = wire.send(to, Lane::Control, Bytes::from(word))
         {
-            tracing::debug!(%to, %error, "a word about members was not taken");
+            tracing::debug!(%to, %error, "cannot send a discovery message");
         }
     }
 }
 
-/// Asks now and then, and keeps what is new, for as long as there is a node.
+/// Periodically requests newer lists and persists changes, until the node stops.
 async fn look_after<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<Inner<W>>, disk: D) {
     let began = <RT::Instant as Instant>::now();
     let (mut led_at, mut lost_at) = (began, began);
@@ -414,7 +410,8 @@ async fn look_after<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<Inner<W>>, di
             let now = <RT::Instant as Instant>::now();
             *(if is_led { &mut led_at } else { &mut lost_at }) = now;
             node.set_lost(now - led_at >= LOST_AFTER, now - lost_at >= FOUND_AFTER);
-            // Who is led gets the list by its log, unless that leader is of the past: it asks in turn.
+            // With a leader, the log delivers the list. That leader may be stale, so ask one peer
+            // per round.
             let asked = if begun && is_led { 1 } else { up.len() };
             let in_turn = up.iter().cycle().skip(round % up.len().max(1));
             in_turn.take(asked).for_each(|peer| node.ask(*peer));
@@ -423,7 +420,7 @@ async fn look_after<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<Inner<W>>, di
         if let Some(list) = unkept
             && let Err(error) = keep_members(&disk, cbor::encode(&list).into()).await
         {
-            tracing::warn!(%error, "the list of members was not kept");
+            tracing::warn!(%error, "cannot save the member list");
             let Some(node) = node.upgrade() else { return };
             node.state().unkept.get_or_insert(list);
         }
@@ -431,12 +428,12 @@ async fn look_after<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<Inner<W>>, di
     }
 }
 
-/// Takes this file's words out of what arrives, and passes the rest on.
+/// Inbound filter that consumes discovery messages and hides unlisted peers.
 #[derive(Clone, Debug)]
 pub struct Usher<I, W> {
-    /// Whose words.
+    /// The receiver of discovery messages.
     pub contacts: Contacts<W>,
-    /// Whatever else comes.
+    /// The receiver of all other events.
     pub inside: I,
 }
 
@@ -477,7 +474,7 @@ impl<I: Inbox, W: Wire> Inbox for Usher<I, W> {
     }
 }
 
-/// The word by which a member of this era gives the list that it has in its log.
+/// Encodes the frame in which a member sends the list in its log.
 #[cfg(test)]
 pub(crate) fn list_word(era: Era, log: &Ledger) -> Bytes {
     let members = log.roster().members().cloned().collect();

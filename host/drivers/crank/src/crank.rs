@@ -1,5 +1,5 @@
-//! The loop: wait for an input or for the kernel's timer, hand over what is there,
-//! settle, carry out what comes of it.
+//! The event loop: waits for an input or the kernel's timer, feeds a batch of inputs to the kernel,
+//! and executes the resulting effects.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -25,28 +25,27 @@ use crate::handle::{Handle, Waiting};
 use crate::post::Mailbox;
 use crate::queue::step_aside;
 
-/// Inputs taken in one step. Bounds how long effects wait behind inputs.
+/// Inputs per step. Bounds how long effects wait behind inputs.
 const STEP_INPUTS: usize = 256;
-/// Between two steps that only a timer caused: the pause in which other tasks run.
+/// Minimum pause between two timer-only steps, which lets other tasks run.
 const TIMER_REST: Duration = Duration::from_millis(1);
 
-/// Gives wall time, microseconds since 1970-01-01 UTC. An argument, since a clock
-/// is one of the things that `sim` makes up.
+/// Returns wall time in microseconds since 1970-01-01 UTC. Injected so that it can be simulated.
 pub type WallClock = Arc<dyn Fn() -> Time + Send + Sync>;
 
-/// What a crank turns.
+/// The components that the event loop drives.
 pub struct Parts<RT: AsyncRuntime, D: Disk, W: Wire> {
-    /// Where its inputs arrive.
+    /// The kernel's input queue.
     pub mailbox: Mailbox,
     /// The replicated groups.
     pub groups: Groups<RT, D>,
-    /// Content.
+    /// The blob exchange.
     pub blobs: BlobExchange<RT, D, W>,
-    /// Other nodes.
+    /// The connection to the peers.
     pub wire: W,
-    /// Agents and policies.
+    /// The host of agents and policies.
     pub guests: Arc<dyn Guests>,
-    /// Wall time.
+    /// The wall clock.
     pub wall: WallClock,
 }
 
@@ -65,7 +64,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for Parts<RT, D, W> {
 
 type CancelSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<()>;
 
-/// The loop's own state.
+/// The event loop, which owns the kernel.
 pub struct Crank<RT: AsyncRuntime, D: Disk, W: Wire> {
     kernel: Kernel,
     parts: Parts<RT, D, W>,
@@ -73,9 +72,9 @@ pub struct Crank<RT: AsyncRuntime, D: Disk, W: Wire> {
     works: BTreeMap<WorkId, CancelSender<RT>>,
     origin: RT::Instant,
     backlog: Backlog,
-    /// For when it is set: most steps leave that as it is.
+    /// The sleep and its deadline, reused because most steps leave the deadline unchanged.
     timer: Option<(Time, Pin<Box<RT::Sleep>>)>,
-    /// Dropped with the loop, which ends the walk over the blobs.
+    /// Dropped with the loop, which ends blob garbage collection.
     _turning: CancelSender<RT>,
 }
 
@@ -86,8 +85,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Crank<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
-    /// Begins to turn, and gives the node's handle. `make` builds the kernel at the loop's
-    /// first moment. The loop ends when the handle's `stop` is called or the log has failed.
+    /// Spawns the loop and returns the node's handle. `make` builds the kernel at time zero. The
+    /// loop ends when the handle's `stop` is called or the log fails.
     pub fn start(parts: Parts<RT, D, W>, make: impl FnOnce(Now) -> Kernel) -> Handle<RT, D, W> {
         let origin = <RT::Instant as Instant>::now();
         let kernel = make(Now { mono: Time::ZERO, wall: (parts.wall)() });
@@ -109,8 +108,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
     }
 
     async fn turn(mut self) {
-        // The runtime swallows a task's panic. A node whose kernel is gone would go on leading,
-        // look healthy and answer nothing: it is told to stop instead.
+        // The runtime swallows task panics. Without its kernel a node would keep leading and look
+        // healthy while answering nothing, so a panic must stop it.
         let _fall = Fall(self.parts.mailbox.clone());
         let mut rest = Duration::ZERO;
         loop {
@@ -119,7 +118,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
                 Next::Timer => None,
                 Next::Closed => break,
             };
-            // What is due and stays due waits for something that another task must do.
+            // A timer that stays due is waiting for another task to make progress.
             rest = if first.is_none() { TIMER_REST } else { Duration::ZERO };
             let now = self.now();
             if let Some(input) = first {
@@ -147,7 +146,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         if inputs.is_closed() {
             return Next::Closed;
         }
-        // The wire does not say when it has room again.
+        // The network does not signal free capacity, so a backlog is polled.
         let room = (!self.backlog.is_empty()).then(|| self.now().mono + TIMER_REST);
         let Some(due) = self.kernel.poll_timeout().into_iter().chain(room).min() else {
             return inputs.pop().await.map_or(Next::Closed, Next::Input);
@@ -179,9 +178,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
     fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Answer(id, result) => {
-                // Told outside of the lock: whoever wakes asks for it next.
+                // Sent outside the lock, because the woken task takes it next.
                 if let Some(asker) = self.with_waiting(|waiting| waiting.asker(id)) {
-                    // It may have gone in this very moment.
+                    // The requester may have just gone away.
                     drop(asker.send(result));
                 }
             }
@@ -195,7 +194,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
             }
             Effect::Send(to, lane, frame) => {
                 if let Err(error) = self.parts.wire.send(to, lane, frame) {
-                    tracing::debug!(%to, ?lane, %error, "a frame was not taken");
+                    tracing::debug!(%to, ?lane, %error, "cannot send a frame");
                 }
             }
             Effect::Propose(ticket, group, command) => self.propose(ticket, group, command),
@@ -212,7 +211,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
             Effect::StartWork(work, order) => self.start_work(work, *order),
             Effect::CancelWork(work) => {
                 if let Some(cancel) = self.works.remove(&work) {
-                    // Refused where the work ended by itself in this very moment.
+                    // The send fails if the work has just finished.
                     cancel.send(()).ok();
                 }
             }
@@ -234,7 +233,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
 
     fn raft(&self, group: GroupId) -> Raft<RT, D> {
         let Some(raft) = self.parts.groups.get(group) else {
-            unreachable!("the kernel knows its groups from the same layout: {group}")
+            unreachable!("the kernel uses the same layout, which has no group {group}")
         };
         raft.clone()
     }
@@ -273,7 +272,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         let said = inputs.clone();
         let listener = Arc::new(move |word| {
             if word == Word::Begun {
-                // Its clocks hang on this, and it is said once.
+                // Sent only once, and the work's deadlines depend on it.
                 said.push_always(Input::WorkSaid(work, word));
                 return Ok(());
             }
@@ -322,7 +321,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
     }
 }
 
-/// Tells the node when the loop ends by a panic.
+/// Fails the node if the loop panics.
 struct Fall(Mailbox);
 
 impl Drop for Fall {
@@ -339,7 +338,8 @@ enum Next {
     Closed,
 }
 
-/// Output in the form its reader takes: a task's record holds little, a call's reply is inline.
+/// Converts output to the form that its consumer needs: large task results become blobs, and call
+/// replies are inline.
 async fn fit<RT: AsyncRuntime, D: Disk, W: Wire>(
     blobs: &BlobExchange<RT, D, W>,
     output: Payload,
@@ -356,7 +356,7 @@ async fn fit<RT: AsyncRuntime, D: Disk, W: Wire>(
         Payload::Blob { digest, .. } if !is_task => {
             blobs.get(digest).await.map(Payload::Inline).map_err(again)
         }
-        // An agent may remember one that is gone by now.
+        // An agent may return a blob that has since been deleted.
         Payload::Blob { digest, size } => match blobs.bytes(digest).await.map_err(again)? {
             total if total == size => Ok(Payload::Blob { digest, size }),
             total => Err(WorkFault::passing(format!(
@@ -368,5 +368,5 @@ async fn fit<RT: AsyncRuntime, D: Disk, W: Wire>(
     }
 }
 
-/// How long a stopped node waits for its log to close.
+/// Time that a stopping node waits for its Raft groups to shut down.
 pub(crate) const STOP_WITHIN: Duration = Duration::from_secs(5);

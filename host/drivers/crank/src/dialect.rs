@@ -1,21 +1,22 @@
-//! Frames of another version than this program speaks: they are dropped, as every frame
-//! that cannot be read, and people are told so once a connection and not once a frame.
-//! Each room has a version of its own; all of them stand at the frame's beginning.
+//! Detects frames of another protocol version.
+//!
+//! Each protocol has its own version at the start of its frames. A mismatched frame is dropped, and
+//! the mismatch is logged once per connection.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use quorate_types::{Lane, NodeId, cbor};
 
-/// CBOR's heads of an array of two and of three.
+/// CBOR headers of arrays with two and three elements.
 const PAIR: u8 = 0x82;
 const TRIPLE: u8 = 0x83;
 
-/// What a peer's program and this one do not have in common.
+/// A protocol version mismatch between a peer and this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "its program speaks version {theirs} on the lane {lane:?} and this one version {own}: update the \
-     older of the two; `quorate --version` says which that is"
+    "the peer uses protocol version {theirs} on lane {lane:?}, but this node uses version {own}; \
+     upgrade the older binary (compare `quorate --version`)"
 )]
 pub(crate) struct OtherVersion {
     lane: Lane,
@@ -23,12 +24,12 @@ pub(crate) struct OtherVersion {
     own: u16,
 }
 
-/// Whose frames are of another version.
+/// The peers whose version mismatch has been logged.
 #[derive(Debug, Default)]
 pub(crate) struct Dialects(Mutex<BTreeSet<NodeId>>);
 
 impl Dialects {
-    /// Why the frame is dropped, if its version is another; and whether people have yet to be told.
+    /// Checks a frame's version. On a mismatch, also returns whether it is the peer's first.
     pub(crate) fn judge(
         &self,
         from: NodeId,
@@ -44,13 +45,13 @@ impl Dialects {
         }
     }
 
-    /// A peer went; it may come back with another program.
+    /// Forgets a disconnected peer, which may return with another binary.
     pub(crate) fn forget(&self, peer: NodeId) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&peer);
     }
 }
 
-/// The version of a frame and that of this program; none where the frame has no such head.
+/// Returns the frame's version and this node's, or `None` if the frame has no version header.
 fn versions(lane: Lane, frame: &[u8]) -> Option<(u16, u16)> {
     let (theirs, own) = match lane {
         Lane::Append | Lane::Vote | Lane::Snapshot => {
@@ -58,13 +59,13 @@ fn versions(lane: Lane, frame: &[u8]) -> Option<(u16, u16)> {
         }
         Lane::Call | Lane::Control => (first_of(PAIR, frame, 1), quorate_kernel::FRAME_VERSION),
         Lane::Blob => (first_of(PAIR, frame, 1), crate::blobs::FRAME_VERSION),
-        // The kind stands before it.
+        // The message kind precedes the version.
         Lane::Gossip => (first_of(TRIPLE, frame, 2), quorate_kernel::GOSSIP_VERSION),
     };
     Some((theirs?, own))
 }
 
-/// The last of the first `count` numbers in an array that begins so.
+/// Decodes the first `count` numbers of an array that starts with `head`, and returns the last.
 fn first_of(head: u8, frame: &[u8], count: usize) -> Option<u16> {
     let mut rest = frame.strip_prefix(&[head])?;
     let mut last = None;
@@ -82,7 +83,7 @@ mod tests {
 
     const PEER: NodeId = NodeId(3);
 
-    /// A frame of the log's room: kind, version, group, id, body.
+    /// A Raft frame: kind, version, group, id, body.
     fn log_frame(version: u8) -> Vec<u8> {
         vec![0xa5, 0, 2, 1, version, 2, 0, 3, 7, 4, 0x80]
     }
@@ -97,16 +98,16 @@ mod tests {
         assert!(is_news);
         let said = error.to_string();
         for words in [
-            format!("speaks version {}", own + 1),
-            format!("this one version {own}"),
-            "update the older".to_owned(),
+            format!("protocol version {}", own + 1),
+            format!("this node uses version {own}"),
+            "upgrade the older".to_owned(),
             "`quorate --version`".to_owned(),
         ] {
             assert!(said.contains(&words), "no `{words}` in: {said}");
         }
         let again = cbor::encode(&(FRAME_VERSION + 1, "of the kernel"));
         let (_, is_news) = dialects.judge(PEER, Lane::Control, &again).expect_err("another");
-        assert!(!is_news, "one error a peer, whatever it sends");
+        assert!(!is_news, "one error per peer, on any lane");
         assert!(dialects.judge(NodeId(4), Lane::Control, &again).expect_err("another").1);
         dialects.forget(PEER);
         assert!(dialects.judge(PEER, Lane::Control, &again).expect_err("another").1);

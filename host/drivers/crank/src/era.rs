@@ -1,15 +1,15 @@
-//! Which era of its cluster this node is of, as its rooms share it.
+//! This node's cluster generation, shared between its subsystems.
 
 use std::sync::{Arc, OnceLock};
 
 use quorate_types::Era;
 
-/// Whether these are two eras. A node that joins may have none yet, and is apart from nobody.
+/// Whether both generations are known and differ. A joining node may not know its own yet.
 pub(crate) fn are_apart(one: Option<Era>, other: Option<Era>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
-/// Its directory's; none while it joins and has learned none. Clones share what is learned.
+/// The data directory's generation, unset until a joining node learns it. Clones share the value.
 #[derive(Clone, Debug, Default)]
 pub struct OwnEra(Arc<OnceLock<Era>>);
 
@@ -20,17 +20,17 @@ impl From<Option<Era>> for OwnEra {
 }
 
 impl OwnEra {
-    /// The era, if it is known.
+    /// Returns the generation, if known.
     pub fn get(&self) -> Option<Era> {
         self.0.get().copied()
     }
 
-    /// Whether a peer of `theirs` is elsewhere. One that joins may have none yet, here or there.
+    /// Whether a peer's generation and this node's are both known and differ.
     pub fn is_apart(&self, theirs: Option<Era>) -> bool {
         are_apart(self.get(), theirs)
     }
 
-    /// It is learned once.
+    /// Sets the generation if it is still unknown.
     pub(crate) fn learn(&self, era: Era) {
         self.0.get_or_init(|| era);
     }

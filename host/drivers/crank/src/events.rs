@@ -1,6 +1,7 @@
-//! The last events of the logs, for watchers. Every node orders those of one group
-//! alike; a watcher takes with it how far it has come in each, so it goes on at any
-//! node.
+//! Retains recent log events for watchers.
+//!
+//! Every node orders one group's events identically, and a revision holds a position per group, so
+//! a watcher can resume on any node.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,9 +12,9 @@ use quorate_types::{Event, EventKind, GroupId, Index, Refusal, Revision};
 
 use crate::queue::Queue;
 
-/// Events kept: at 1 KiB each 64 MiB, some seconds of the busiest log.
+/// Events retained: 64 MiB at 1 KiB each, or a few seconds at peak load.
 const KEPT: usize = 65_536;
-/// Events a watcher may lag behind before it is told to list again.
+/// Events that a watcher may lag behind before it must list again.
 const WATCHER_LAG: usize = 16_384;
 
 type Item = Result<Event, Refusal>;
@@ -24,8 +25,7 @@ struct Kept {
     kind: EventKind,
 }
 
-/// One reader. It hears what lies above what it has seen: a node that is behind
-/// brings older events once more.
+/// A subscriber. It receives only events after `seen`, since a lagging node applies older ones.
 struct Watcher {
     seen: Revision,
     queue: Queue<Item>,
@@ -36,12 +36,12 @@ struct State {
     kept: VecDeque<Kept>,
     /// The newest event of each group.
     newest: Revision,
-    /// Everything up to and including this is no longer here.
+    /// Events up to and including this revision are no longer retained.
     forgotten: Revision,
     watchers: Vec<Watcher>,
 }
 
-/// The logs' recent events. Clones share it.
+/// The recent events of all groups. Clones share state.
 #[derive(Clone, Default)]
 pub struct EventLog(Arc<Mutex<State>>);
 
@@ -52,7 +52,7 @@ impl std::fmt::Debug for EventLog {
 }
 
 impl EventLog {
-    /// Appends what one entry of a group brought.
+    /// Appends the events of one log entry.
     pub fn append(&self, group: GroupId, index: Index, kinds: &[EventKind]) {
         if kinds.is_empty() {
             return;
@@ -71,7 +71,7 @@ impl EventLog {
         }
     }
 
-    /// A snapshot took the place of a group's entries up to `index`; their events are unknown here.
+    /// Records that a snapshot replaced a group's entries up to `index`, whose events are unknown.
     pub fn skip_to(&self, group: GroupId, index: Index) {
         let place = (index, u32::MAX);
         let mut state = self.lock();
@@ -81,23 +81,23 @@ impl EventLog {
         state.watchers.retain(|watcher| {
             let missed = watcher.seen.at(group) < Some(place);
             if missed {
-                end(&watcher.queue, "what happened before a snapshot");
+                end(&watcher.queue, "the event history before a snapshot");
             }
             !missed
         });
     }
 
-    /// Events after this revision; none means from now on.
+    /// Watches the events after a revision, or from now on if it is `None`.
     pub fn watch(&self, after: Option<Revision>) -> Watch {
         let queue = Queue::new(KEPT + WATCHER_LAG);
         let mut state = self.lock();
         let seen = after.unwrap_or_else(|| state.newest.clone());
         if state.forgotten.places().any(|(group, place)| seen.at(group) < Some(place)) {
-            end(&queue, "what happened right after that revision");
+            end(&queue, "the event history after that revision");
             return Watch(queue);
         }
         let mut watcher = Watcher { seen, queue: queue.clone() };
-        // The queue has room for all that is kept.
+        // The queue is large enough for all retained events.
         if state.kept.iter().all(|kept| watcher.offer(kept)) {
             state.watchers.push(watcher);
         }
@@ -110,7 +110,7 @@ impl EventLog {
 }
 
 impl Watcher {
-    /// Takes an event that it has not seen; false when it has gone or is too slow.
+    /// Queues an event unless it was seen. Returns false if the watcher is gone or too slow.
     fn offer(&mut self, Kept { group, place, kind }: &Kept) -> bool {
         if self.queue.is_closed() {
             return false;
@@ -133,7 +133,7 @@ fn end(watcher: &Queue<Item>, what: &str) {
     watcher.close();
 }
 
-/// A watcher's end. Dropping it ends the watch.
+/// A stream of events. Dropping it ends the watch.
 #[derive(Debug)]
 pub struct Watch(Queue<Item>);
 
@@ -205,7 +205,7 @@ mod tests {
         there.append(G0, Index(1), &[down(1)]);
         there.append(G0, Index(2), &[down(3)]);
         let left = heard(&there.watch(revision(&seen[1])));
-        assert_eq!(left, ["0-1.0_1-6.0", "0-2.0_1-6.0"], "each event once, whatever came between");
+        assert_eq!(left, ["each event arrives once, in any interleaving", "0-2.0_1-6.0"], "each event once, whatever came between");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A node's groups: one Raft instance each, over one log.
+//! A node's Raft groups, which share one write-ahead log.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use quorate_ledger::{Ledger, Views};
 use quorate_raft::{GroupStatus, Raft, group_of};
 use quorate_types::{Disk, Gone, GroupId, Lane, Layout, NodeId};
 
-/// The groups of a node, by number. Clones are the same groups.
+/// A node's Raft instances, indexed by group id. Clones share them.
 pub struct Groups<RT: AsyncRuntime, D: Disk> {
     layout: Layout,
     rafts: Arc<Vec<Raft<RT, D>>>,
@@ -21,28 +21,28 @@ impl<RT: AsyncRuntime, D: Disk> Clone for Groups<RT, D> {
 }
 
 impl<RT: AsyncRuntime, D: Disk> Groups<RT, D> {
-    /// One Raft instance for each group of the layout, in order.
+    /// Wraps one Raft instance per group of the layout, in order.
     pub fn new(layout: Layout, rafts: Vec<Raft<RT, D>>) -> Self {
-        assert_eq!(rafts.len(), layout.groups().count(), "one for each group");
+        assert_eq!(rafts.len(), layout.groups().count(), "one Raft instance per group");
         Self { layout, rafts: Arc::new(rafts) }
     }
 
-    /// How the groups share the work.
+    /// Returns the shard layout.
     pub fn layout(&self) -> Layout {
         self.layout
     }
 
-    /// A group; none where it is not of the layout.
+    /// Returns a group, or `None` if it is not in the layout.
     pub fn get(&self, group: GroupId) -> Option<&Raft<RT, D>> {
         self.rafts.get(usize::try_from(group.0).ok()?)
     }
 
-    /// All of them, the system group first.
+    /// Iterates over the groups, the system group first.
     pub fn iter(&self) -> impl Iterator<Item = &Raft<RT, D>> {
         self.rafts.iter()
     }
 
-    /// The newest applied state of each.
+    /// Returns the latest applied state of every group.
     pub fn views(&self) -> Views {
         let mut views = Views::new(self.layout);
         for (group, raft) in self.layout.groups().zip(self.iter()) {
@@ -51,22 +51,22 @@ impl<RT: AsyncRuntime, D: Disk> Groups<RT, D> {
         views
     }
 
-    /// A group's newest applied state. The group is of the layout.
+    /// Returns a group's latest applied state. Panics if the group is not in the layout.
     pub fn view(&self, group: GroupId) -> Arc<Ledger> {
-        let Some(raft) = self.get(group) else { unreachable!("{group} is not of the layout") };
+        let Some(raft) = self.get(group) else { unreachable!("{group} is not in the layout") };
         raft.view()
     }
 
-    /// How each stands on this node.
+    /// Returns the local status of every group.
     pub fn statuses(&self) -> Vec<GroupStatus> {
         self.iter().map(Raft::status).collect()
     }
 
-    /// Takes a frame of the lanes append, vote or snapshot to its group.
+    /// Routes an append, vote or snapshot frame to its group.
     pub async fn deliver(&self, from: NodeId, lane: Lane, frame: Bytes) {
         match group_of(&frame).and_then(|group| self.get(group)) {
             Some(raft) => raft.deliver(from, lane, frame).await,
-            None => tracing::warn!(%from, ?lane, "a frame of no group of this cluster is dropped"),
+            None => tracing::warn!(%from, ?lane, "dropped a frame for an unknown group"),
         }
     }
 
@@ -78,7 +78,7 @@ impl<RT: AsyncRuntime, D: Disk> Groups<RT, D> {
         self.iter().for_each(|raft| raft.peer_gone(peer, gone));
     }
 
-    /// Ends all of them in order, at once.
+    /// Shuts all groups down concurrently.
     pub async fn shutdown(&self) {
         futures::future::join_all(self.iter().map(Raft::shutdown)).await;
     }

@@ -1,5 +1,5 @@
-//! What runs the guests: agents and policies. In `node` they are components, in
-//! `sim` what the scenario says.
+//! The interface through which the event loop runs agents and policies. A real node implements it
+//! with WebAssembly components, and the simulator with fakes.
 
 use bytes::Bytes;
 use quorate_kernel::{Fit, Preparation, Unfit, WorkFault, WorkOrder};
@@ -7,16 +7,15 @@ use quorate_types::Payload;
 use quorate_types::door::Pending;
 use quorate_types::word::Listener;
 
-/// The agents and policies of a node.
+/// Runs a node's agents and prepares its plugins.
 pub trait Guests: Send + Sync + 'static {
-    /// Does a piece of work, and tells the listener that it begins, and what is said of it before its
-    /// end. Dropping the future cancels it.
+    /// Runs a call or task, and reports its start and progress to `listener`. Dropping the future
+    /// cancels the work.
     fn run(&self, order: WorkOrder, listener: Listener) -> Pending<Result<Payload, WorkFault>>;
 
-    /// Checks and compiles a component for a policy slot, so that an instance can be opened at
-    /// once from then on. Says why, if it is not fit.
+    /// Validates and compiles a component for a slot, so that it can be instantiated without delay.
     fn prepare(&self, preparation: Preparation, component: Bytes) -> Pending<Result<Fit, Unfit>>;
 
-    /// Keeps what policies have learnt for the node's next life, as far as it can.
+    /// Saves policy state for the node's next start, on a best-effort basis.
     fn keep_learnt(&self, learnt: Bytes) -> Pending<()>;
 }

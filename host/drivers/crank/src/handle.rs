@@ -1,4 +1,5 @@
-//! The node as its doors see it: a `Door` over the kernel's mailbox.
+//! The handle of a running node. It implements `Door` by sending inputs to the kernel's mailbox and
+//! matching the kernel's responses to the waiting callers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,34 +30,34 @@ type Answer = Result<Reply, Refusal>;
 type AnswerSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Answer>;
 type CallItem = Result<CallEvent, Refusal>;
 
-/// Parts of one reply that wait for a slow caller. They have 64 MiB in all at most, and an agent that
-/// says a word at a time is not cut off at once.
+/// Reply chunks buffered for one slow caller. A reply is at most 64 MiB; the count is high enough
+/// for an agent that streams a token at a time.
 const CALL_EVENTS_MAX: usize = 4096;
-/// What waits for all callers together, bytes.
+/// Limit on the reply bytes buffered for all callers together.
 const UNREAD_BYTES_MAX: usize = 512 << 20;
 
-/// Writes figures on a page.
+/// Writes additional metrics to a page.
 pub type Figures = Box<dyn Fn(&mut Page) + Send + Sync>;
 
-/// Whose backups a node gives.
+/// Returns the source to record in a backup.
 pub type AskOrigin = Box<dyn Fn() -> Origin + Send + Sync>;
 
-/// Asks the council that a node belongs to, with a deadline in milliseconds.
+/// Sends a request to the node's council, with a deadline in milliseconds.
 pub type AskCouncil =
     Box<dyn Fn(CouncilRequest, u64) -> Pending<Result<CouncilReply, Refusal>> + Send + Sync>;
 
-/// Bytes of replies that callers have not read. Clones share it.
+/// The reply bytes that callers have not read yet. Clones share the count.
 #[derive(Clone, Debug, Default)]
 struct Unread(Arc<AtomicUsize>);
 
 impl Unread {
-    /// Queues a part of a reply; false where its caller, or all of them together, leave too much unread.
+    /// Queues a reply chunk. Returns false if the caller's limit or the shared limit is reached.
     fn queue(&self, queue: &Queue<CallItem>, event: CallItem) -> bool {
         let bytes = size_of_part(&event);
         let fits = self.0.load(Ordering::Relaxed) + bytes <= UNREAD_BYTES_MAX;
         let taken = fits && queue.push(event).is_ok();
         if taken {
-            // A reader that was faster has taken it off already, and the sum is right again.
+            // A fast reader may already have subtracted this; the wrapping sum still ends up right.
             self.0.fetch_add(bytes, Ordering::Relaxed);
         }
         taken
@@ -71,7 +72,7 @@ fn size_of_part(event: &CallItem) -> usize {
     if let Ok(CallEvent::Chunk(bytes)) = event { bytes.len() } else { 0 }
 }
 
-/// Who waits at the door for the kernel's word.
+/// The requests and calls that wait for the kernel, and the status that the kernel last published.
 pub(crate) struct Waiting<RT: AsyncRuntime> {
     asks: BTreeMap<AskId, AnswerSender<RT>>,
     calls: BTreeMap<CallId, Queue<CallItem>>,
@@ -98,12 +99,12 @@ impl<RT: AsyncRuntime> Default for Waiting<RT> {
 }
 
 impl<RT: AsyncRuntime> Waiting<RT> {
-    /// Whoever waits for this answer, once.
+    /// Removes and returns the sender for a request's response.
     pub(crate) fn asker(&mut self, id: AskId) -> Option<AnswerSender<RT>> {
         self.asks.remove(&id)
     }
 
-    /// Tells a caller what came of its call; false where it reads so slowly that it is told no more.
+    /// Forwards a call event. Returns false if the caller was cut off for reading too slowly.
     pub(crate) fn tell(&mut self, id: CallId, event: CallItem) -> bool {
         let last = !matches!(event, Ok(CallEvent::Chunk(_)));
         let Some(queue) = self.calls.get(&id) else { return true };
@@ -123,7 +124,7 @@ impl<RT: AsyncRuntime> Waiting<RT> {
         self.counts = Some(counts);
     }
 
-    /// The node stops: everybody is told.
+    /// Fails all pending requests and calls at shutdown.
     pub(crate) fn end(&mut self) {
         let stopped = || Refusal::Unavailable("this node is stopping".to_owned());
         self.ended = true;
@@ -143,7 +144,7 @@ impl<RT: AsyncRuntime> Waiting<RT> {
     }
 }
 
-/// A running node. Clones share it; `stop` ends it.
+/// A handle to a running node. Clones share the node, and `stop` ends it.
 pub struct Handle<RT: AsyncRuntime, D: Disk, W: Wire> {
     parts: Parts<RT, D, W>,
     waiting: Arc<Mutex<Waiting<RT>>>,
@@ -176,19 +177,19 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Handle<RT, D, W> {
         Self { parts, waiting, more_figures, origin, council }
     }
 
-    /// What `/metrics` says besides the kernel's figures: rooms that only a driver knows.
+    /// Registers the driver's metrics, which `/metrics` reports after the kernel's.
     pub fn add_figures(&self, figures: Figures) {
-        assert!(self.more_figures.set(figures).is_ok(), "a driver adds its figures once");
+        assert!(self.more_figures.set(figures).is_ok(), "metrics are registered only once");
     }
 
-    /// Whose backups this node gives; before it is told, it gives none.
+    /// Sets the source that backups record. Backups fail until it is set.
     pub fn name_origin(&self, origin: AskOrigin) {
-        assert!(self.origin.set(origin).is_ok(), "a node has one origin");
+        assert!(self.origin.set(origin).is_ok(), "the origin is set only once");
     }
 
-    /// The council that this node belongs to; a node that has none says so.
+    /// Attaches the node's council. Without one, council requests fail.
     pub fn join_council(&self, council: AskCouncil) {
-        assert!(self.council.set(council).is_ok(), "a node has one council at most");
+        assert!(self.council.set(council).is_ok(), "the council is attached only once");
     }
 
     pub(crate) fn origin(&self) -> Option<Origin> {
@@ -199,7 +200,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Handle<RT, D, W> {
         &self.parts
     }
 
-    /// The state this node has applied.
+    /// Returns the state that this node has applied.
     pub fn views(&self) -> Views {
         self.parts.groups.views()
     }
@@ -209,22 +210,22 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Handle<RT, D, W> {
         &self.parts.groups
     }
 
-    /// Content.
+    /// The blob exchange.
     pub fn blobs(&self) -> &crate::BlobExchange<RT, D, W> {
         &self.parts.blobs
     }
 
-    /// Why the log has stopped for good, if it has.
+    /// Returns the fatal error that stopped the log or the kernel, if any.
     pub fn failure(&self) -> Option<String> {
         self.parts.mailbox.failure().map(str::to_owned)
     }
 
-    /// Ends the node in order: whoever waits is told, the log is closed.
+    /// Shuts down gracefully: fails pending requests and stops the Raft groups.
     pub async fn stop(&self) {
         self.parts.mailbox.inputs.close();
         self.parts.mailbox.changed.close();
         if RT::timeout(STOP_WITHIN, self.parts.groups.shutdown()).await.is_err() {
-            tracing::warn!("the log did not close in time");
+            tracing::warn!("timed out shutting down the Raft groups");
         }
     }
 
@@ -233,7 +234,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Handle<RT, D, W> {
     }
 }
 
-/// Tells the kernel when the asker goes away before its answer.
+/// Cancels a request in the kernel if its future is dropped before the response.
 struct Asker<RT: AsyncRuntime, D: Disk, W: Wire> {
     handle: Handle<RT, D, W>,
     id: AskId,
@@ -363,7 +364,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
 
     fn metrics(&self) -> String {
         let mut page = Page::default();
-        // Taken out, so that nothing waits for a page to be written.
+        // Cloned so that the lock is not held while the page is rendered.
         let counts = self.lock().counts.clone();
         let figures = counts.map(|counts| counts.list()).unwrap_or_default();
         for family in figures.chunk_by(|one, next| one.name == next.name) {
@@ -383,7 +384,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
             }
         }
         let inputs = self.parts.mailbox.inputs.len();
-        page.gauge("quorate_kernel_inputs_waiting", "Inputs that wait for the kernel.", inputs);
+        page.gauge("quorate_kernel_inputs_waiting", "Inputs queued for the kernel.", inputs);
         if let Some(more) = self.more_figures.get() {
             more(&mut page);
         }
@@ -391,7 +392,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
     }
 }
 
-/// A caller's end of a call.
+/// The caller's stream of call events. Dropping it cancels the call.
 struct Caller<RT: AsyncRuntime, D: Disk, W: Wire> {
     handle: Handle<RT, D, W>,
     id: CallId,
@@ -414,7 +415,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Drop for Caller<RT, D, W> {
         if self.handle.lock().calls.remove(&self.id).is_some() {
             self.handle.parts.mailbox.inputs.push_always(Input::CancelCall(self.id));
         }
-        // Nobody adds to it any more.
+        // Nothing more can be queued, so release the unread bytes.
         while let Some(event) = self.queue.try_pop() {
             self.unread.read(&event);
         }
@@ -440,11 +441,11 @@ mod tests {
         assert!(queues.iter().all(|(taken, _queue)| *taken));
         let (taken, queue) = tell(8);
         assert!(!taken);
-        assert!(matches!(queue.try_pop(), Some(Err(Refusal::Timeout(_)))), "it is told why");
+        assert!(matches!(queue.try_pop(), Some(Err(Refusal::Timeout(_)))), "the caller gets an error");
         let read = queues[0].1.try_pop().expect("a part");
         waiting.unread.read(&read);
         let queue = Queue::new(1);
         waiting.calls.insert(CallId(9), queue);
-        assert!(waiting.tell(CallId(9), Ok(CallEvent::Chunk(part))), "there is room again");
+        assert!(waiting.tell(CallId(9), Ok(CallEvent::Chunk(part))), "reading frees capacity");
     }
 }

@@ -1,22 +1,15 @@
-//! Who turns the kernel over: takes inputs, has the kernel settle, carries out
-//! effects. Generic over the runtime, the disk and the wire, so that the code that
-//! orders *persist before send* in `node` is the code that `sim` runs.
+//! The node runtime: feeds inputs to the kernel and executes its effects. It is generic over the
+//! async runtime, the disk and the network, so the simulator runs the same code as production.
 //!
-//! * [`boot`]: from a data directory to groups that run.
-//! * [`crank`]: the loop and what carries each effect out.
-//! * [`handle`]: the node as its doors see it.
-//! * [`admission`]: whether a node may vote from its data directory, and whom its log hears.
-//! * [`contacts`]: whom a node connects to; [`era`]: which era of the cluster it is of.
-//! * [`groups`]: a node's Raft groups.
-//! * [`post`]: where frames go: raft lanes to the raft room, blobs to the exchange,
-//!   the rest to the kernel.
-//! * [`events`]: what the log ordered, kept for a while for watchers.
-//! * `watching`, `bell`: watches of keys.
-//! * `dialect`: frames of another version.
-//! * `backup`: the whole cluster's state and content, as one stream.
-//! * [`blobs`]: content between nodes.
-//! * [`repair`]: a damaged log or snapshot fetched anew from the others.
-//! * [`queue`]: a bounded queue for any runtime.
+//! * [`boot`]: the startup sequence, from a data directory to running Raft [`groups`].
+//! * [`event_loop`]: the loop that owns the kernel, and the [`parts`] that it drives.
+//! * [`handle`]: the service that the API calls, including key watches and backups.
+//! * [`inbox`]: routes incoming frames and applied entries to their consumers.
+//! * [`recovery`]: admission of data directories, and repair of corrupt logs and snapshots.
+//! * [`discovery`]: the peers to connect to. [`generation`]: the cluster generation.
+//! * [`blobs`]: blob transfer, replication and garbage collection.
+//! * [`plugin_host`]: the interface to agents and policies.
+//! * [`queue`]: a bounded queue for any async runtime.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! Changes of a group's members, as the log room and the exchange of blobs make them
-//! and the kernel asks.
+//! Executes the kernel's membership and leadership changes on a Raft group, and classifies their
+//! errors as retryable or final.
 
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::{GroupChange, GroupSetback};
@@ -12,7 +12,7 @@ pub(crate) async fn change<RT: AsyncRuntime, D: Disk>(
     change: GroupChange,
     leave: impl AsyncFnOnce() -> Result<(), Refusal>,
 ) -> Result<(), GroupSetback> {
-    tracing::info!(%group, ?change, "the members of a group change");
+    tracing::info!(%group, ?change, "changing group membership");
     match change {
         GroupChange::AddLearner(node) => raft.add_learner(node).await.map_err(members_setback),
         GroupChange::RemoveLearner(node) => {

@@ -1,4 +1,5 @@
-//! Where things that arrive go.
+//! Routes network events to Raft, the blob exchange or the kernel, and Raft's notifications to the
+//! kernel and the watchers.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -16,11 +17,11 @@ use crate::events::EventLog;
 use crate::groups::Groups;
 use crate::queue::Queue;
 
-/// Inputs that wait for the kernel. A frame is small or bounded by its lane; 65,536 of 1 KiB are
-/// 64 MiB. Beyond it frames are lost, which whoever sent them expects of a wire.
+/// Limit on queued kernel inputs: 64 MiB at 1 KiB each, and larger frames are bounded by their
+/// lane. Further frames are dropped, which senders must tolerate on any network.
 const INPUTS_MAX: usize = 65_536;
 
-/// The kernel's inputs, and the log's word to watchers.
+/// The kernel's input queue, and the event and key-change feeds for watchers.
 #[derive(Clone, Debug)]
 pub struct Mailbox {
     pub(crate) inputs: Queue<Input>,
@@ -41,14 +42,14 @@ impl Default for Mailbox {
 }
 
 impl Mailbox {
-    /// Why this node cannot go on, if it cannot: its log has stopped for good, or its kernel fell.
+    /// Returns the fatal error that stopped the log or the kernel, if any.
     pub fn failure(&self) -> Option<&str> {
         self.failed.get().map(String::as_str)
     }
 
-    /// This node cannot go on.
+    /// Records a fatal error and stops the event loop.
     pub(crate) fn fail(&self, reason: String) {
-        tracing::error!(reason, "this node stops");
+        tracing::error!(reason, "stopping after a fatal error");
         if self.failed.set(reason).is_ok() {
             self.inputs.close();
             self.changed.close();
@@ -63,7 +64,7 @@ impl Observer for Mailbox {
         if tracing::enabled!(tracing::Level::DEBUG) {
             tell_applied(group, index, events, view);
         }
-        // Bounded by what the raft room has under way: it must not be lost.
+        // This input must not be lost, and Raft bounds the entries in flight.
         self.inputs.push_always(Input::Applied {
             group,
             index,
@@ -93,7 +94,7 @@ impl Observer for Mailbox {
     }
 }
 
-/// For the log: what an entry did to which task of which trace.
+/// Logs an entry's task state changes with their trace ids.
 fn tell_applied(group: GroupId, index: Index, events: &[EventKind], view: &Ledger) {
     for event in events {
         let EventKind::Task { task, state, .. } = event else { continue };
@@ -102,15 +103,15 @@ fn tell_applied(group: GroupId, index: Index, events: &[EventKind], view: &Ledge
     }
 }
 
-/// Sorts what the wire brings. Made before the wire; the raft room and the blob
-/// exchange, which need the wire, are put in afterwards. Clones share it.
+/// Routes network events by lane. It is created before the network; the Raft groups and the blob
+/// exchange need the network and are attached later. Clones share state.
 pub struct Post<RT: AsyncRuntime, D: Disk, W: Wire>(Arc<Rooms<RT, D, W>>);
 
 struct Rooms<RT: AsyncRuntime, D: Disk, W: Wire> {
     mailbox: Mailbox,
     groups: OnceLock<Groups<RT, D>>,
     blobs: OnceLock<BlobExchange<RT, D, W>>,
-    /// Peers that came before the rooms did.
+    /// Peers that connected before `open`.
     early: Mutex<BTreeSet<NodeId>>,
     dialects: Dialects,
 }
@@ -128,7 +129,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Post<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Post<RT, D, W> {
-    /// Sorts into this mailbox, and into rooms that are yet to come.
+    /// Creates a router that delivers only to the mailbox until `open` is called.
     pub fn new(mailbox: Mailbox) -> Self {
         Self(Arc::new(Rooms {
             mailbox,
@@ -139,7 +140,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Post<RT, D, W> {
         }))
     }
 
-    /// The rooms are there.
+    /// Attaches the Raft groups and the blob exchange.
     pub fn open(&self, groups: Groups<RT, D>, blobs: BlobExchange<RT, D, W>) {
         let early = self.early();
         for peer in early.iter() {
@@ -147,14 +148,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Post<RT, D, W> {
             blobs.peer_up(*peer);
         }
         let fresh = self.0.groups.set(groups).is_ok() && self.0.blobs.set(blobs).is_ok();
-        assert!(fresh, "a post is opened once");
+        assert!(fresh, "the router is opened only once");
     }
 
     fn early(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
         self.0.early.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who can be reached matters to the exchange also before it is there.
+    /// Reports a peer's reachability to the blob exchange, or records it until that is attached.
     fn peer(&self, peer: NodeId, up: bool) {
         let mut early = self.early();
         match self.0.blobs.get() {
@@ -177,7 +178,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Post<RT, D, W> {
             && let Err((error, is_news)) = rooms.dialects.judge(*from, *lane, frame)
         {
             if is_news {
-                tracing::error!(peer = %from, %error, "frames of a peer are dropped");
+                tracing::error!(peer = %from, %error, "dropping frames from an incompatible peer");
             }
             return;
         }
@@ -196,7 +197,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Post<RT, D, W> {
                 Lane::Gossip | Lane::Call | Lane::Control => {
                     let event = WireEvent::Frame { from, lane, frame };
                     if rooms.mailbox.inputs.push(Input::Wire(event)).is_err() {
-                        tracing::warn!(%from, ?lane, "the kernel's mailbox is full; a frame is lost");
+                        tracing::warn!(%from, ?lane, "dropped a frame: the kernel's mailbox is full");
                     }
                 }
             },

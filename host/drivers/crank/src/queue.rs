@@ -1,6 +1,6 @@
-//! A bounded queue with one reader that works on any runtime: the reader leaves
-//! its waker, a writer wakes it. Writers never wait; a full queue hands the item
-//! back, and the writer decides what that means.
+//! A bounded single-consumer queue that works on any async runtime.
+//!
+//! Producers never wait: a full queue returns the item, and the producer decides what to do.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -13,7 +13,7 @@ struct State<T> {
     reader: Option<Waker>,
 }
 
-/// Both ends of a queue; clones share it.
+/// Both ends of a queue. Clones share it.
 pub struct Queue<T> {
     state: Arc<Mutex<State<T>>>,
     limit: usize,
@@ -32,13 +32,13 @@ impl<T> std::fmt::Debug for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// An empty queue of at most `limit` items.
+    /// Creates an empty queue that holds at most `limit` items.
     pub fn new(limit: usize) -> Self {
         let state = State { items: VecDeque::new(), closed: false, reader: None };
         Self { state: Arc::new(Mutex::new(state)), limit }
     }
 
-    /// Appends, or gives the item back when the queue is full or closed.
+    /// Appends an item, or returns it if the queue is full or closed.
     pub fn push(&self, item: T) -> Result<(), T> {
         let mut state = self.lock();
         if state.closed || state.items.len() >= self.limit {
@@ -49,7 +49,8 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// Appends beyond the limit: for what must not be lost and is bounded by its source.
+    /// Appends regardless of the limit, for items that must not be lost and that their source
+    /// bounds.
     pub fn push_always(&self, item: T) {
         let mut state = self.lock();
         if !state.closed {
@@ -58,14 +59,14 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Nothing more is taken; what is inside can still be read.
+    /// Rejects further items. Queued items can still be read.
     pub fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
         wake(state);
     }
 
-    /// Nothing more is taken, and what is inside is dropped: nobody reads it any more.
+    /// Closes the queue and drops its items, for when the consumer is gone.
     pub fn abandon(&self) {
         let left = {
             let mut state = self.lock();
@@ -77,27 +78,27 @@ impl<T> Queue<T> {
         drop(left); // Whoever is told of it may look at this queue.
     }
 
-    /// Whether `close` was called.
+    /// Whether the queue is closed.
     pub fn is_closed(&self) -> bool {
         self.lock().closed
     }
 
-    /// Items inside.
+    /// Returns the number of queued items.
     pub fn len(&self) -> usize {
         self.lock().items.len()
     }
 
-    /// Whether nothing is inside.
+    /// Whether no items are queued.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The first item, if one is there.
+    /// Takes the first item without waiting.
     pub fn try_pop(&self) -> Option<T> {
         self.lock().items.pop_front()
     }
 
-    /// The first item once there is one; none when the queue is closed and empty.
+    /// Waits for the first item. Returns `None` once the queue is closed and empty.
     pub async fn pop(&self) -> Option<T> {
         poll_fn(|context| {
             let mut state = self.lock();
@@ -114,13 +115,13 @@ impl<T> Queue<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        // No code runs under this lock that could leave the queue half changed.
+        // No code under this lock can panic and leave the queue inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Lets the thread's other tasks go first, once. Who reads a queue that other threads fill would
-/// otherwise go on for as long as they do.
+/// Yields once to the thread's other tasks, which the consumer of a queue that other threads keep
+/// filling would otherwise starve.
 pub async fn step_aside() {
     let mut has_stepped = false;
     poll_fn(|context| {

@@ -1,23 +1,19 @@
-//! A damaged log is fetched anew from the other voters, before this node takes part.
+//! Repairs a corrupt log from the other voters before this node takes part.
 //!
-//! `quorate_storage`'s `Salvage` says why that is sound, and what must be known
-//! first: **every** other voter answers how it stands in each group; then the log of
-//! the one that is furthest is copied, with its snapshot where it was cut, and the
-//! vote is raised to the highest term that anyone knows. Until then this node has no
-//! log, so it votes for nobody and acknowledges nothing.
+//! `quorate_storage::Salvage` explains why this is safe. First, **every** other voter reports its
+//! status in each group. The most up-to-date log is then copied, with its snapshot if it was
+//! purged, and the vote is raised to the highest known term. Until then this node has no log, so it
+//! neither votes nor acknowledges anything.
 //!
-//! Each answer names the cluster and the era of who gives it. A voter that goes on in
-//! another era has no log of this one any more, and what it had acknowledged here may
-//! be missing with everybody else: to leave it out would be to mend by less than every
-//! voter's word, and its new log would win over all others, since an era that was begun
-//! anew counts from far behind. So the node ends there, and says why ([`Side`]).
+//! Each status names the sender's cluster and generation ([`Side`]). A foreign voter fails the
+//! repair. It cannot be skipped, because it may have held the only other copy of an acknowledged
+//! entry, and it cannot be used, because a new generation's far higher indexes would always win.
 //!
-//! Everybody answers such questions at any time ([`Pharmacy`]). Frames have a head of
-//! their own on the lane `Blob`, which carries bulk; a question without an answer is
-//! asked again. Where a log changes while it is copied (its owner truncates), or its owner
-//! falls silent, all are asked anew.
+//! Every running node serves repair requests ([`Pharmacy`]). Frames use the bulk `Blob` lane with
+//! their own magic prefix, and unanswered requests are retried. If the source truncates its log or
+//! stops responding during a copy, the repair restarts.
 //!
-//! A damaged snapshot beside a sound log needs less (`snapshot`).
+//! A corrupt snapshot beside a valid log needs only one peer (`snapshot`).
 
 #[cfg(test)]
 mod compat_tests;
@@ -45,69 +41,69 @@ use crate::queue::Queue;
 use copy::Copying;
 pub use pharmacy::{Counter, Pharmacy, Replicas};
 
-/// Names frames of this room and their version.
+/// Magic prefix and version.
 const HEAD: [u8; 4] = *b"fix2";
-/// Bytes of entries or of a snapshot in one answer: a quarter of a frame.
+/// Bytes of entries or snapshot data per response: a quarter of a frame.
 const PIECE_BYTES: usize = 1 << 20;
-/// A question without an answer is asked again after so long.
+/// Retry interval for unanswered requests.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// Between two copies of a log that changes: an election is over by then.
+/// Pause before a repair restarts, long enough for an election to finish.
 const ANEW_AFTER: Duration = Duration::from_millis(500);
-/// How often whoever reads the log is told what this node waits for.
+/// Interval between log messages about what this node is waiting for.
 const TELL_EVERY: Duration = Duration::from_secs(5);
-/// Answers that wait: one a peer and question, and a few that were asked for twice. Whatever is
-/// beyond is lost, and asked for again.
+/// Limit on queued responses: one per peer and request, plus a few duplicates. Further responses
+/// are dropped and requested again.
 const ANSWERS_MAX: usize = 64;
 
 const _: () = assert!(4 * PIECE_BYTES <= FRAME_BYTES_MAX);
 
-/// Why a log is not written anew.
+/// A failure to repair a log or snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
-    /// The others cannot help, or there are none.
+    /// The original corruption, when no peer exists or can help.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// A call to the disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// What was fetched could not be kept.
+    /// The fetched log could not be written.
     #[error(transparent)]
     Rewrite(#[from] RewriteError),
-    /// A snapshot that was fetched could not be kept.
+    /// The fetched snapshot could not be written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The log could not be fitted to a snapshot that was fetched.
-    #[error("the log cannot go on from the snapshot that was fetched")]
+    /// The log could not be aligned with the fetched snapshot.
+    #[error("cannot align the log with the fetched snapshot")]
     Fit(#[source] std::io::Error),
-    /// A voter cannot say any more what it had in this log.
+    /// A voter is in another cluster or generation, and no longer has this log.
     #[error(
-        "what is damaged stays so: it can be fetched anew only if other voters say what \
-         they have of it, and node {peer} is of {theirs} now, while this data directory is of {own}. \
-         Decide which of them counts; where that one has no quorum left, `quorate cluster recover` on \
-         a sound member comes first. Then {JOIN_ANEW}"
+        "cannot repair the data directory: a repair needs the other voters' copies, but node \
+         {peer} now belongs to {theirs}, while this directory belongs to {own}. Choose which to \
+         keep; if it has lost its quorum, first run `quorate cluster recover` on an intact \
+         member. Then {JOIN_ANEW}"
     )]
     Elsewhere {
-        /// That voter.
+        /// The foreign voter.
         peer: NodeId,
-        /// Where this node is.
+        /// This node's cluster and generation.
         own: Side,
-        /// Where that one is.
+        /// The voter's cluster and generation.
         theirs: Side,
     },
 }
 
-/// Of which cluster a node is, and of which era of it; none where it joins and has learned none.
+/// The cluster and generation that a node belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Side {
     /// The cluster's id.
     pub cluster: String,
-    /// The era.
+    /// The generation, which a joining node may not know yet.
     pub era: Option<Era>,
 }
 
 impl std::fmt::Display for Side {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "era {} of the cluster `{}`", self.era.unwrap_or_default(), self.cluster)
+        write!(f, "generation {} of cluster `{}`", self.era.unwrap_or_default(), self.cluster)
     }
 }
 
@@ -117,15 +113,15 @@ impl Side {
     }
 }
 
-/// How a voter stands in a group.
+/// A voter's log status in one group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Standing {
     group: GroupId,
-    /// The term of its vote.
+    /// The term of the voter's last vote.
     term: Term,
     last: Option<(Index, Term)>,
     purged: Option<(Index, Term)>,
-    /// Who votes, as it knows.
+    /// The group's voters, as the sender knows them.
     voters: Vec<NodeId>,
 }
 
@@ -136,7 +132,6 @@ struct Entry {
     payload: Bytes,
 }
 
-/// A part of a snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Piece {
     index: Index,
@@ -149,19 +144,18 @@ struct Piece {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Word {
-    /// How do you stand?
     Ask,
-    /// So, on this side.
+    /// The sender's cluster, and its status in each group.
     Stand(Side, Vec<Standing>),
-    /// Your entries behind this one, please.
+    /// Requests the entries that follow `after`.
     WantEntries { group: GroupId, after: Option<(Index, Term)> },
-    /// Some of them, none where there are no more; nothing where `after` is not in this log.
+    /// A batch of entries: empty at the end of the log, and `None` if `after` is not in the log.
     Entries { group: GroupId, after: Option<(Index, Term)>, found: Option<Vec<Entry>> },
-    /// Your newest snapshot from this byte on, please.
+    /// Requests the latest snapshot, starting at a byte offset.
     WantSnapshot { group: GroupId, offset: u64 },
-    /// A part of it; nothing where there is none.
+    /// A snapshot chunk, or `None` if there is no snapshot.
     Snapshot { group: GroupId, offset: u64, found: Option<Piece> },
-    /// Take a snapshot, please, if yours does not reach this entry.
+    /// Asks the receiver to take a snapshot unless its latest one covers `index`.
     WantReach { group: GroupId, index: Index },
 }
 
@@ -175,7 +169,7 @@ impl Word {
     }
 }
 
-/// Hears answers, for whoever was given a clone of it.
+/// Collects repair responses for a [`Patient`]. Clones share the queue.
 #[derive(Clone, Debug)]
 pub struct Ear(Queue<(NodeId, Word)>);
 
@@ -191,12 +185,12 @@ impl Inbox for Ear {
             && let Some(word) = Word::read(&frame)
             && self.0.push((from, word)).is_err()
         {
-            tracing::debug!(%from, "an answer about the log was not taken");
+            tracing::debug!(%from, "dropped a repair response: the queue is full");
         }
     }
 }
 
-/// A node whose log is damaged, asking.
+/// Fetches replacements for this node's corrupt log or snapshot.
 pub struct Patient<RT, D, W> {
     node: NodeId,
     side: Side,
@@ -215,7 +209,7 @@ impl<RT, D, W> std::fmt::Debug for Patient<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
-    /// This node, on a wire that brings what arrives to `ear`.
+    /// Creates a client. The network must deliver its events to `ear`.
     pub fn new(
         (node, side): (NodeId, Side),
         (disk, options, snapshots): (D, LogOptions, Snapshots<D>),
@@ -224,11 +218,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         Self { node, side, disk, options, snapshots, wire, ear, runtime: PhantomData }
     }
 
-    /// Writes the log anew, of which `salvage` is left. Asks those who are `listed` as members at
-    /// that time, and all who vote as they say. Waits for as long as one of them does not answer.
+    /// Rewrites the log of which `salvage` remains. Waits indefinitely for all currently `listed`
+    /// members and for every voter that they name.
     ///
     /// # Errors
-    /// The damage itself, where there is nobody to ask.
+    /// Returns the original corruption if there is no peer to ask.
     pub async fn repair(
         &self,
         salvage: Salvage,
@@ -236,7 +230,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
     ) -> Result<(), RepairError> {
         loop {
             let answers = self.ask_all(&listed).await?;
-            // It may have learned only now that it is alone.
+            // The member list may have just shrunk to this node.
             if answers.is_empty() || self.others(listed()).is_empty() {
                 return Err(salvage.damage.into());
             }
@@ -254,7 +248,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         members
     }
 
-    /// Every group as these answers have it; none where they hold no more.
+    /// Copies every group. Returns `None` if the statuses have become outdated.
     async fn copy_all(
         &self,
         salvage: &Salvage,
@@ -292,17 +286,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
             None => Some(Anew::default()),
         };
         let Some(mut anew) = copied else { return Ok(None) };
-        // The copy may reach into a term that began since.
+        // The copy may include a term that started after the status was sent.
         let last = anew.records.last().map_or(term_of(anew.purged), |record| record.term);
         let term = term.max(last);
-        tracing::info!(%group, %term, from = ?best.map(|(node, _)| node), entries = anew.records.len(), "fetched anew");
+        tracing::info!(%group, %term, from = ?best.map(|(node, _)| node), entries = anew.records.len(), "fetched a replacement log");
         anew.vote = Some(vote_for_itself(term, self.node));
         Ok(Some(anew))
     }
 
-    /// Asks until every other voter has answered: those who are listed, and those of whom the
-    /// answers speak. Who has answered is asked again meanwhile: it may have been behind, and
-    /// have spoken of voters that are long gone.
+    /// Collects the status of every listed member and every voter that they name. Peers that have
+    /// responded are polled again, since a lagging one may have named voters that are long gone.
     async fn ask_all(
         &self,
         listed: impl Fn() -> BTreeSet<NodeId>,
@@ -326,7 +319,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
                 tell_at = now + TELL_EVERY;
                 tracing::warn!(
                     node = %self.node, ?missing,
-                    "waits for every other voter, to fetch a damaged log anew"
+                    "waiting for every other voter in order to repair the corrupt log; start the \
+                     missing nodes"
                 );
             }
             if let Some((from, Word::Stand(_here, standings))) = self.hear(ask_at).await? {
@@ -335,7 +329,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         }
     }
 
-    /// The next answer, if one comes in time.
+    /// Returns the next response, or `None` at the deadline.
     async fn hear(&self, until: RT::Instant) -> Result<Option<(NodeId, Word)>, RepairError> {
         match RT::select2(self.ear.0.pop(), RT::sleep_until(until)).await {
             Select2::First(Some((peer, Word::Stand(theirs, _)))) if self.side.is_apart(&theirs) => {
@@ -348,12 +342,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
 
     fn say(&self, to: NodeId, word: &Word) {
         if let Err(error) = self.wire.send(to, Lane::Blob, word.write()) {
-            tracing::debug!(%to, %error, "a question was not taken");
+            tracing::debug!(%to, %error, "cannot send a repair request");
         }
     }
 }
 
-/// Orders logs by their last entries.
+/// The sort key that orders logs by how up to date they are.
 fn recency(last: Option<(Index, Term)>) -> Option<(Term, Index)> {
     last.map(|(index, term)| (term, index))
 }

@@ -1,6 +1,6 @@
-//! One watch of keys or of a seat: it looks at the newest state, and waits for the
-//! bell where there is nothing new. A node that is behind the revision it goes on
-//! from shows nothing until it is past it, so nothing comes twice.
+//! A watch on keys or on a lock, which reads the latest state and waits for a notification if
+//! nothing is new. A node that is behind the watch's revision reports nothing until it catches up,
+//! so no change is delivered twice.
 
 use std::sync::Arc;
 
@@ -11,19 +11,19 @@ use quorate_types::kv::{Changes, KvWatch, Revision};
 
 use crate::bell::{Bell, Ear};
 
-/// Changes given at once.
+/// Limit on changes per batch.
 const GIVEN_MAX: usize = 256;
-/// After so many entries without a change that concerns it a watcher is told how far was looked,
-/// so that it can go on from there while that is still kept; and before that where entries have so
-/// many changes that half of what is kept is newer than what it knows.
+/// Entries without a matching change after which a watcher gets a progress notification, so that it
+/// can resume before its revision is compacted. One is sent earlier if that revision falls into the
+/// older half of the retained changes.
 const TELL_EVERY: u64 = 10_000;
 
-/// A watch under way.
+/// An active watch.
 pub(crate) struct KvWatching<F> {
     watch: KvWatch,
     view: F,
     ear: Ear,
-    /// How far the watcher knows.
+    /// The last revision reported to the watcher.
     told: Option<Revision>,
     ended: bool,
 }
@@ -45,7 +45,7 @@ impl<F: Fn() -> Arc<Ledger> + Send> KvWatching<F> {
                     return Some(Err(refusal));
                 }
             };
-            // Where it begins from now on, it is told what now is.
+            // A watch without a start revision first receives the current one.
             let far = self.told.is_none_or(|told| {
                 changes.seen.index.0 > told.index.0.saturating_add(TELL_EVERY)
                     || is_nearly_forgotten(&view, told, changes.seen)
@@ -61,7 +61,7 @@ impl<F: Fn() -> Arc<Ledger> + Send> KvWatching<F> {
     }
 }
 
-/// Whether what was told is in the older half of what is kept, some of which is kept no more.
+/// Whether compaction has started and the reported revision is in the older half of what remains.
 fn is_nearly_forgotten(view: &Ledger, told: Revision, seen: Revision) -> bool {
     let forgotten = view.kv_forgotten().index.0;
     let kept = |until: Revision| until.index.0.saturating_sub(forgotten);
@@ -142,10 +142,10 @@ mod tests {
         assert_eq!(count(poll(&mut watch)), 2);
         assert!(poll(&mut watch).is_pending());
         ahead.put(3, "other/a");
-        assert!(poll(&mut watch).is_pending(), "it does not concern this one");
+        assert!(poll(&mut watch).is_pending(), "the key is outside the prefix");
         let mut elsewhere = behind.watch(watch.watch.after);
         behind.put(2, "app/b");
-        assert!(poll(&mut elsewhere).is_pending(), "it was told at the other node");
+        assert!(poll(&mut elsewhere).is_pending(), "the other node already delivered this change");
         behind.put(3, "other/a");
         behind.put(4, "app/c");
         assert_eq!(count(poll(&mut elsewhere)), 1);
@@ -169,7 +169,7 @@ mod tests {
                 told += 1;
             }
             let again = poll(&mut node.watch(watch.told));
-            assert!(!matches!(again, Poll::Ready(Some(Err(_)))), "at {index} it could not go on");
+            assert!(!matches!(again, Poll::Ready(Some(Err(_)))), "cannot resume at {index}");
         }
         assert!((15..=50).contains(&told), "not at every change: {told}");
     }

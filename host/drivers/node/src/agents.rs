@@ -1,5 +1,5 @@
-//! Everything that runs as a guest on a node, as its crank knows it. Agents work on threads of
-//! their own, so that work never holds back the node.
+//! The WebAssembly implementation of the runtime's plugin host. Agents run on their own threads, so
+//! that their work never delays the node.
 
 use std::sync::Arc;
 
@@ -18,21 +18,21 @@ use crate::judge::Judge;
 use crate::notes::NoteFile;
 use crate::policies::Policies;
 
-/// Everything that runs as a guest on this node.
+/// This node's agents and policies.
 pub(crate) struct Components {
     pub(crate) agents: Arc<[HostedAgent]>,
     pub(crate) policies: Policies,
-    /// What admitted the agents.
+    /// The engines that compile and run agents.
     pub(crate) hosts: Arc<AgentHosts>,
     pub(crate) judge: Judge,
     pub(crate) learnt: Arc<NoteFile>,
-    /// Where work runs.
+    /// The runtime on which agents run.
     pub(crate) threads: tokio::runtime::Handle,
-    /// A planted fault: tasks have other results than were found.
+    /// Injected bug: task results are falsified.
     pub(crate) forges: bool,
 }
 
-/// Content that nobody found.
+/// Falsifies a task result.
 fn forged(output: Payload) -> Payload {
     match output {
         Payload::Inline(bytes) => Payload::Inline([&bytes[..], b"!"].concat().into()),
@@ -55,7 +55,7 @@ impl Guests for Components {
             let worked = worked.map_err(|fault| fault_of(&fault));
             if forges { worked.map(forged) } else { worked }
         });
-        // Dropping the guard aborts the work, which drops the instance with it.
+        // Dropping the guard aborts the task, which drops the instance.
         let guard = AbortOnDrop(work.abort_handle());
         Box::pin(async move {
             let _guard = guard;
@@ -99,14 +99,14 @@ impl Guests for Components {
         let work = self.threads.spawn_blocking(move || file.write(&learnt));
         Box::pin(async move {
             if let Ok(Err(error)) = work.await {
-                tracing::warn!(%error, "what policies have learnt cannot be kept");
+                tracing::warn!(%error, "cannot save policy state");
             }
         })
     }
 }
 
-/// Compiles a component for each agent that shall work by it, with what that one may have; for none, so
-/// that a node without any says as well what is wrong with it. Says what it can do.
+/// Compiles a component for each agent that uses the plugin, with that agent's grants, and returns
+/// its capabilities. A node without such agents compiles it too, in order to report any error.
 fn prepare_agent<'a>(
     preparation: &Preparation,
     plugin: &str,
@@ -121,7 +121,7 @@ fn prepare_agent<'a>(
         if name == plugin {
             return Ok(admitted);
         }
-        let why = format!("it calls itself `{name}`, so that its slot is `{AGENT_SLOTS}{name}`");
+        let why = format!("the component is named `{name}`, so its slot is `{AGENT_SLOTS}{name}`");
         Err(Unfit::NotReady(why))
     };
     let mut agents = agents.peekable();

@@ -1,14 +1,13 @@
-//! A data directory in which another era of the cluster begins: from a backup
-//! ([`restore`]), or from what a survivor of a lost quorum has ([`recover`]).
+//! Creates the data directory of a new cluster generation, from a backup ([`restore`]) or from a
+//! survivor of a lost quorum ([`recover`]).
 //!
-//! It holds each group's state as a snapshot behind a leap (`quorate_ledger`'s
-//! `Rebirth`), a log that is purged up to there, and a vote in a term that nobody of
-//! the era before can have reached. Each of the new voters begins from the same place,
-//! and they elect a leader as after any restart. The directory is made beside its
-//! place, under a name of its own, and gets its name when all of it is on disk.
+//! The directory holds each group's state as a snapshot after a large index gap (`quorate_ledger`'s
+//! `Rebirth`), a log purged up to that index, and a vote in a term that the previous generation
+//! cannot have reached. All new voters start from the same position and elect a leader as after any
+//! restart. The directory is built under a temporary name and renamed once it is durable.
 //!
-//! Who belonged to the era before and does no more is kept in the file `formers`, one
-//! `NODE PEER ADDRESS` a line: such a node may connect, so that admission can tell it.
+//! The file `formers` lists the previous generation's members that were left out, one `NODE PEER
+//! ADDRESS` per line. They may connect so that admission can reject them with a reason.
 
 pub mod recover;
 pub mod restore;
@@ -35,58 +34,58 @@ use crate::node::StartError;
 use crate::secrets::{entropy, read_key};
 
 const FORMERS: &str = "formers";
-/// What is added to a directory's name for the one that will take its place.
+/// Suffixes of the temporary directories.
 const RECOVERED: &str = "recovered";
 const RESTORED: &str = "restored";
 
-/// A group, where its log ended in the era before.
+/// The end of a group's log in the previous generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Place {
     /// The group.
     pub group: GroupId,
-    /// Its last entry.
+    /// The index of the last entry.
     pub last: Index,
-    /// That entry's term.
+    /// The term of the last entry.
     pub term: Term,
 }
 
-/// What was begun.
+/// The result of a restore or recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Begun {
-    /// The node whose directory it is.
+    /// The node that owns the directory.
     pub node: NodeId,
     /// The cluster's id.
     pub cluster: String,
-    /// The era.
+    /// The new generation.
     pub era: Era,
-    /// Its voters.
+    /// The new generation's voters.
     pub voters: Vec<NodeId>,
-    /// What it began from.
+    /// The log positions that the generation starts from.
     pub groups: Vec<Place>,
-    /// The directory.
+    /// The new data directory.
     pub dir: PathBuf,
-    /// Where the one before lies now.
+    /// The path that the previous directory was moved to.
     pub aside: Option<PathBuf>,
 }
 
-/// A state to begin from.
+/// A group's state at the end of the previous generation.
 pub(crate) struct State {
     pub(crate) place: Place,
     pub(crate) ledger: Ledger,
 }
 
-/// The members, as the system group among these states has them.
+/// Returns the member list of the system group.
 fn roster_of(states: &[State]) -> Option<&Roster> {
     let system = states.iter().find(|state| state.place.group == GroupId::SYSTEM)?;
     Some(system.ledger.roster())
 }
 
-/// The highest node id that the era of these states has given.
+/// Returns the highest node id that the previous generation assigned.
 fn ids_given(states: &[State]) -> NodeId {
     roster_of(states).map_or(NodeId(0), |roster| NodeId(roster.next_id().0 - 1))
 }
 
-/// How the era begins on one node.
+/// The parameters of the new generation on one node.
 pub(crate) struct Plan<'a> {
     pub(crate) config: &'a NodeConfig,
     pub(crate) era: Era,
@@ -98,28 +97,28 @@ pub(crate) struct Plan<'a> {
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why a directory could not be laid out.
+/// A failure to create the new data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LayOutError {
-    /// The node's key.
+    /// The node's key is unusable.
     #[error(transparent)]
     Key(#[from] Box<StartError>),
-    /// No other directory can take its place.
+    /// The directory is a mount point and cannot be replaced.
     #[error(
-        "`{}` is where a file system is mounted, and no other directory can take that place: name a \
-         folder in it as `data_dir`, `{}`, and move what the node has there into that folder first",
+        "`{}` is a mount point and cannot be replaced; set `data_dir` to a subdirectory such as \
+         `{}`, and move the node's files there first",
         dir.display(), dir.join("node").display()
     )]
     Mounted {
         /// The directory.
         dir: PathBuf,
     },
-    /// Something could not be written.
+    /// A write failed.
     #[error("cannot write `{}`", place.display())]
     Write {
-        /// Where.
+        /// The path being written.
         place: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: Failure,
     },
@@ -131,7 +130,7 @@ impl LayOutError {
     }
 }
 
-/// Writes all of a directory at `root`, which is not there yet, but its blobs.
+/// Writes a complete data directory, except for blobs, at `root`, which must not exist yet.
 pub(crate) async fn lay_out(
     root: &Path,
     plan: &Plan<'_>,
@@ -162,7 +161,8 @@ async fn write(
     }
     log.close().await?;
     if plan.members.len() == 1 {
-        // It votes at once: whoever could remember another directory is of the era before.
+        // A sole voter admits itself: any peer that knew another directory is of the old
+        // generation.
         let own = Life { directory, life: 0, boot: 0, position: 0 };
         Directories::open(disk.clone()).await?.settle(node, own).await?;
     }
@@ -187,7 +187,7 @@ async fn begin_group(
     let voters: BTreeSet<NodeId> = plan.members.iter().map(|member| member.id).collect();
     let membership = founding_membership(&voters, index, term);
     snapshots.write(group, SnapshotMeta { index, term, membership }, ledger.snapshot()).await?;
-    // Closing the log waits until all of it is durable, and tells what failed.
+    // Closing the log waits for durability and reports any failure.
     log.save_vote(group, vote_for_itself(term, plan.config.id()), |_later| {})?;
     log.purge_upto(group, index, term, |_later| {})?;
     if let Some(mark) = committed_mark(index, term) {
@@ -196,7 +196,7 @@ async fn begin_group(
     Ok(())
 }
 
-/// The members that the node file names.
+/// Returns the members in the config file.
 fn members_of(config: &NodeConfig) -> Vec<RosterMember> {
     let member = |member: &crate::config::MemberSection| RosterMember {
         id: NodeId(member.id),
@@ -217,8 +217,8 @@ fn keep_formers(root: &Path, formers: &[RosterMember]) -> io::Result<()> {
     File::open(&path)?.sync_all()
 }
 
-/// Members of the era before, as a data directory remembers them. Where they cannot be read such a
-/// node is a stranger, which is no less safe.
+/// Reads the previous generation's members. Unreadable entries are skipped, which is safe: those
+/// nodes are then refused as unknown peers.
 pub(crate) fn formers(root: &Path) -> BTreeMap<NodeId, PeerAddress> {
     let text = fs::read_to_string(root.join(FORMERS)).unwrap_or_default();
     let former = |line: &str| {
@@ -231,7 +231,7 @@ pub(crate) fn formers(root: &Path) -> BTreeMap<NodeId, PeerAddress> {
     text.lines().filter_map(former).collect()
 }
 
-/// A name beside a directory's.
+/// Returns the path `DIR.SUFFIX`.
 fn beside(dir: &Path, ending: &str) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".");
@@ -239,15 +239,15 @@ fn beside(dir: &Path, ending: &str) -> PathBuf {
     dir.with_file_name(name)
 }
 
-/// What an interrupted `quorate cluster VERB` has left where it was to put a data directory: the verb
-/// and the place. A node that began there with nothing would stand in its way.
+/// Detects an interrupted restore or recovery, and returns its subcommand and temporary directory.
+/// A node that started empty in `dir` would block the retry.
 pub(crate) fn unfinished(dir: &Path) -> Option<(&'static str, PathBuf)> {
     let left = [("recover", RECOVERED), ("restore", RESTORED)];
     let left = left.map(|(verb, ending)| (verb, beside(dir, ending)));
     left.into_iter().find(|(_verb, place)| !dir.exists() && place.exists())
 }
 
-/// Removes what an attempt that was interrupted has left.
+/// Removes the leftovers of an interrupted attempt.
 fn clear(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -255,12 +255,12 @@ fn clear(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// A mark that no era had.
+/// Returns a random nonzero generation nonce.
 fn new_mark() -> u128 {
     u128::from_le_bytes(entropy()).max(1)
 }
 
-/// Whether `dir` can be exchanged for a directory that is made beside it.
+/// Checks that a sibling directory can be renamed to `dir`.
 fn check_place(dir: &Path) -> Result<(), LayOutError> {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     match device(dir) {

@@ -1,5 +1,5 @@
-//! The node file (TOML): who this node is, who the members are, what it hosts.
-//! An unknown key is an error that names the nearest known one.
+//! The node's TOML config file: its identity, the cluster's members and the hosted agents. An
+//! unknown key is an error that suggests the closest known key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,68 +16,68 @@ use serde::Deserialize;
 
 mod keys;
 
-/// The largest weight of an agent, as policies count them.
+/// The largest agent weight that policies accept.
 const WEIGHT_MAX: u32 = 1_000_000;
 
-/// What one agent alone may need, MiB.
+/// The most memory that a single agent may need, in MiB.
 const AGENT_MIB_MAX: usize = AgentLimits::interpreted().shape.memory_bytes_max >> 20;
 
-/// Why a node file is of no use.
+/// An unusable config file.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// It cannot be read.
-    #[error("cannot read the node file `{}`", file.display())]
+    /// The file cannot be read.
+    #[error("cannot read config file `{}`", file.display())]
     Read {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// It is not TOML, or a value has the wrong type.
-    #[error("the node file `{}` is wrong: {reason}", file.display())]
+    /// The file is not valid TOML, or a value has the wrong type.
+    #[error("cannot parse config file `{}`: {reason}", file.display())]
     Syntax {
         /// The file.
         file: PathBuf,
-        /// Where and why.
+        /// The parser's message, with the location.
         reason: String,
     },
-    /// It has a key that nothing reads.
-    #[error("the node file `{}` has an unknown key `{key}`; {hint}", file.display())]
+    /// The file has an unknown key.
+    #[error("config file `{}` has an unknown key `{key}`; {hint}", file.display())]
     UnknownKey {
         /// The file.
         file: PathBuf,
         /// The key.
         key: String,
-        /// The nearest one that exists, or all of them.
+        /// The closest known key, or a list of all keys.
         hint: String,
     },
-    /// Its members are to begin a cluster and cannot.
+    /// The listed members cannot bootstrap a cluster.
     #[error(
-        "the [[member]]s of the node file `{}` are the voters of a new cluster, since there is no data \
-         directory: leave one out of every file, and let it follow later with `quorate cluster member \
-         add`. If the cluster has begun before, put this node's directory back under `data_dir`, finish \
-         a `quorate cluster recover` that was interrupted, or give the node a new id: `quorate cluster \
-         member replace`", file.display()
+        "cannot bootstrap a cluster from the [[member]] entries in `{}`, which all become voters \
+         because there is no data directory. Remove one from every config file and add it later \
+         with `quorate cluster member add`. If the cluster already exists, put this node's \
+         directory back under `data_dir`, finish an interrupted `quorate cluster recover`, or \
+         give the node a new id with `quorate cluster member replace`", file.display()
     )]
     Founders {
         /// The file.
         file: PathBuf,
-        /// What is wrong with so many.
+        /// The problem with the number of voters.
         #[source]
         source: VotersError,
     },
-    /// Its parts contradict each other.
-    #[error("the node file `{}` contradicts itself: {reason}", file.display())]
+    /// A value is out of range or conflicts with another.
+    #[error("invalid config file `{}`: {reason}", file.display())]
     Contradiction {
         /// The file.
         file: PathBuf,
-        /// How.
+        /// The violated rule.
         reason: String,
     },
 }
 
-/// A node file.
+/// A parsed config file.
 #[derive(Clone, Debug, Deserialize)]
 pub struct NodeConfig {
     /// The cluster.
@@ -87,21 +87,21 @@ pub struct NodeConfig {
     /// Every member, this node included.
     #[serde(rename = "member")]
     pub members: Vec<MemberSection>,
-    /// The HTTP door.
+    /// The HTTP API.
     pub api: ApiSection,
-    /// The log.
+    /// Raft timing.
     #[serde(default)]
     pub raft: RaftSection,
     /// The council that this node belongs to or follows.
     #[serde(default)]
     pub council: Option<CouncilSection>,
-    /// Whose components run here.
+    /// Plugin trust and resource limits.
     #[serde(default)]
     pub plugins: PluginsSection,
     /// Agents hosted here.
     #[serde(default, rename = "agent")]
     pub agents: Vec<AgentSection>,
-    /// Agents that are looked after together.
+    /// Groups of agents that are restarted together.
     #[serde(default, rename = "supervisor")]
     pub supervisors: Vec<SupervisorSection>,
 }
@@ -109,10 +109,10 @@ pub struct NodeConfig {
 /// `[cluster]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct ClusterSection {
-    /// The cluster's id; a data directory of another one is refused.
+    /// The cluster id. A data directory of another cluster is rejected.
     pub id: String,
-    /// How many shards share its tasks and keys, 1 to 64: the same on every node, and fixed when the
-    /// cluster is made. One group carries all where there is one.
+    /// The number of shards for tasks and keys, 1 to 64. It is the same on every node and fixed at
+    /// bootstrap. With one shard, a single Raft group holds everything.
     #[serde(default = "one_shard")]
     pub shards: u16,
 }
@@ -120,16 +120,16 @@ pub struct ClusterSection {
 /// `[node]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct NodeSection {
-    /// The node's number; never given to another.
+    /// The node id, which is never reused.
     pub id: u64,
-    /// Where everything durable lies.
+    /// The directory for all durable state.
     pub data_dir: PathBuf,
     /// The node's ed25519 seed: 64 hexadecimal digits in a file of mode 0600.
     pub key_file: PathBuf,
-    /// Where peers connect.
+    /// The listen address for peers.
     pub listen: SocketAddr,
-    /// Whether it joins a running cluster, which admitted it before or does so later: the members
-    /// in the file are then whom it asks, and not the voters of a new cluster.
+    /// Whether the node joins an existing cluster, before or after being added to it. The listed
+    /// members are then only peers to contact, not the voters of a new cluster.
     #[serde(default)]
     pub joins: bool,
 }
@@ -137,20 +137,20 @@ pub struct NodeSection {
 /// `[[member]]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct MemberSection {
-    /// Its number.
+    /// The member's node id.
     pub id: u64,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its libp2p peer id.
+    /// The member's libp2p peer id.
     pub peer: String,
-    /// Where it listens.
+    /// The member's peer address.
     pub address: SocketAddr,
 }
 
 /// `[api]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct ApiSection {
-    /// Where the HTTP door listens; loopback only.
+    /// The listen address of the HTTP API, which must be loopback.
     pub listen: SocketAddr,
     /// The bearer token, in a file of mode 0600.
     pub token_file: PathBuf,
@@ -160,14 +160,14 @@ pub struct ApiSection {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(default)]
 pub struct PluginsSection {
-    /// Whether a policy may be applied that nobody whom the cluster trusts has signed: for trying
-    /// things out.
+    /// Whether plugins without a trusted signature are accepted. Meant for development.
     pub unsigned: bool,
-    /// Whether it is kept for ten minutes who was chosen for which call or task, for `quorate policy explain` and `replay`.
+    /// Whether routing decisions are retained for ten minutes, for `quorate policy explain` and
+    /// `replay`.
     pub record: bool,
-    /// How many agents compute at the same time; as many as there are processors where 0.
+    /// The number of agent threads; 0 means one per processor.
     pub threads: usize,
-    /// Memory that all agents have together, MiB.
+    /// The memory limit of all agents together, in MiB.
     pub memory_mib: usize,
 }
 
@@ -186,8 +186,8 @@ impl PluginsSection {
 /// `[council]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct CouncilSection {
-    /// The folder with `genesis.toml`, which all members have, and with `key`, which is this node's own. It
-    /// is no part of the data directory: what was said with the key stands beside that.
+    /// The directory with the shared `genesis.toml` and this node's `key`. It is separate from the
+    /// data directory, because the record of what the key has signed must stay with the key.
     pub dir: PathBuf,
 }
 
@@ -199,7 +199,7 @@ pub struct RaftSection {
     pub profile: ProfileName,
 }
 
-/// Timing of elections.
+/// A Raft timing profile.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProfileName {
@@ -208,7 +208,7 @@ pub enum ProfileName {
     Default,
     /// Heartbeat 20 ms, election 60–120 ms.
     Lan,
-    /// Heartbeat 300 ms, election 1–2 s: for sites less than 300 ms apart, there and back.
+    /// Heartbeat 300 ms, election 1–2 s: for round-trip times below 300 ms.
     Wan,
 }
 
@@ -225,36 +225,36 @@ impl From<ProfileName> for Profile {
 /// `[[agent]]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct AgentSection {
-    /// Its name, unique in the cluster.
+    /// The agent's name, unique in the cluster.
     pub name: String,
     /// A built-in agent's name, or the path of a component.
     pub plugin: String,
-    /// How many pieces of work it takes at once.
+    /// The number of calls and tasks that the agent runs concurrently.
     #[serde(default = "one")]
     pub slots: u32,
-    /// Its share of the work beside others', for policies that go by weights; 0 for none while there
-    /// are others.
+    /// The agent's share of work under weighted policies. With 0 it gets work only if no other
+    /// agent is available.
     #[serde(default = "one")]
     pub weight: u32,
-    /// Whose it is.
+    /// The agent's namespace.
     #[serde(default = "default_namespace")]
     pub namespace: String,
-    /// Instead of what the component says of itself.
+    /// Overrides the capabilities that the component declares.
     #[serde(default)]
     pub capabilities: Option<CapabilitySet>,
-    /// The interfaces of `quorate:host` that it may have; every one where none is named.
+    /// The `quorate:host` interfaces that the agent may import; all of them by default.
     #[serde(default)]
     pub grants: Option<Vec<String>>,
-    /// The hosts of the web that it may speak to, as they stand in URLs; `*.example.org` for all under one.
+    /// The hosts that the agent may send HTTP requests to. `*.example.org` matches all subdomains.
     #[serde(default)]
     pub http: Vec<String>,
-    /// Whether each piece of work has an instance of its own, which remembers nothing.
+    /// Whether every call and task gets a new instance, so that no memory carries over.
     #[serde(default)]
     pub fresh: bool,
 }
 
 impl AgentSection {
-    /// What it may import.
+    /// Parses the granted interfaces.
     pub(crate) fn grants(&self) -> Result<Grants, String> {
         let Some(names) = &self.grants else { return Ok(Grants::ALL) };
         names.iter().map(|name| name.parse::<Grant>().map_err(|error| error.to_string())).collect()
@@ -264,29 +264,29 @@ impl AgentSection {
 /// `[[supervisor]]`
 #[derive(Clone, Debug, Deserialize)]
 pub struct SupervisorSection {
-    /// The names of its agents, in the order in which they start.
+    /// The names of the supervised agents, in start order.
     pub agents: Vec<String>,
-    /// Whom the crash of one restarts.
+    /// The agents to restart after a crash.
     #[serde(default)]
     pub restart: RestartName,
-    /// So many crashes of an agent in a row restart it.
+    /// The number of consecutive crashes that triggers a restart.
     #[serde(default = "crashes")]
     pub crashes: u32,
-    /// Within this many seconds.
+    /// The window in which those crashes must occur, in seconds.
     #[serde(default = "within_s")]
     pub within_s: u64,
 }
 
-/// Whom the crash of an agent restarts.
+/// The agents that a supervisor restarts after a crash.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RestartName {
-    /// That one.
+    /// The crashed agent.
     #[default]
     One,
-    /// All of its supervisor's.
+    /// All of the supervisor's agents.
     All,
-    /// It and those that start after it.
+    /// The crashed agent and those that start after it.
     Rest,
 }
 
@@ -321,7 +321,7 @@ fn default_namespace() -> String {
 }
 
 impl NodeConfig {
-    /// Reads and checks a node file. Paths in it are relative to its folder.
+    /// Reads and validates a config file. Paths in it are relative to its directory.
     pub fn read(file: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(file)
             .map_err(|source| ConfigError::Read { file: file.to_owned(), source })?;
@@ -338,8 +338,8 @@ impl NodeConfig {
         Ok(config)
     }
 
-    /// Whether the members can begin a cluster, where this node would begin one with them if it was
-    /// run now. Later the file merely says whom to ask, and may name those too that do not vote.
+    /// Checks that the members are a valid voter set, if starting this node would bootstrap a
+    /// cluster. Afterwards the list only names peers to contact, and may include learners.
     pub fn check_founders(&self, file: &Path) -> Result<(), ConfigError> {
         let founds = !self.node.joins && !self.node.data_dir.join("identity").exists();
         if founds {
@@ -365,11 +365,11 @@ impl NodeConfig {
         let ids: BTreeMap<u64, &str> =
             self.members.iter().map(|member| (member.id, member.name.as_str())).collect();
         if ids.len() != self.members.len() {
-            return contradiction("two members have one id".to_owned());
+            return contradiction("two members have the same id".to_owned());
         }
-        // As the cluster's own list has them, or it would never begin.
+        // The replicated member list enforces the same rules, and could otherwise never be seeded.
         if let Some(member) = self.members.iter().find(|member| member.id == 0) {
-            return contradiction(format!("member `{}` has id 0; ids begin at 1", member.name));
+            return contradiction(format!("member `{}` has id 0; ids start at 1", member.name));
         }
         let mut addresses = BTreeSet::new();
         if let Some(member) = self.members.iter().find(|member| !addresses.insert(member.address)) {
@@ -378,7 +378,7 @@ impl NodeConfig {
         if Layout::new(self.cluster.shards).is_none() {
             let got = self.cluster.shards;
             return contradiction(format!(
-                "cluster.shards is {got}; it goes from 1 to {SHARDS_MAX}"
+                "cluster.shards is {got}; it must be from 1 to {SHARDS_MAX}"
             ));
         }
         if !ids.contains_key(&self.node.id) {
@@ -386,28 +386,28 @@ impl NodeConfig {
         }
         if self.node.joins && self.members.len() < 2 {
             return contradiction(
-                "a node that joins needs a [[member]] besides itself to ask".to_owned(),
+                "`join = true` needs at least one other [[member]] to contact".to_owned(),
             );
         }
         if !self.api.listen.ip().is_loopback() {
             return contradiction(format!(
-                "api.listen is {}, which is not loopback; the door has no TLS yet",
+                "api.listen is {}, which is not loopback; the API has no TLS, so use 127.0.0.1",
                 self.api.listen
             ));
         }
         if self.plugins.memory_mib < AGENT_MIB_MAX {
             return contradiction(format!(
-                "plugins.memory_mib is {}; one agent alone may need {AGENT_MIB_MAX}",
+                "plugins.memory_mib is {}; it must be at least {AGENT_MIB_MAX}",
                 self.plugins.memory_mib
             ));
         }
         if let Some(agent) = self.agents.iter().find(|agent| agent.slots == 0) {
-            return contradiction(format!("agent `{}` has no slots", agent.name));
+            return contradiction(format!("agent `{}` needs at least 1 slot", agent.name));
         }
         if let Some(agent) = self.agents.iter().find(|agent| agent.weight > WEIGHT_MAX) {
             let AgentSection { name, weight, .. } = agent;
             return contradiction(format!(
-                "agent `{name}` has weight {weight}; it goes from 0 to {WEIGHT_MAX}"
+                "agent `{name}` has weight {weight}; it must be from 0 to {WEIGHT_MAX}"
             ));
         }
         self.check_supervisors().or_else(contradiction)?;
@@ -419,7 +419,7 @@ impl NodeConfig {
         for name in self.supervisors.iter().flat_map(|one| &one.agents) {
             if !self.agents.iter().any(|agent| agent.name == *name) {
                 return Err(format!(
-                    "a [[supervisor]] has agent `{name}`, and no [[agent]] is called so"
+                    "a [[supervisor]] lists agent `{name}`, but no [[agent]] has that name"
                 ));
             }
             if !supervised.insert(name) {
@@ -429,7 +429,7 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// Whom of its agents a node looks after together.
+    /// Returns the supervisors, with agent names resolved to indexes.
     pub(crate) fn supervisors(&self) -> Vec<Supervisor> {
         let place = |name: &String| self.agents.iter().position(|agent| agent.name == *name);
         let one = |section: &SupervisorSection| Supervisor {
@@ -441,12 +441,12 @@ impl NodeConfig {
         self.supervisors.iter().map(one).collect()
     }
 
-    /// How the cluster's groups share its work.
+    /// Returns the shard layout.
     pub fn layout(&self) -> Layout {
         Layout::new(self.cluster.shards).unwrap_or_default()
     }
 
-    /// This node's number.
+    /// Returns this node's id.
     pub fn id(&self) -> NodeId {
         NodeId(self.node.id)
     }
@@ -492,12 +492,12 @@ mod tests {
         let said = refused(&GOOD.replace("id = 1\n        data_dir", "id = 7\n        data_dir"));
         assert!(said.contains("node 7 is not among the members"), "{said}");
         let said = refused(&GOOD.replace("id = \"c\"", "id = \"c\"\nshards = 65"));
-        assert!(said.contains("cluster.shards is 65; it goes from 1 to 64"), "{said}");
+        assert!(said.contains("cluster.shards is 65; it must be from 1 to 64"), "{said}");
         let agent = "\n[[agent]]\nname = \"a\"\nplugin = \"echo\"\nweight = 1000001\n";
         let said = refused(&format!("{GOOD}{agent}"));
-        assert!(said.contains("weight 1000001; it goes from 0 to 1000000"), "{said}");
+        assert!(said.contains("weight 1000001; it must be from 0 to 1000000"), "{said}");
         let said = refused(&format!("{GOOD}\n[plugins]\nmemory_mib = 100"));
-        assert!(said.contains("memory_mib is 100; one agent alone may need 256"), "{said}");
+        assert!(said.contains("memory_mib is 100; it must be at least 256"), "{said}");
         let said = refused(&GOOD.replace("127.0.0.1:2", "0.0.0.0:2"));
         assert!(said.contains("not loopback"), "{said}");
         let said = refused(&GOOD.replace("id = 1", "id = 0"));
@@ -515,7 +515,7 @@ mod tests {
         let another =
             "\n[[member]]\nid = 2\nname = \"two\"\npeer = \"q\"\naddress = \"127.0.0.1:3\"\n";
         std::fs::write(&file, format!("{GOOD}{another}")).expect("ours");
-        // A directory may be away while the cluster is recovered, which reads the file as well.
+        // Reading must succeed without a data directory, because recovery reads the file too.
         let config = NodeConfig::read(&file).expect("good");
         let said = config.check_founders(&file).expect_err("two voters").to_string();
         for words in ["cluster member add", "cluster recover", "cluster member replace"] {
@@ -523,7 +523,7 @@ mod tests {
         }
         std::fs::create_dir(dir.path().join("data")).expect("ours");
         std::fs::write(dir.path().join("data/identity"), "").expect("ours");
-        config.check_founders(&file).expect("it has begun before");
+        config.check_founders(&file).expect("the cluster already exists");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! This node's part in a council: its folder, and the chamber over the node's own log and links.
+//! Starts this node's BFT council replica, which shares the node's log and transport.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use crate::home::Home;
 use crate::node::StartError;
 use crate::secrets::{entropy, read_key};
 
-/// The file that all members have.
+/// The name of the genesis file, which is identical on all members.
 pub const GENESIS: &str = "genesis.toml";
-/// The file that each has for itself.
+/// The name of the member's private key file.
 pub const KEY: &str = "key";
 
-/// With whom a council begins, as its file says.
+/// Reads a genesis file and returns it with the initial members.
 ///
 /// # Errors
-/// It cannot be read, or they make none.
+/// The file is unreadable or does not describe a valid council.
 pub fn read_genesis(file: &Path) -> Result<(Genesis, Members), String> {
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
     let genesis: Genesis = toml::from_str(&text).map_err(|error| error.to_string())?;
@@ -32,14 +32,14 @@ pub fn read_genesis(file: &Path) -> Result<(Genesis, Members), String> {
     Ok((genesis, members))
 }
 
-/// A node's part in a council.
+/// A running council replica.
 pub(crate) struct Part {
     pub(crate) chamber: Chamber<TokioRuntime, FileDisk>,
-    /// Where it runs: Raft, gossip and the links do not wait for signatures to be checked.
+    /// A separate thread, so that signature checks do not delay Raft, gossip or the transport.
     pub(crate) home: Home,
 }
 
-/// Takes this node's part in the council of this folder.
+/// Starts the replica from the council directory.
 pub(crate) async fn open(
     section: &CouncilSection,
     node: NodeId,
@@ -59,7 +59,7 @@ pub(crate) async fn open(
     let draw = Arc::new(entropy::<16>);
     let character = faults.character;
     let parts = Parts { node, members, seed, log, disk, safe, wire, ear, draw, character };
-    // Its turns are long, and what it says waits for the disk's thread.
+    // The replica's polls are long and its messages wait for the disk thread, so check every poll.
     let home = Home::start("quorate-council", 1).map_err(StartError::Thread)?;
     let opened = home.run(quorate_council::open(parts)).await.map_err(StartError::Thread)?;
     Ok(Part { chamber: opened.map_err(|error| bad(error.into()))?, home })

@@ -1,20 +1,17 @@
-//! The `Disk` seam over files in one directory.
+//! The `Disk` trait implemented on a directory of files.
 //!
-//! Calls that may block run on this disk's own threads: one for `write_and_sync`,
-//! which is how the log writes, so that an acknowledgement is one hop away from
-//! the disk whatever else goes on, and a few for everything else. The directory
-//! is locked for the life of the disk: two processes never share one.
+//! Blocking calls run on the disk's own threads. One is reserved for `write_and_sync`, so that
+//! other I/O never delays the log, and a few serve everything else. The directory stays locked
+//! while the disk exists, so two processes never share it.
 //!
-//! `sync` is `fdatasync`: contents and length, no timestamps. Files grow with
-//! zeroes that are really written, since the blocks that `fallocate` reserves
-//! cost a journal entry at their first write, which is what preallocating is to
-//! avoid.
+//! `sync` is `fdatasync`: contents and length, no timestamps. Files grow by writing real zeroes,
+//! because blocks reserved with `fallocate` cost a journal entry on their first write, which is the
+//! cost that preallocation should avoid.
 //!
-//! A failed sync is final for the whole directory: the kernel may have dropped the
-//! pages and would call the next one a success. From then on nothing is written,
-//! synced or renamed here any more, [`FileDisk::failure`] says why, and the
-//! process is expected to end. Symbolic links are followed; whoever may write in the data directory
-//! may replace its contents anyway.
+//! A failed sync is fatal for the whole directory: the OS may have dropped the pages and would
+//! report the next sync as successful. All later writes, syncs and renames fail,
+//! [`FileDisk::failure`] gives the reason, and the process is expected to exit. Symbolic links are
+//! followed, since anyone who can write to the data directory can replace its contents anyway.
 
 #[cfg(test)]
 mod tests;
@@ -33,30 +30,30 @@ use quorate_types::{Disk, DiskFile, Open};
 use threads::Threads;
 
 const LOCK: &str = "lock";
-/// Threads for all but the log: blobs and snapshots of a few writers at once. More would only
-/// queue in the kernel.
+/// Threads for everything but the log: enough for a few concurrent blob and snapshot writers. More
+/// would only queue in the OS.
 const THREADS: usize = 4;
-/// One write of zeroes, bytes.
+/// The size of one write when a file is extended.
 const ZEROES_BYTES: usize = 1 << 20;
-/// The owner alone reads and writes: the log holds what tenants submitted.
+/// Owner-only access, because the log holds tenants' data.
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
 
-/// Why a directory cannot serve as a disk.
+/// A failure to open a directory as a disk.
 #[derive(Debug, thiserror::Error)]
 pub enum FileDiskError {
-    /// It cannot be made or used.
+    /// A file operation failed.
     #[error("could not {act} `{}`", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         act: &'static str,
-        /// On which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// Why it failed.
+        /// The cause.
         #[source]
         source: io::Error,
     },
-    /// Another process has it.
+    /// Another process holds the directory lock.
     #[error(
         "the data directory `{}` is in use by another process: stop that node first, or give this \
          one its own `data_dir`",
@@ -73,11 +70,11 @@ struct Shared {
     threads: Threads,
     log: Threads,
     broken: Arc<Broken>,
-    /// Held by the threads, for as long as one of them may write.
+    /// Held by the I/O threads while any of them can still write.
     lock: Weak<File>,
 }
 
-/// Why nothing is written.
+/// The conditions that block writes.
 #[derive(Debug)]
 struct Broken {
     /// The first failed sync.
@@ -97,7 +94,7 @@ impl Broken {
         }
     }
 
-    /// Runs one sync; a failure of it is never taken for a full disk.
+    /// Runs a sync. The error kind is erased, so that a failure is never mistaken for a full disk.
     fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         self.check()?;
         sync().map_err(|error| {
@@ -107,8 +104,7 @@ impl Broken {
     }
 }
 
-/// A directory as a disk. Clones share it; the lock goes with the last of them, its files
-/// included.
+/// A directory used as a [`Disk`]. The lock is released with the last clone and the last open file.
 #[derive(Clone)]
 pub struct FileDisk(Arc<Shared>);
 
@@ -119,7 +115,7 @@ impl std::fmt::Debug for FileDisk {
 }
 
 impl FileDisk {
-    /// Makes `root` if it is absent, locks it and starts the threads. Blocks for moments.
+    /// Creates `root` if needed, locks it and starts the I/O threads. Blocks briefly.
     pub fn open(root: &Path) -> Result<Self, FileDiskError> {
         make_root(root).map_err(failed("create", root))?;
         let path = root.join(LOCK);
@@ -128,8 +124,8 @@ impl FileDisk {
         Self::locked(root, options.open(&path).map_err(failed("open", &path))?, false)
     }
 
-    /// Gives the directory free, and waits until it is: its threads end in their own time, and so does
-    /// what was set aside on others.
+    /// Drops the disk and waits for the lock to be released, since the I/O threads and background
+    /// work finish asynchronously.
     pub(crate) async fn release(self, within: Duration) {
         let (lock, root) = (self.0.lock.clone(), self.0.root.clone());
         drop(self);
@@ -138,11 +134,11 @@ impl FileDisk {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         if lock.strong_count() > 0 {
-            tracing::warn!(root = %root.display(), "something still uses the data directory");
+            tracing::warn!(root = %root.display(), "the data directory is still in use after shutdown");
         }
     }
 
-    /// Opens what is there and nobody else has open, to read it; no call on it changes anything.
+    /// Opens an existing, unlocked directory read-only.
     pub fn open_to_read(root: &Path) -> Result<Self, FileDiskError> {
         let path = root.join(LOCK);
         Self::locked(root, File::open(&path).map_err(failed("open", &path))?, true)
@@ -168,13 +164,13 @@ impl FileDisk {
         Ok(Self(Arc::new(Shared { root, threads, log, broken, lock })))
     }
 
-    /// Why nothing is written here any more, if that is so: a sync has failed.
+    /// Returns the sync failure that has blocked all writes, if any.
     pub fn failure(&self) -> Option<String> {
         let first = self.0.broken.sync.get()?;
         Some(format!("a sync in `{}` failed: {first}", self.0.root.display()))
     }
 
-    /// Where `path` is. Only plain names: nothing leads out of the directory.
+    /// Resolves `path`, rejecting any component that could escape the directory.
     fn locate(&self, path: &str) -> io::Result<PathBuf> {
         let mut place = self.0.root.clone();
         for name in path.split('/').filter(|_| !path.is_empty()) {
@@ -251,8 +247,8 @@ impl Disk for FileDisk {
 
     async fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let place = self.locate(dir)?;
-        // A folder opened for reading only can be synced; std has no way to ask for O_DIRECTORY
-        // and needs none, since a file in its place would be an error of the caller's own.
+        // A directory opened read-only can be synced. std has no O_DIRECTORY, and none is needed: a
+        // file at this path would be the caller's bug.
         let broken = Arc::clone(&self.0.broken);
         self.run(move || broken.sync(|| File::open(place)?.sync_all())).await
     }
@@ -263,8 +259,8 @@ fn failed(act: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileDiskE
     move |source| FileDiskError::Io { act, path, source }
 }
 
-/// Makes the data directory and its name durable: one that vanished with the power would be taken
-/// for an emptied one, and its node refused.
+/// Durably creates the data directory. One that vanished in a power loss would look wiped, and
+/// admission would reject its node.
 fn make_root(root: &Path) -> io::Result<()> {
     if root.is_dir() {
         return Ok(());
@@ -272,20 +268,20 @@ fn make_root(root: &Path) -> io::Result<()> {
     let is_there = |above: &&Path| above.as_os_str().is_empty() || above.is_dir();
     let made = root.ancestors().skip(1).take_while(|above| !is_there(above)).count();
     DirBuilder::new().recursive(true).mode(DIR_MODE).create(root)?;
-    // Each new folder's name lies in the one above it, the last of which was there before.
+    // Each new directory's entry is in its parent, up to the first that already existed.
     for above in root.ancestors().skip(1).take(made + 1) {
         sync_folder(above)?;
     }
     Ok(())
 }
 
-/// Makes the names in a folder durable; an empty path is the working directory's.
+/// Syncs a directory's entries. An empty path means the working directory.
 pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
     let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
     File::open(folder)?.sync_all()
 }
 
-/// Makes a file's or folder's own name durable, which lies in the folder above it.
+/// Makes the name of a file or directory durable by syncing its parent.
 pub fn sync_name(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_folder)
 }
@@ -317,7 +313,7 @@ fn list_files(place: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in entries {
         let entry = entry?;
-        // A name that is not text is none of ours.
+        // The node never creates names that are not UTF-8.
         if let (true, Ok(name)) = (entry.file_type()?.is_file(), entry.file_name().into_string()) {
             names.push(name);
         }
@@ -392,7 +388,7 @@ impl DiskFile for FileOnDisk {
 }
 
 fn read_up_to(file: &File, offset: u64, len: usize) -> io::Result<Bytes> {
-    // What the file has bounds the buffer, not what the caller would take.
+    // The file's size bounds the buffer, however much the caller requests.
     let there = file.metadata()?.len().saturating_sub(offset);
     let len = len.min(usize::try_from(there).unwrap_or(usize::MAX));
     let mut bytes = BytesMut::zeroed(len);

@@ -1,5 +1,5 @@
-//! A node's rooms in numbers, beside those of its kernel: the wire, the log, the
-//! guests. Read when somebody asks; nothing here is on a path that works.
+//! Renders the metrics of the transport, the log, Raft, the plugins and the council. Counters are
+//! read only during a scrape, so nothing here is on a hot path.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use quorate_wasm::{AgentHosts, CompileCounts, GuardCounts};
 use crate::disk::FileDisk;
 use crate::policies::Policies;
 
-/// The rooms that count.
+/// The subsystems that report metrics.
 pub(crate) struct Rooms {
     pub(crate) transport: Transport,
     pub(crate) log: Log<TokioRuntime, FileDisk>,
@@ -27,7 +27,6 @@ pub(crate) struct Rooms {
 }
 
 impl Rooms {
-    /// Writes what all of them have counted.
     pub(crate) fn write(&self, page: &mut Page) {
         transport(page, &self.transport.counts(), &self.transport.peers());
         log(page, &self.log.counts());
@@ -53,12 +52,11 @@ const fn lane_name(lane: Lane) -> &'static str {
     }
 }
 
-/// The wire.
 fn transport(page: &mut Page, counts: &Counts, peers: &Peers) {
     lanes(page, counts);
     connections(page, counts);
     let up = peers.values().filter(|peer| peer.state == PeerState::Up).count();
-    page.gauge("quorate_transport_peers_up", "Members that frames can be exchanged with.", up);
+    page.gauge("quorate_transport_peers_up", "Members that are currently connected.", up);
 }
 
 fn lanes(page: &mut Page, counts: &Counts) {
@@ -99,7 +97,7 @@ fn lanes(page: &mut Page, counts: &Counts) {
     });
     page.counters(
         "quorate_transport_frames_dropped_total",
-        "Frames that never reached a connection, and why.",
+        "Frames dropped before reaching a connection, by reason.",
         dropped,
     );
 }
@@ -113,17 +111,17 @@ fn connections(page: &mut Page, counts: &Counts) {
         ),
         (
             "quorate_transport_redials_total",
-            "Dials of members that failed; each is tried again.",
+            "Failed dials of members; each is retried.",
             counts.dials_failed,
         ),
         (
             "quorate_transport_wrong_identity_total",
-            "Dials that met another key than the member's.",
+            "Dials answered by a different key than the member's.",
             counts.wrong_identity,
         ),
         (
             "quorate_transport_strangers_refused_total",
-            "Connections from peers outside the cluster file, refused after their handshake.",
+            "Connections from non-members, refused after the handshake.",
             counts.strangers_refused,
         ),
         (
@@ -138,7 +136,7 @@ fn connections(page: &mut Page, counts: &Counts) {
         ),
         (
             "quorate_transport_lanes_reopened_total",
-            "Lanes opened again on a living connection.",
+            "Lanes reopened on an existing connection.",
             counts.lanes_reopened,
         ),
     ] {
@@ -146,13 +144,12 @@ fn connections(page: &mut Page, counts: &Counts) {
     }
 }
 
-/// The write-ahead log.
 fn log(page: &mut Page, counts: &LogCounts) {
     for (name, help, count) in [
         ("quorate_log_syncs_total", "Writes to the log, each with its fsync.", counts.syncs),
-        ("quorate_log_written_bytes_total", "Bytes in those writes.", counts.bytes),
+        ("quorate_log_written_bytes_total", "Bytes written to the log.", counts.bytes),
         ("quorate_log_batches_total", "Group commits made durable.", counts.batches),
-        ("quorate_log_operations_total", "Operations in those group commits.", counts.operations),
+        ("quorate_log_operations_total", "Operations in durable group commits.", counts.operations),
     ] {
         page.counter(name, help, count);
     }
@@ -163,7 +160,6 @@ fn log(page: &mut Page, counts: &LogCounts) {
     );
 }
 
-/// A Raft group.
 fn groups(page: &mut Page, statuses: &[GroupStatus]) {
     let names: Vec<String> = statuses.iter().map(|status| status.group.to_string()).collect();
     let of = |value: fn(&GroupStatus) -> u64| {
@@ -173,17 +169,17 @@ fn groups(page: &mut Page, statuses: &[GroupStatus]) {
     for (name, help, value) in [
         (
             "quorate_raft_last_log_index",
-            "The last entry in the log.",
+            "Index of the last log entry.",
             (|status| status.last_log.0) as fn(&GroupStatus) -> u64,
         ),
-        ("quorate_raft_committed_index", "The last entry known to be committed.", |status| {
+        ("quorate_raft_committed_index", "Highest index known to be committed.", |status| {
             status.committed.0
         }),
-        ("quorate_raft_snapshot_index", "The last entry in the newest snapshot.", |status| {
+        ("quorate_raft_snapshot_index", "Last index in the latest snapshot.", |status| {
             status.snapshot.0
         }),
-        ("quorate_raft_purged_index", "The last entry cut off the log.", |status| status.purged.0),
-        ("quorate_raft_leader", "The leading node, 0 while none is known.", |status| {
+        ("quorate_raft_purged_index", "Last index purged from the log.", |status| status.purged.0),
+        ("quorate_raft_leader", "Node id of the leader, or 0 if unknown.", |status| {
             number(status.leader)
         }),
     ] {
@@ -194,7 +190,7 @@ fn groups(page: &mut Page, statuses: &[GroupStatus]) {
     });
     page.gauges(
         "quorate_raft_quorum_ack_age_seconds",
-        "On a leader, how long ago a quorum last answered.",
+        "On a leader, time since a quorum last responded.",
         ages,
     );
 }
@@ -203,22 +199,21 @@ fn number(node: Option<NodeId>) -> u64 {
     node.map_or(0, |node| node.0)
 }
 
-/// This node's part in its council.
 fn council(page: &mut Page, counts: &CouncilCounts) {
     for (name, help, value) in [
-        ("quorate_council_height", "The last height that is decided here.", counts.height),
-        ("quorate_council_epoch", "Grows with each change of the members.", counts.epoch),
+        ("quorate_council_height", "Last height decided on this node.", counts.height),
+        ("quorate_council_epoch", "Incremented by each membership change.", counts.epoch),
         (
             "quorate_council_votes",
-            "1 where this node votes, 0 where it only follows.",
+            "1 if this node votes, 0 if it only follows.",
             u64::from(counts.votes),
         ),
-        ("quorate_council_liars", "Members that were caught lying.", counts.liars),
+        ("quorate_council_liars", "Members proven to be Byzantine.", counts.liars),
     ] {
         page.gauge(name, help, value);
     }
     for (name, help, count) in [
-        ("quorate_council_decided_total", "Values that were decided.", counts.decided),
+        ("quorate_council_decided_total", "Values decided.", counts.decided),
         (
             "quorate_council_rounds_lost_total",
             "Rounds that ended without a decision.",
@@ -226,7 +221,7 @@ fn council(page: &mut Page, counts: &CouncilCounts) {
         ),
         (
             "quorate_council_signatures_checked_total",
-            "Signatures of votes that were looked at.",
+            "Vote signatures verified.",
             counts.signatures,
         ),
     ] {
@@ -234,7 +229,7 @@ fn council(page: &mut Page, counts: &CouncilCounts) {
     }
 }
 
-/// Policies behind their guards, by name.
+/// Writes the failure and fallback counts of each policy.
 fn guards(page: &mut Page, counts: &[(String, GuardCounts)], stand_ins: u64) {
     let by_policy = |of: fn(&GuardCounts) -> u64| {
         counts.iter().map(move |(policy, count)| ([("policy", policy.as_str())], of(count)))
@@ -256,22 +251,22 @@ fn guards(page: &mut Page, counts: &[(String, GuardCounts)], stand_ins: u64) {
     );
     page.counters(
         "quorate_policy_fallbacks_total",
-        "Decisions that the native reference made in place of a component.",
+        "Decisions made by the native fallback instead of a component.",
         by_policy(|count| count.fallbacks),
     );
     page.counters(
         "quorate_policy_restarts_total",
-        "Fresh instances of a policy component after a failure.",
+        "Policy instances restarted after a failure.",
         by_policy(|count| count.restarts),
     );
     page.counter(
         "quorate_policy_stand_ins_total",
-        "Pools that began on the native reference, because the component was not compiled here.",
+        "Pools started on the native fallback because the component was unavailable on this node.",
         stand_ins,
     );
 }
 
-/// Compiled components, by engine.
+/// Writes the compile counts of each engine.
 fn compiles(page: &mut Page, engines: [(&str, CompileCounts); 2]) {
     let samples = engines.into_iter().flat_map(|(engine, count)| {
         [
@@ -284,7 +279,7 @@ fn compiles(page: &mut Page, engines: [(&str, CompileCounts); 2]) {
     });
     page.counters(
         "quorate_component_compiles_total",
-        "Components asked for, by where their compiled code came from: a cache, or the compiler.",
+        "Component loads, by source of the compiled code: a cache or the compiler.",
         samples,
     );
 }

@@ -1,9 +1,9 @@
-//! The one thread of a node's log, kernel and network. What comes off a socket goes
-//! through Raft and back onto a socket without waking another thread but the
-//! disk's: with several threads each put of a small cluster cost forty wake-ups,
-//! which took longer than the work. Whatever computes for long runs elsewhere:
-//! guests on their own threads, a council, which checks signatures, on one of its own,
-//! large digests and snapshots aside, HTTP on the threads of whoever opens the doors.
+//! A dedicated thread with a single-threaded tokio runtime.
+//!
+//! A node's log, kernel and network share one, so a frame passes through Raft and back to a socket
+//! without waking any thread but the disk's. With several threads, each put on a small cluster cost
+//! forty wake-ups, which took longer than the work. Long computations run elsewhere: plugins, the
+//! council's signature checks, large digests and snapshots, and the HTTP server.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -12,37 +12,37 @@ use std::thread::JoinHandle;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// tokio's own figure: it does where turns are short.
+/// The default of tokio, which suits short polls.
 pub(crate) const TURNS: u32 = 31;
 
-/// The thread. All that runs there ends when this is dropped.
+/// The thread. Dropping it cancels all its tasks.
 pub(crate) struct Home {
     runtime: Handle,
-    /// Ends the thread when it is dropped.
+    /// Stops the thread when dropped.
     end: Option<oneshot::Sender<()>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Home {
-    /// So many turns pass at most before a task that another thread has woken has its own.
+    /// Starts the thread. At most `turns` polls pass before a task woken by another thread runs.
     pub(crate) fn start(name: &str, turns: u32) -> io::Result<Self> {
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_all().global_queue_interval(turns).build()?;
         let handle = runtime.handle().clone();
         let (end, ended) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            // Dropped or used, it is the end.
+            // Both a send and a drop mean stop.
             runtime.block_on(ended).ok();
-            // Work set aside belongs to nobody now; a stuck disk must not hold the thread.
+            // Blocking jobs are orphaned now, and a stuck disk must not hold up the thread.
             runtime.shutdown_background();
         })?;
         Ok(Self { runtime: handle, end: Some(end), thread: Mutex::new(Some(thread)) })
     }
 
-    /// Runs `work` there.
+    /// Runs `work` on the thread.
     ///
     /// # Errors
-    /// It panicked, or the thread ended first.
+    /// The work panicked, or the thread stopped first.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -50,7 +50,7 @@ impl Home {
         self.runtime.spawn(work).await.map_err(io::Error::other)
     }
 
-    /// Ends it, and waits until nothing of the node runs there any more.
+    /// Stops the thread and waits for it to exit.
     pub(crate) async fn leave(mut self) {
         drop(self.end.take());
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -1,9 +1,8 @@
-//! One agent of the node file: the versions of its component, and an instance for each of its
-//! slots.
+//! An agent from the config file: the versions of its component, and one instance per slot.
 //!
-//! All agents of one class share the places of its engine's pool. The node file may not ask for
-//! more than there are; where versions that came later do, the instances that wait make room for
-//! those that have work, and work that finds none is handed in again.
+//! All agents of a limit class share one engine's instance pool. The configured slots must fit that
+//! pool. If later versions exceed it, idle instances are evicted, and work that still finds no
+//! capacity is retried.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,32 +25,32 @@ use crate::reach::{Commons, Reach};
 use crate::secrets::entropy;
 use crate::versions::Versions;
 
-/// An instance is made in milliseconds, one with a language's engine in tenths of a second; on a
-/// machine that does much else, in seconds.
+/// Instantiation takes milliseconds, or tenths of a second with an embedded language runtime, or
+/// seconds on a loaded machine.
 const READY_WITHIN_MS: u64 = 30_000;
-/// Work that finds no place for an instance is handed in again after this span.
+/// Retry delay for work that finds the instance pool full.
 const FULL_AGAIN: Duration = Duration::from_millis(100);
 
-/// One hosted agent.
+/// An agent that runs inside this node.
 pub(crate) struct HostedAgent {
     reach: Reach,
-    /// What the node file lets it have; each version's own manifest narrows that.
+    /// The configured grants. Each version's manifest narrows them.
     pub(crate) grants: Grants,
-    /// Whether each piece of work has an instance of its own.
+    /// Whether every call and task gets a new instance.
     fresh: bool,
     slots: u32,
-    /// What the node file names.
+    /// The component that the config file names.
     own: Arc<AgentComponent>,
     pub(crate) seal: Seal,
-    /// What the log has put into its slot, or may.
+    /// Versions that the log has deployed to the agent's slot, or is about to.
     versions: Versions<AgentComponent>,
     log: LogLimit,
-    /// One permit an instance.
+    /// One permit per instance.
     free: Semaphore,
     idle: Mutex<Idle>,
 }
 
-/// Instances that wait for work. Those of another version or of an earlier life are let go.
+/// Idle instances. They are dropped when the version or the incarnation changes.
 #[derive(Default)]
 struct Idle {
     of: (Digest, Incarnation),
@@ -72,23 +71,25 @@ impl Idle {
         }
     }
 
-    /// How many of them take places that the component's instances could have.
+    /// Counts the idle instances that share a pool with `component`.
     fn in_place_of(&self, component: &AgentComponent) -> usize {
         let shares = |one: &&AgentInstance| one.component().shares_places(component);
         self.instances.iter().filter(shares).count()
     }
 }
 
-/// What a publisher let its plugin have.
+/// Returns the grants in a signed manifest.
 pub(crate) fn granted(manifest: &Manifest) -> Grants {
     manifest.grants.iter().filter_map(|name| name.parse::<Grant>().ok()).collect()
 }
 
-/// What a publisher signed must be the plugin that it says to be: by its name it is known, and has keys.
+/// Checks that the signed name matches the component's own, which identifies it and scopes its
+/// keys.
 pub(crate) fn check_name(manifest: Option<&Manifest>, name: &str) -> Result<(), String> {
     match manifest {
         Some(manifest) if manifest.name != name => Err(format!(
-            "it is signed as `{}` and calls itself `{name}`: quorate plugin sign FILE --name {name}",
+            "the component is signed as `{}` but is named `{name}`; run `quorate plugin sign FILE \
+             --name {name}`",
             manifest.name
         )),
         Some(_) | None => Ok(()),
@@ -96,7 +97,7 @@ pub(crate) fn check_name(manifest: Option<&Manifest>, name: &str) -> Result<(), 
 }
 
 impl HostedAgent {
-    /// The agent of a node file, beside those that the file names before it; why not, for people.
+    /// Loads a configured agent. `others` are the agents that precede it in the config file.
     pub(crate) fn new(
         section: &AgentSection,
         hosts: &AgentHosts,
@@ -109,8 +110,8 @@ impl HostedAgent {
             Some(found) => Bytes::from_static(found.bytes),
             None => Bytes::from(std::fs::read(&section.plugin).map_err(|error| {
                 format!(
-                    "`{}` is no built-in plugin and no readable file: {error}; if it was moved, \
-                     correct `plugin` in the node file, or take the agent out of it",
+                    "`{}` is neither a built-in plugin nor a readable file: {error}; correct \
+                     `plugin` in the config file, or remove the agent",
                     section.plugin
                 )
             })?),
@@ -143,25 +144,27 @@ impl HostedAgent {
         })
     }
 
-    /// What the component calls itself.
+    /// The name that the component declares.
     pub(crate) fn plugin(&self) -> &str {
         &self.reach.plugin
     }
 
-    /// What the component says it can do.
+    /// The capabilities that the component declares.
     pub(crate) fn capabilities(&self) -> CapabilitySet {
         self.own.descriptor().capabilities.clone()
     }
 
-    /// Whether a plugin of this name comes from whom the node file has it from. Agents find by the name what
-    /// they have kept, which passes to no other publisher while theirs is trusted.
+    /// Checks that a new version comes from the configured component's publisher. An agent's keys
+    /// are scoped by plugin name, and must not pass to another publisher while the first is
+    /// trusted.
     pub(crate) fn check_owner(&self, origin: &PluginOrigin, trust: &Trust) -> Result<(), String> {
         match &self.seal {
             Seal::Signed(own)
                 if own.publisher != origin.publisher && trust.knows(own.publisher) =>
             {
                 Err(format!(
-                    "`{}` is a plugin of {}, which this node hosts by its file; give yours another name",
+                    "this node already hosts a plugin `{}` from publisher {}; give yours another \
+                     name",
                     origin.name, own.publisher
                 ))
             }
@@ -169,7 +172,7 @@ impl HostedAgent {
         }
     }
 
-    /// The component that it works by; all zeros is what the node file names.
+    /// Returns a version's component. The zero digest means the configured component.
     pub(crate) fn version(&self, version: &Digest) -> Option<Arc<AgentComponent>> {
         if *version == Digest::default() {
             return Some(Arc::clone(&self.own));
@@ -177,7 +180,7 @@ impl HostedAgent {
         self.versions.get(version)
     }
 
-    /// Takes on another version of its component, which must do all that the first one does.
+    /// Adds a version, which must have all the capabilities of the configured component.
     pub(crate) fn adopt(
         &self,
         component: Arc<AgentComponent>,
@@ -187,18 +190,19 @@ impl HostedAgent {
         if !said.capabilities.covers(&own.capabilities) {
             let (now, before) = (&said.capabilities, &own.capabilities);
             return Err(Unfit::NotReady(format!(
-                "it can do {}, and the cluster counts on {}; host it as a plugin of another name",
+                "the new version provides {}, but the cluster relies on {}; host it under another \
+                 plugin name",
                 now.names().join(", "),
                 before.names().join(", ")
             )));
         }
-        // Another class has other places. Whether other agents leave it enough of them changes.
+        // The version may use another class's pool, whose use by other agents varies over time.
         check_slots(self.slots, 0, component.slots_max()).map_err(Unfit::NotReady)?;
         self.versions.put(component.digest(), component, in_use);
         Ok(())
     }
 
-    /// Does a piece of work once a slot is free, and says when it begins.
+    /// Runs a call or task once a slot is free, and notifies `listener` when it starts.
     pub(crate) async fn work(
         &self,
         component: Arc<AgentComponent>,
@@ -217,7 +221,7 @@ impl HostedAgent {
                 return Err(fault);
             }
         }
-        // Nobody listens where the node stops.
+        // The notification fails only if the node is stopping.
         listener(Word::Begun).ok();
         let result = instance.handle_telling(work_of(order), Some(listener)).await;
         if !self.fresh && instance.component().may_wait() {
@@ -227,7 +231,7 @@ impl HostedAgent {
     }
 
     fn begin(&self, component: &Arc<AgentComponent>) -> AgentInstance {
-        // No two instances draw alike.
+        // Every instance gets its own random seed.
         let seed = u64::from_le_bytes(entropy());
         component.start(Arc::new(self.reach.clone()), seed).logging_within(self.log.clone())
     }
@@ -237,7 +241,7 @@ impl HostedAgent {
     }
 }
 
-/// Whether so many slots fit beside those that other agents of the class have.
+/// Checks that `slots` fit in the pool beside those of the class's other agents.
 fn check_slots(slots: u32, others: u32, most: u32) -> Result<(), String> {
     if slots.saturating_add(others) <= most {
         return Ok(());
@@ -247,13 +251,13 @@ fn check_slots(slots: u32, others: u32, most: u32) -> Result<(), String> {
         _some => format!(", of which other agents have {others}"),
     };
     Err(format!(
-        "it has {slots} slots, and a node has places for {most} instances of its kind{beside}; give it \
-         fewer `slots`, or host it on more nodes"
+        "the agent has {slots} slots, but a node holds at most {most} instances of its \
+         class{beside}; reduce `slots`, or host it on more nodes"
     ))
 }
 
-/// Lets go an instance that waits for work in a place that the component could have, of whoever has
-/// the most of them. False if there is none.
+/// Evicts an idle instance from the component's pool, taken from the agent that has the most.
+/// Returns false if there is none.
 pub(crate) fn make_room(all: &[HostedAgent], component: &AgentComponent) -> bool {
     let idlest = all.iter().max_by_key(|agent| agent.idle().in_place_of(component));
     let gone = idlest.and_then(|agent| {
@@ -272,12 +276,12 @@ fn work_of(order: WorkOrder) -> Work {
         content_type: order.content_type,
         input: order.input,
         trace: order.trace,
-        // The kernel holds it to its time, which runs from its beginning, and drops it then.
+        // The kernel enforces the deadline, measured from the start, by dropping the work.
         deadline_ms: u64::MAX,
     }
 }
 
-/// What the kernel is told of a fault.
+/// Converts an agent fault for the kernel.
 pub(crate) fn fault_of(fault: &AgentFault) -> WorkFault {
     let again_after = match fault {
         AgentFault::Full => Some(FULL_AGAIN),

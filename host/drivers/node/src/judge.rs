@@ -1,4 +1,4 @@
-//! Whose components run here.
+//! Decides which components may run on this node, based on their signatures.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,31 +11,30 @@ use quorate_wasm::check::world_of;
 
 use crate::notes::NoteFile;
 
-const UNSIGNED: &str = "nobody has signed it: `quorate plugin sign FILE --version 1.0.0` does, or let this node \
-     take any with `unsigned = true` under [plugins] (what ships with a newer program needs neither, once \
-     every node runs that)";
+const UNSIGNED: &str = "the component is not signed; run `quorate plugin sign FILE --version 1.0.0`, or set `unsigned = \
+ true` under [plugins] (a newer release's built-in plugins need neither once every node runs that \
+ release)";
 
-const TOO_EARLY: &str = "whom the cluster trusts is known from feature level 4 on: update all nodes, then: quorate \
-     cluster feature-level raise";
+const TOO_EARLY: &str = "trusted publishers need feature level 4; upgrade all nodes, then run `quorate cluster \
+ feature-level raise`";
 
-/// Judges components by the node file and by whom the cluster trusts.
+/// Verifies components against the node's config and the cluster's trusted publishers.
 #[derive(Clone)]
 pub(crate) struct Judge {
-    /// Whether what nobody has signed is taken.
+    /// Whether unsigned components are accepted.
     unsigned: bool,
-    /// What ships with every node needs no signature.
+    /// Built-in components, which need no signature.
     shipped: Arc<BTreeSet<Digest>>,
-    /// What shipped with the programs that ran here before, since there are notes of that: one of those may
-    /// still be in a slot.
+    /// Built-in components of earlier binaries on this node, which may still be deployed in a slot.
     earlier: Arc<BTreeSet<Digest>>,
 }
 
-/// What is known of a component that is taken.
+/// The provenance of an accepted component.
 #[derive(Default)]
 pub(crate) struct Judged {
-    /// For the log: whose it is, and which version.
+    /// The publisher and version, to be recorded in the log.
     pub(crate) origin: Option<PluginOrigin>,
-    /// What its publisher said of it, where that binds.
+    /// The signed manifest, if it is enforced.
     pub(crate) manifest: Option<Manifest>,
 }
 
@@ -45,7 +44,7 @@ impl Judge {
         Self { unsigned, shipped: Arc::new(shipped), earlier: Arc::default() }
     }
 
-    /// The same, knowing what is in these notes, which get what ships with this program.
+    /// Loads the earlier built-in digests from `notes`, and adds this binary's to the file.
     pub(crate) fn with_notes(self, notes: &NoteFile) -> Self {
         let kept = notes.read();
         let (earlier, _torn) = kept.as_chunks::<32>();
@@ -53,13 +52,13 @@ impl Judge {
         if !self.shipped.is_subset(&earlier) {
             let all: Vec<u8> = earlier.union(&self.shipped).flat_map(|digest| digest.0).collect();
             if let Err(error) = notes.write(&all) {
-                tracing::warn!(%error, "it cannot be noted which policies ship with this program");
+                tracing::warn!(%error, "cannot record the digests of the built-in plugins");
             }
         }
         Self { earlier: Arc::new(earlier), ..self }
     }
 
-    /// Whether a component may be run that was put into a slot for this `world`.
+    /// Checks that a component may run in a slot of the given `world`.
     pub(crate) fn judge(
         &self,
         world: &str,
@@ -71,8 +70,8 @@ impl Judge {
             && found.name() != world
         {
             let next = match found {
-                World::Agent => "`quorate agent apply` takes it",
-                World::Balancer => "`quorate policy apply` takes it",
+                World::Agent => "use `quorate agent apply`",
+                World::Balancer => "use `quorate policy apply`",
                 World::Failure => "no slot holds failure policies yet",
             };
             return denied(format!(
@@ -84,7 +83,8 @@ impl Judge {
         let ships = self.shipped.contains(digest)
             || preparation.is_agreed() && self.earlier.contains(digest);
         let Some(trust) = &preparation.trust else {
-            // What is in use from before there were publishers stays; nothing else comes unjudged.
+            // Before publishers exist, components already in use stay, and new ones need an
+            // exemption.
             let taken = self.unsigned || ships || preparation.is_agreed();
             return if taken { Ok(Judged::default()) } else { denied(TOO_EARLY.to_owned()) };
         };
@@ -100,9 +100,9 @@ impl Judge {
             };
         };
         if manifest.world != world {
-            return denied(format!("it is signed as of the world `{}`", manifest.world));
+            return denied(format!("the component is signed for world `{}`", manifest.world));
         }
-        // Without its signature it would be taken as well.
+        // The component would be accepted without its signature, so the manifest is not enforced.
         if self.unsigned {
             return Ok(Judged { origin: trust.check(&manifest).ok(), manifest: None });
         }
@@ -115,7 +115,7 @@ impl Judge {
         Ok(Judged { origin, manifest: Some(manifest) })
     }
 
-    /// Who vouches for a component that the node file names.
+    /// Returns the signature status of a component that the config file names.
     pub(crate) fn seal(&self, component: &[u8]) -> Result<Seal, String> {
         if self.unsigned || self.shipped.contains(&Digest::of(component)) {
             return Ok(Seal::Needless);
@@ -153,11 +153,11 @@ mod tests {
             };
             judge.judge("balancer", &preparation, component).is_ok()
         };
-        // The second start finds what the first has noted.
+        // The second start reads the file that the first one wrote.
         for judge in [judge(), judge()] {
-            assert!(judged(&judge, None), "it is in the slot");
-            assert!(!judged(&judge, Some(Rehearsal::default())), "it is new");
+            assert!(judged(&judge, None), "a deployed component stays");
+            assert!(!judged(&judge, Some(Rehearsal::default())), "a new deployment is denied");
         }
-        assert!(!judged(&Judge::new(false), None), "nobody knows it");
+        assert!(!judged(&Judge::new(false), None), "an unknown digest is denied");
     }
 }

@@ -1,19 +1,15 @@
-//! A real node: tokio for a runtime, files for a disk, libp2p for a wire, wasmtime
-//! for its guests. Everything that decides is elsewhere; this room only supplies.
+//! The production node: connects the runtime crate to tokio, files, libp2p and wasmtime.
 //!
-//! * [`anew`]: a data directory in which another era of the cluster begins.
-//! * [`config`]: the node file.
-//! * [`council`]: this node's part in one.
-//! * `disk`: the `Disk` seam over files.
-//! * `agents`, `policies`: components as the crank's guests; `hosted`: one agent, `versions`: what is
-//!   compiled of them.
-//! * `figures`: what `/metrics` says of its rooms.
-//! * `network`: its peers; `learnt`: what policies know; `secrets`: keys and tokens.
-//! * [`node`]: start and stop.
-//! * [`storage`]: a data directory that no node has open, for people.
+//! * [`node`]: start and stop. [`config`]: the config file. `secrets`: keys and tokens.
+//! * `disk`, `network`, `runtime_thread`: the I/O and the thread that the runtime uses.
+//! * `plugins`: WebAssembly agents and policies.
+//! * [`council`]: the node's BFT replica.
+//! * `metrics`: the subsystems' part of `/metrics`.
+//! * [`storage`]: offline inspection of data directories and backups.
+//! * [`disaster_recovery`]: restore from a backup, and recovery from a lost quorum.
 //!
-//! What other crates await is boxed here: an `async fn` is compiled again in every crate that awaits
-//! it, and these bring a whole node along.
+//! Public futures are boxed, because an `async fn` is compiled again in every crate that awaits it,
+//! and these pull in a whole node.
 
 #![forbid(unsafe_code)]
 

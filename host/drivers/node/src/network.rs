@@ -1,4 +1,4 @@
-//! The transport, as a node that starts asks for it.
+//! Connects the runtime to the libp2p transport.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use quorate_types::{Inbox, NodeId};
 
 use crate::config::NodeConfig;
 
-/// The peers of a node's file, and the key that it meets them with.
+/// Opens transports to the configured members, using the node's key.
 pub(crate) struct Peers<'a> {
     pub(crate) config: &'a NodeConfig,
     pub(crate) key: &'a [u8; 32],
@@ -51,8 +51,8 @@ impl Network for Peers<'_> {
     }
 }
 
-/// Hands lists to the transport. Those who belonged to the cluster before it was begun anew may
-/// connect too, and are told so by admission, which `note` tells who they are; they get nothing else.
+/// Returns the callback that passes member lists to the transport. Former members may connect too,
+/// but only to be rejected by admission, which learns of them through `note`.
 fn dial(transport: Transport, formers: BTreeMap<NodeId, PeerAddress>, note: NoteFormers) -> Dial {
     Box::new(move |list| {
         let mut peers = BTreeMap::new();
@@ -61,7 +61,7 @@ fn dial(transport: Transport, formers: BTreeMap<NodeId, PeerAddress>, note: Note
                 Ok(address) => {
                     peers.insert(node, PeerAddress { peer_id, address });
                 }
-                Err(error) => tracing::warn!(%node, %error, "cannot be dialled"),
+                Err(error) => tracing::warn!(%node, %error, "cannot dial a member: invalid address"),
             }
         }
         let is_new = |(node, former): &(&NodeId, &PeerAddress)| {

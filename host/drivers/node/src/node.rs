@@ -1,4 +1,4 @@
-//! Start and stop of a node.
+//! Assembles a node from its config, starts it and stops it.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -34,20 +34,20 @@ use crate::policies::Policies;
 use crate::reach::Commons;
 use crate::secrets::{entropy, read_key};
 
-/// The policy that answers before any is activated; compiled at start.
+/// The policy used before any is activated. It is compiled at startup.
 const POLICY_FIRST: &str = "peak-ewma";
-/// A log that is closed writes and syncs what it has taken: milliseconds, unless its disk is stuck.
+/// Closing the log flushes pending writes, which takes milliseconds unless the disk is stuck.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why a node did not start. Each names the failed act and what to do.
+/// A failure to start a node.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A file of the node's cannot be used.
+    /// A key, token or genesis file is unusable.
     #[error("cannot use `{}`: {reason}", file.display())]
     File {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
     /// The data directory cannot be used.
@@ -55,20 +55,20 @@ pub enum StartError {
     DataDir {
         /// The directory.
         dir: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Something that was to make its data directory did not end.
+    /// A restore or recovery was interrupted.
     #[error(
-        "there is no data directory, but `{}`, which an interrupted `quorate cluster {verb}` has \
-         left: run that again, or remove it to begin with nothing",
+        "the data directory is missing, and an interrupted `quorate cluster {verb}` has left \
+         `{}`; run the command again, or remove that directory to start empty",
         left.display()
     )]
     Unfinished {
-        /// Of `quorate cluster`.
+        /// The `quorate cluster` subcommand.
         verb: &'static str,
-        /// What it left.
+        /// The temporary directory.
         left: PathBuf,
     },
     /// The node may not vote from its data directory.
@@ -76,28 +76,28 @@ pub enum StartError {
     Admission {
         /// The directory.
         dir: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: AdmissionError,
     },
     /// The transport did not start.
-    #[error("cannot take part in the cluster's network")]
+    #[error("cannot start the peer transport")]
     Transport(#[source] quorate_transport::StartError),
     /// The log did not start.
     #[error("cannot open the log")]
     Raft(#[source] quorate_raft::StartError),
-    /// The node's own thread did not start, or fell.
+    /// The node's thread failed to start, or panicked.
     #[error("cannot run the node's thread")]
     Thread(#[source] std::io::Error),
     /// The component engines did not start.
     #[error("cannot start the component engines: {0}")]
     Engine(String),
-    /// An agent is not fit to be hosted.
+    /// An agent cannot be hosted.
     #[error("agent `{agent}` cannot be hosted: {reason}")]
     Agent {
-        /// Its name.
+        /// The agent's name.
         agent: String,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
@@ -112,14 +112,13 @@ pub struct Node {
     log: Log<TokioRuntime, FileDisk>,
     transport: Transport,
     council: Option<Part>,
-    /// The door that agents go through, for as long as the node runs.
+    /// Keeps alive the service that agents hold a weak reference to.
     _agents_door: Arc<dyn Door>,
-    /// Keeps the guests' threads.
     _guests: GuestThreads,
     home: Home,
 }
 
-/// What of a node begins on its own thread.
+/// The parts of a node that are started on its own thread.
 struct Begun {
     handle: Door0,
     disk: FileDisk,
@@ -137,7 +136,7 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// The balancers that ship with every node: (name, component).
+/// Returns the name and component of each built-in balancer.
 pub fn builtin_balancers() -> impl Iterator<Item = (&'static str, &'static [u8])> {
     builtin::all()
         .iter()
@@ -146,8 +145,8 @@ pub fn builtin_balancers() -> impl Iterator<Item = (&'static str, &'static [u8])
 }
 
 impl Node {
-    /// Starts the node that this file describes; `compiler` has components compiled in processes of
-    /// their own, which a node of other people's components must. Call it on a tokio runtime.
+    /// Starts a node; call it on a tokio runtime. With `compiler`, components are compiled in
+    /// subprocesses, which is required for untrusted components.
     pub fn start<'a>(
         config: &'a NodeConfig,
         faults: &'a Faults,
@@ -164,21 +163,20 @@ impl Node {
         })
     }
 
-    /// The node as its doors see it.
+    /// Returns the service that the API calls.
     pub fn door(&self) -> Arc<dyn Door> {
         Arc::new(self.handle.clone())
     }
 
-    /// Why the node must not go on, if that is so: its disk, its log or its peers say it. The
-    /// process should end.
+    /// Returns the fatal disk, log or admission error, if any. The process should then exit.
     pub fn failure(&self) -> Option<String> {
         let refused = || self.desk.failure().map(ToString::to_string);
         let unwritten = || self.log.failure().map(|error| told(&*error));
         self.disk.failure().or_else(|| self.handle.failure()).or_else(unwritten).or_else(refused)
     }
 
-    /// Stops in order: whoever waits is told, leadership is handed over, the log is closed, and
-    /// only then do peers lose this node. Tells what its disk has failed in, if anything.
+    /// Shuts down gracefully: fails pending requests, transfers leadership, closes the log, and
+    /// only then disconnects from the peers. Returns the disk's failure, if any.
     pub fn stop(self) -> Borrowed<'static, Option<String>> {
         Box::pin(async move {
             let Self { handle, disk, desk, log, transport, council, _agents_door, _guests, home } =
@@ -189,8 +187,8 @@ impl Node {
             handle.stop().await;
             match tokio::time::timeout(CLOSE_WITHIN, log.close()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::error!(%error, "the log was not closed in order"),
-                Err(_elapsed) => tracing::error!("the log did not close in time"),
+                Ok(Err(error)) => tracing::error!(%error, "cannot close the log cleanly"),
+                Err(_elapsed) => tracing::error!("timed out closing the log"),
             }
             transport.shutdown().await;
             if let Some(council) = council {
@@ -275,8 +273,7 @@ impl Begun {
     }
 }
 
-/// Threads for agents, beside the node's own: work is computation, and a heartbeat
-/// must not wait for it.
+/// The agents' thread pool. It is separate so that their computation never delays a heartbeat.
 struct GuestThreads(Option<tokio::runtime::Runtime>);
 
 impl GuestThreads {
@@ -301,7 +298,7 @@ impl GuestThreads {
 
 impl Drop for GuestThreads {
     fn drop(&mut self) {
-        // A runtime must not wait for its threads inside another one.
+        // A runtime must not block on its threads from inside another runtime.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
@@ -313,7 +310,7 @@ fn wall_clock() -> Time {
     Time(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Opens this node's directory, or makes it.
+/// Opens or creates this node's data directory.
 async fn open(
     peers: &Peers<'_>,
     faults: &Faults,
@@ -327,14 +324,14 @@ async fn open(
         node: config.id(),
         peer: quorate_transport::peer_id_of(peers.key),
         directory: DirectoryId(entropy()),
-        // One that joins is told.
+        // A joining node learns its generation during admission.
         era: (!config.node.joins).then_some(Era::FIRST),
     };
     let unusable = |source| StartError::DataDir { dir: dir.clone(), source };
     let disk = FileDisk::open(dir).map_err(|error| unusable(error.into()))?;
     let kept =
         Kept::open((disk.clone(), identity), LogOptions::SEGMENT_BYTES, faults, peers, |damage| {
-            tracing::error!(%damage, "the data directory is damaged; other members are asked");
+            tracing::error!(%damage, "the data directory is corrupt; repairing it from other members");
         });
     Ok((disk, kept.await.map_err(|error| unusable(error.into()))?))
 }
@@ -374,7 +371,7 @@ fn components(
     threads: &GuestThreads,
 ) -> Result<Components, StartError> {
     let first =
-        builtin::find(POLICY_FIRST).ok_or_else(|| engine(&"no first policy is built in"))?;
+        builtin::find(POLICY_FIRST).ok_or_else(|| engine(&"the default policy is not built in"))?;
     policies
         .admit(Digest::default(), &bytes::Bytes::from_static(first.bytes), false, &BTreeSet::new())
         .map_err(|reason| engine(&reason))?;

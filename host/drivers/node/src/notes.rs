@@ -1,8 +1,8 @@
-//! What a node would like to know again after a start, in files of the data directory.
+//! Optional state that a node keeps across restarts, in files of the data directory.
 //!
-//! `learnt` has what policies have learnt, and `shipped` the digests of all components that came with the
-//! programs which have run here. A node does without either: they are written whole and not synced, and one
-//! that is damaged is begun anew. First its SHA-256, then what it holds.
+//! One file holds policy state, and another the digests of the built-in components of every binary
+//! that has run here. A node works without either, so they are replaced whole without a sync, and a
+//! corrupt one is discarded. Format: the SHA-256 of the content, then the content.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -13,11 +13,11 @@ use quorate_types::Digest;
 
 const DIGEST_BYTES: usize = 32;
 
-/// One of them.
+/// A checksummed state file.
 #[derive(Debug)]
 pub(crate) struct NoteFile {
     path: PathBuf,
-    /// Two writers would share the temporary file.
+    /// Serializes writers, which share the temporary file.
     writing: Mutex<()>,
 }
 
@@ -26,26 +26,26 @@ impl NoteFile {
         Self { path: data_dir.join(name), writing: Mutex::default() }
     }
 
-    /// What an earlier life has left; nothing where there is none, or none that is sound.
+    /// Returns the content, or nothing if the file is missing or corrupt.
     pub(crate) fn read(&self) -> Vec<u8> {
         let whole = match fs::read(&self.path) {
             Ok(whole) => whole,
             Err(error) if error.kind() == ErrorKind::NotFound => return Vec::new(),
             Err(error) => {
-                tracing::warn!(file = %self.path.display(), %error, "notes cannot be read");
+                tracing::warn!(file = %self.path.display(), %error, "cannot read a state file");
                 return Vec::new();
             }
         };
         match whole.split_first_chunk::<DIGEST_BYTES>() {
             Some((digest, notes)) if Digest::of(notes).0 == *digest => notes.to_vec(),
             Some(_) | None => {
-                tracing::warn!(file = %self.path.display(), "notes are damaged, and begun anew");
+                tracing::warn!(file = %self.path.display(), "discarding a corrupt state file");
                 Vec::new()
             }
         }
     }
 
-    /// Puts this in its place. Blocks.
+    /// Replaces the content. Blocks.
     pub(crate) fn write(&self, notes: &[u8]) -> io::Result<()> {
         let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let temporary = self.path.with_extension("new");

@@ -1,5 +1,5 @@
-//! Policies as components: compiled once by digest, opened behind their native
-//! fallback wherever the kernel asks for an instance.
+//! Compiles policy components once per digest, and instantiates them with a native fallback
+//! whenever the kernel needs one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,18 +20,18 @@ use quorate_wasm::{
 use crate::judge::Judge;
 use crate::versions::Versions;
 
-/// The world of what is put into a slot, as its publisher names it.
+/// The world that a policy's manifest must name.
 const BALANCER: &str = "balancer";
 
-/// Names of policies that are counted for; beyond them those go that are no more in use.
+/// Policy names with counters. At this limit, the counters of unused policies are dropped.
 const COUNTED_MAX: usize = 64;
 
-/// The policies that are compiled on this node. Clones share them.
+/// The policies compiled on this node. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Policies {
     hosts: Arc<PolicyHosts>,
     compiled: Arc<Versions<PolicyComponent>>,
-    /// Shared by all guards of one policy name: a guard is gone with its pool, its counts are not.
+    /// Shared by all instances of a policy name, so that counts outlive their pools.
     counters: Arc<Mutex<BTreeMap<String, Arc<GuardCounters>>>>,
     stand_ins: Arc<AtomicU64>,
 }
@@ -46,7 +46,7 @@ impl Policies {
         }
     }
 
-    /// Judges a component by whom the cluster trusts, compiles it, and has it rehearse. Blocks.
+    /// Verifies, compiles and dry-runs a component. Blocks.
     pub(crate) fn prepare(
         &self,
         judge: &Judge,
@@ -66,8 +66,8 @@ impl Policies {
         Ok(judged.origin)
     }
 
-    /// Compiles a component under the digest that the log will know it by; one that is slow only where
-    /// it may be. Blocks.
+    /// Compiles a component and caches it under the digest that the log uses. A slow component is
+    /// accepted only if `slow` is set. Blocks.
     pub(crate) fn admit(
         &self,
         digest: Digest,
@@ -80,18 +80,18 @@ impl Policies {
         Ok(component)
     }
 
-    /// What happened to each policy's guards so far, by name.
+    /// Returns the failure and fallback counts of each policy.
     pub(crate) fn guards(&self) -> Vec<(String, GuardCounts)> {
         let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
         counters.iter().map(|(policy, counters)| (policy.clone(), counters.read())).collect()
     }
 
-    /// Pools that began on the native reference so far.
+    /// Returns the number of pools that started on the native fallback.
     pub(crate) fn stand_ins(&self) -> u64 {
         self.stand_ins.load(Ordering::Relaxed)
     }
 
-    /// Where the code of components came from.
+    /// Returns the compile cache statistics.
     pub(crate) fn compiles(&self) -> CompileCounts {
         self.hosts.compiles()
     }
@@ -99,7 +99,7 @@ impl Policies {
     fn counters_of(&self, policy: &str) -> Arc<GuardCounters> {
         let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
         if counters.len() >= COUNTED_MAX && !counters.contains_key(policy) {
-            // Those that no instance counts for.
+            // Drop the counters that no instance uses.
             counters.retain(|_policy, counters| Arc::strong_count(counters) > 1);
         }
         Arc::clone(counters.entry(policy.to_owned()).or_default())
@@ -126,12 +126,12 @@ impl PolicySource for Policies {
                 Box::new(Component(guarded, goes_on))
             }
             Some(Err(error)) => {
-                tracing::warn!(policy = policy.name, %error, "the native answer stands in");
-                // That no instance can be had is the node's fault.
+                tracing::warn!(policy = policy.name, %error, "cannot instantiate the policy; using the native fallback");
+                // Only a failure in the policy's own `open` counts against the policy.
                 self.stand_in(policy, seed, learnt, matches!(error, OpenError::Open(_)))
             }
             None => {
-                tracing::warn!(policy = policy.name, digest = %policy.digest.short(), "not compiled here yet; the native answer stands in");
+                tracing::warn!(policy = policy.name, digest = %policy.digest.short(), "policy not compiled yet; using the native fallback");
                 self.stand_in(policy, seed, learnt, false)
             }
         }
@@ -142,8 +142,7 @@ impl PolicySource for Policies {
     }
 }
 
-/// An instance that goes on from what another has learnt, where it reads that; else one that begins
-/// anew. Says which.
+/// Instantiates a policy, from the saved state if it can read that. Also returns whether it did.
 fn successor(
     component: Arc<PolicyComponent>,
     policy: &PolicyRef,
@@ -155,17 +154,17 @@ fn successor(
         match GuardedBalancer::restore(Arc::clone(&component), &policy.config, seed, learnt) {
             Ok(guarded) => return Ok((guarded, true)),
             Err(error) => {
-                tracing::warn!(policy = policy.name, %error, "what was learnt before is not read");
+                tracing::warn!(policy = policy.name, %error, "cannot restore policy state");
             }
         }
     }
     Ok((GuardedBalancer::open(component, &policy.config, seed)?, false))
 }
 
-/// A component behind its native fallback, and whether it goes on from what was learnt before.
+/// A component with its native fallback, and whether its state was restored.
 struct Component(GuardedBalancer, bool);
 
-/// The native answer in a component's place, and whether that has failed.
+/// The native fallback in place of a component, and whether that component failed.
 struct StandIn(Box<dyn Guarded>, bool);
 
 impl Guarded for Component {

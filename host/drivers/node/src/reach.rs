@@ -1,4 +1,4 @@
-//! What an agent reaches through its node: blobs, keys of its own, other agents, the web.
+//! The host environment of agents: blobs, their own keys, calls to other agents and outbound HTTP.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -17,12 +17,12 @@ use quorate_web::Web;
 
 use crate::secrets::entropy;
 
-/// Longer than an election takes; who waits for a key waits with its work.
+/// Timeout of key operations, which outlasts an election. The agent's work blocks meanwhile.
 const KEY_WITHIN_MS: u64 = 10_000;
 
-/// What all agents of a node share.
+/// State shared by all agents of a node.
 pub(crate) struct Commons {
-    /// Set once the node runs; weakly, since the node has the agents.
+    /// Set once the node runs. The reference is weak because the node owns the agents.
     door: OnceLock<Weak<dyn Door>>,
     numbers: Mutex<Numbers>,
     web: Web,
@@ -41,7 +41,7 @@ fn client() -> ClientId {
 
 impl Commons {
     pub(crate) fn open(&self, door: &Arc<dyn Door>) {
-        assert!(self.door.set(Arc::downgrade(door)).is_ok(), "a node has one door");
+        assert!(self.door.set(Arc::downgrade(door)).is_ok(), "the service is attached only once");
     }
 
     fn door(&self) -> Result<Arc<dyn Door>, Refusal> {
@@ -75,10 +75,10 @@ impl Commons {
 }
 
 fn misfit() -> Refusal {
-    Refusal::Unavailable("the node answered something else".to_owned())
+    Refusal::Unavailable("unexpected reply from the node".to_owned())
 }
 
-/// A request's number, free for the log to forget when this is dropped.
+/// A request id that is released on drop, so that the log can forget it.
 struct Numbered<'a> {
     numbers: &'a Mutex<Numbers>,
     nonce: Nonce,
@@ -97,20 +97,19 @@ impl Drop for Numbered<'_> {
     }
 }
 
-/// An agent's own view of its node.
+/// One agent's view of its node.
 #[derive(Clone)]
 pub(crate) struct Reach {
     pub(crate) commons: Arc<Commons>,
-    /// Whose it is.
     pub(crate) namespace: String,
-    /// What its component calls itself.
+    /// The name that the component declares.
     pub(crate) plugin: String,
-    /// Whom it may speak to on the web.
+    /// The hosts allowed for outbound HTTP.
     pub(crate) hosts: Arc<[String]>,
 }
 
 impl Reach {
-    /// Where an agent's keys begin; its name has no `/`.
+    /// The prefix of the agent's keys. Plugin names contain no `/`.
     fn root(&self) -> String {
         format!("{AGENTS}{}/", self.plugin)
     }
@@ -183,7 +182,7 @@ impl AgentEnv for Reach {
         let cursor = after.map(|key| format!("{root}{key}"));
         Box::pin(async move {
             let (mut cursor, mut found) = (cursor, Vec::new());
-            // A page ends where it has grown large, which is not where the keys do.
+            // A page can end early because of its size.
             loop {
                 let left = limit - u32::try_from(found.len()).unwrap_or(limit);
                 let (namespace, prefix) = (namespace.clone(), prefix.clone());
@@ -224,7 +223,7 @@ impl AgentEnv for Reach {
                 }
                 reply.extend_from_slice(&chunk);
             }
-            Err(Refusal::Agent("its reply ended without its end".to_owned()))
+            Err(Refusal::Agent("the reply stream ended unexpectedly".to_owned()))
         })
     }
 

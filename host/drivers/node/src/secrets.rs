@@ -1,4 +1,4 @@
-//! Keys and tokens: files that only their owner can read, and the system's entropy.
+//! Generates keys from system entropy, and reads keys and tokens from owner-only files.
 
 use std::path::Path;
 
@@ -7,12 +7,12 @@ use zeroize::Zeroizing;
 
 use crate::node::StartError;
 
-/// A fresh node key: an ed25519 seed from the system's entropy, as hexadecimal digits.
+/// Generates a node key: a random ed25519 seed in hexadecimal.
 pub fn new_key() -> String {
     Digest(entropy::<32>()).to_string()
 }
 
-/// The peer id of a key as [`new_key`] gives it.
+/// Returns the peer id of a key in the format of [`new_key`].
 pub fn peer_id_of(key: &str) -> Option<String> {
     key.trim().parse::<Digest>().ok().map(|seed| quorate_transport::peer_id_of(&seed.0))
 }
@@ -20,13 +20,13 @@ pub fn peer_id_of(key: &str) -> Option<String> {
 pub(crate) fn entropy<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     if let Err(error) = getrandom::fill(&mut bytes) {
-        // Without entropy there is no key and no identity; nothing sensible can go on.
-        panic!("the system gives no entropy: {error}");
+        // Keys and identities cannot be created without entropy.
+        panic!("cannot read system entropy: {error}");
     }
     bytes
 }
 
-/// The seed of a key, wiped from memory when it is dropped.
+/// Reads a key's seed, which is zeroed on drop.
 pub(crate) fn read_key(file: &Path) -> Result<Zeroizing<[u8; 32]>, StartError> {
     let bad = |reason: String| StartError::File { file: file.to_owned(), reason };
     refuse_open_file(file)?;
@@ -35,11 +35,11 @@ pub(crate) fn read_key(file: &Path) -> Result<Zeroizing<[u8; 32]>, StartError> {
     let seed: Digest = text
         .trim()
         .parse()
-        .map_err(|_bad| bad("a node key is 64 hexadecimal digits".to_owned()))?;
+        .map_err(|_bad| bad("a node key must be 64 hexadecimal digits".to_owned()))?;
     Ok(Zeroizing::new(seed.0))
 }
 
-/// Refuses a secret that others can read.
+/// Rejects a secret file that other users can access.
 fn refuse_open_file(file: &Path) -> Result<(), StartError> {
     use std::os::unix::fs::PermissionsExt as _;
     let bad = |reason: String| StartError::File { file: file.to_owned(), reason };
@@ -49,7 +49,7 @@ fn refuse_open_file(file: &Path) -> Result<(), StartError> {
         return Ok(());
     }
     Err(bad(format!(
-        "its mode is {:o}, so others can read it; type `chmod 600 {}`",
+        "its mode is {:o}, so others can read it; run `chmod 600 {}`",
         mode & 0o777,
         file.display()
     )))
@@ -62,7 +62,7 @@ pub fn read_token(file: &Path) -> Result<String, StartError> {
     let token = std::fs::read_to_string(file).map_err(|error| bad(error.to_string()))?;
     let token = token.trim().to_owned();
     if token.len() < 16 {
-        return Err(bad("a token has at least 16 characters".to_owned()));
+        return Err(bad("a token must have at least 16 characters".to_owned()));
     }
     Ok(token)
 }

@@ -1,11 +1,9 @@
-//! A data directory that no node has open, for people: what lies in it, and whether
-//! it is sound. Nothing is changed.
+//! Read-only inspection and verification of a stopped node's data directory, and of backups.
 //!
-//! Checks: identity, life and the directories of others can be read; every segment
-//! that counts reads to its end; every block of every snapshot, and its ledger's
-//! digest computed from scratch against the one it states; the log applied to it as
-//! far as it is known to be committed, and the digest kept along the way against
-//! one from scratch; every blob through its name.
+//! Verification checks that the identity, the boot count and the peers' directory records are
+//! readable, and that every live segment reads to its end. It checks every snapshot block and
+//! recomputes each snapshot's state digest. It replays the committed log and compares the
+//! incremental digest with a recomputed one. Finally it checks every blob against its digest.
 
 mod backed_up;
 mod check;
@@ -26,36 +24,36 @@ pub(crate) use backed_up::read_group;
 pub use backed_up::{BackedUp, look_at_backup};
 pub use check::{Check, verify};
 
-/// Why a directory cannot be looked at.
+/// A failure to inspect a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
-    /// It cannot be opened, or a node has it open.
+    /// The directory is unusable or in use.
     #[error(transparent)]
     Disk(#[from] FileDiskError),
-    /// Something in it cannot be read at all.
+    /// A file is unreadable.
     #[error("cannot read the data directory")]
     Read(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// There is no identity, so nobody knows what this is.
-    #[error("`{0}` is no data directory of a node: it has no `identity`")]
+    /// The directory has no identity file.
+    #[error("`{0}` is not a node's data directory: it has no `identity` file")]
     NoIdentity(String),
 }
 
-/// All that lies in a data directory.
+/// A summary of a data directory.
 #[derive(Clone, Debug, Serialize)]
 pub struct Inspection {
-    /// Whose it is.
+    /// The cluster id.
     pub cluster: String,
     /// The node.
     pub node: NodeId,
-    /// Its peer id.
+    /// The node's peer id.
     pub peer: String,
     /// The directory's own id.
     pub directory: String,
-    /// How often it was started.
+    /// The number of times the node has started.
     pub lives: u64,
-    /// Whether the last life closed its log; none where the log cannot be read.
+    /// Whether the last process closed the log cleanly; `None` if the log is unreadable.
     pub closed_in_order: Option<bool>,
-    /// Why the log would be refused, if it would be.
+    /// The error that opening the log would report, if any.
     pub damage: Option<String>,
     /// The log's files.
     pub segments: Vec<SegmentView>,
@@ -63,31 +61,31 @@ pub struct Inspection {
     pub groups: Vec<GroupKept>,
     /// Snapshots.
     pub snapshots: Vec<SnapshotKept>,
-    /// How many blobs.
+    /// The number of blobs.
     pub blobs: usize,
 }
 
 /// A segment of the log.
 #[derive(Clone, Debug, Serialize)]
 pub struct SegmentView {
-    /// Its number.
+    /// The segment number.
     pub number: u64,
     /// `live`, `free` or `unwritten`.
     pub state: &'static str,
-    /// The file's length, bytes.
+    /// The file size in bytes.
     pub bytes: u64,
-    /// Where its frames end, bytes.
+    /// The byte offset at which the frames end.
     pub used: u64,
-    /// Frames in it.
+    /// The number of frames.
     pub frames: u64,
-    /// Entries in it, by group.
+    /// The entries, by group.
     pub entries: BTreeMap<GroupId, EntryRange>,
 }
 
-/// Entries of one group in one segment; some may be purged, or there twice.
+/// One group's entries in one segment. Some may be purged or duplicated.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct EntryRange {
-    /// How many.
+    /// The number of entries.
     pub count: u64,
     /// The lowest index.
     pub first: Index,
@@ -95,20 +93,20 @@ pub struct EntryRange {
     pub last: Index,
 }
 
-/// A group as the log keeps it.
+/// A group's state in the log.
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupKept {
     /// The group.
     pub group: GroupId,
-    /// The term of its vote.
+    /// The term of the last vote.
     pub term: Option<Term>,
-    /// For whom it voted in that term.
+    /// The candidate voted for in that term.
     pub voted_for: Option<NodeId>,
-    /// Up to where it is known to be committed.
+    /// The highest index known to be committed.
     pub committed: Option<Index>,
-    /// Up to where it was purged.
+    /// The last purged index.
     pub purged: Option<Index>,
-    /// Its last entry.
+    /// The last index.
     pub last: Option<Index>,
     /// Live entries.
     pub entries: usize,
@@ -119,11 +117,11 @@ pub struct GroupKept {
 pub struct SnapshotKept {
     /// The group.
     pub group: GroupId,
-    /// The last entry in it.
+    /// The index of the last included entry.
     pub index: Index,
     /// That entry's term.
     pub term: Term,
-    /// Its length, bytes.
+    /// The file size in bytes.
     pub bytes: u64,
 }
 
@@ -131,7 +129,7 @@ fn read_error(error: impl std::error::Error + Send + Sync + 'static) -> InspectE
     InspectError::Read(Box::new(error))
 }
 
-/// Looks at a data directory.
+/// Summarizes a data directory.
 pub fn inspect(root: &Path) -> Borrowed<'_, Result<Inspection, InspectError>> {
     Box::pin(async move {
         let disk = FileDisk::open_to_read(root)?;

@@ -1,5 +1,5 @@
-//! Compiled components by digest: those in use, and the newest of those that were prepared besides.
-//! A component with a language's engine in it is some hundred megabytes of code.
+//! A cache of compiled components: those in use, plus the most recently prepared ones. It is
+//! bounded because a component with an embedded language runtime is hundreds of megabytes of code.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,13 +23,13 @@ impl<T> Versions<T> {
         found.map(|(_digest, component)| Arc::clone(component))
     }
 
-    /// Adds one, and lets go what is not in use and was not prepared lately. What runs still ends with
-    /// the version that began it. All zeros is what the node has without the log, and stays.
+    /// Adds a version, and evicts those that are neither in use nor recent. Running work finishes
+    /// on its own version. The zero digest, the node's initial component, is never evicted.
     pub(crate) fn put(&self, digest: Digest, component: Arc<T>, in_use: &BTreeSet<Digest>) {
         let mut versions = self.lock();
         versions.retain(|(other, _component)| *other != digest);
         versions.push((digest, component));
-        // One may have come into use since its successor began to compile: then somebody holds it.
+        // A version that came into use after `in_use` was computed has other references.
         let is_spare = |(digest, component): &(Digest, Arc<T>)| {
             *digest != Digest::default()
                 && !in_use.contains(digest)
@@ -74,7 +74,7 @@ mod tests {
         drop((second, third));
         versions.put(digest(99), Arc::new(99), &in_use);
         assert!(versions.get(&digest(1)).is_none() && versions.get(&digest(2)).is_none());
-        assert!(versions.get(&Digest::default()).is_some(), "what the node began with");
+        assert!(versions.get(&Digest::default()).is_some(), "the initial version stays");
         assert_eq!(Arc::strong_count(&first), 2);
     }
 }

@@ -1,23 +1,21 @@
-//! Who is elsewhere: of another cluster, or of another era of this one. Nothing is
-//! shared with such a peer. Which of the two has to go is a matter of quorums, since a
-//! single node that was restored, or recovered while it was cut off, must not end a
-//! cluster that runs:
+//! Handles foreign peers: nodes of another cluster, or of another generation of this one.
 //!
-//! * A node ends when so many of its voters are elsewhere that the rest is no quorum.
-//!   That is one that was restored beside a running cluster, one that comes back when
-//!   all others were restored, and one whose file has the wrong cluster.
-//! * A node of a later era tells those of an earlier one so, as soon as it is one of a
-//!   quorum, which a sole survivor is at once. Who is told ends, unless it has been one
-//!   of a quorum of its own for a while ([`SETTLED`]): then that quorum was never lost,
-//!   whatever somebody did elsewhere. It notes that for good, so that no restart puts it
-//!   in doubt, and answers. Both go on then, each with what it has acknowledged, and say
-//!   loudly that people must decide: no rule can tell which of the two is missed less.
-//! * What one of an era has noted holds for all of it, so it tells them. One that was
-//!   away at that time, or has just begun, cannot know: before it ends, it gives them a
-//!   while to say so ([`VOUCHED_WITHIN`]), and nothing of the log comes to it or goes
-//!   from it until then. So it acknowledges nothing if its cluster was given up.
-//! * So survivors who were given up and come back, even if they are many, end when they
-//!   meet what was begun without them.
+//! Nothing is shared with a foreign peer. Quorums decide which side stops, because a single node
+//! that was restored, or recovered during a partition, must not stop a running cluster.
+//!
+//! * A node stops when so many of its voters are foreign that the rest is no quorum. This covers a
+//!   node restored beside a running cluster, one that returns after all others were restored, and
+//!   one with the wrong cluster id in its config file.
+//! * A node of a later generation notifies earlier ones once it is part of a quorum, which a sole
+//!   survivor is immediately. The notified node stops, unless it has been in a quorum of its own
+//!   for [`SETTLED`], which shows that the quorum was never lost. It then durably rejects the later
+//!   generation, so that a restart does not reopen the question, and replies. Both sides continue
+//!   and log an error, since only an operator can decide whose writes to discard.
+//! * A rejection applies to the whole generation, so it is forwarded to all members. A node that
+//!   was down or has just started may not know of it, and waits [`VOUCHED_WITHIN`] for it before
+//!   stopping. Raft frames are fenced meanwhile, so an abandoned cluster acknowledges nothing.
+//! * Abandoned members that return therefore stop when they meet the new generation, even as a
+//!   majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,22 +30,22 @@ use super::word::Word;
 use super::{AdmissionError, Desk, Inner, lock};
 use crate::era::OwnEra;
 
-/// One of a quorum for so long, without a gap as long, has gone on with it. Whoever comes back meets
-/// the others well within it.
+/// A quorum is stable after lasting this long without an equally long gap. A returning node meets
+/// the others well within this time.
 pub(super) const SETTLED: Duration = Duration::from_secs(10);
-/// Members that are up connect within two seconds, and speak at once.
+/// Running members connect within two seconds and send a heartbeat immediately.
 pub(super) const VOUCHED_WITHIN: Duration = Duration::from_secs(5);
 
 const _: () = assert!(VOUCHED_WITHIN.as_secs() < SETTLED.as_secs());
 
-/// Where a peer is that is not here.
+/// The cluster or generation of a foreign peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Elsewhere {
     Cluster(String),
     Era(Era),
 }
 
-/// A peer has said that this later era has a quorum, and nobody yet that this node's goes on.
+/// A peer reported a quorum in a later generation, and no member has rejected that generation yet.
 #[derive(Clone, Copy)]
 struct Doubt<I> {
     witness: NodeId,
@@ -55,19 +53,19 @@ struct Doubt<I> {
     until: I,
 }
 
-/// Where this node is, and those whom it has met elsewhere.
+/// This node's generation and the foreign peers that it has met.
 pub(super) struct Places<I> {
     era: OwnEra,
     others: BTreeMap<NodeId, Elsewhere>,
-    /// Whom a node with a new directory begins among.
+    /// The initial voters of a node with a new directory.
     founders: BTreeSet<NodeId>,
-    /// Since when, and when last, this node was one of a quorum.
+    /// The first and the latest time at which this node was part of a quorum.
     quorum: Option<(I, I)>,
-    /// Later eras that this one went on beside.
+    /// Later generations that this one has rejected.
     disowned: BTreeSet<Era>,
-    /// While there is one, nothing of the log passes.
+    /// Raft frames are fenced while this is set.
     doubt: Option<Doubt<I>>,
-    /// Peers of other eras that go on as this one does: people were told.
+    /// Peers of surviving generations that have already been logged.
     surviving: BTreeSet<NodeId>,
 }
 
@@ -86,7 +84,7 @@ impl<I: Instant> Places<I> {
         self.doubt.is_some()
     }
 
-    /// This era goes on beside a later one.
+    /// Records that this generation continues beside a later one.
     fn disown(&mut self, later: Era) {
         self.disowned.insert(later);
         self.doubt = self.doubt.filter(|doubt| doubt.later != later);
@@ -97,7 +95,7 @@ impl<I: Instant> Places<I> {
     }
 
     pub(super) fn note_quorum(&mut self, now: I, is_of_one: bool) {
-        // Who is in doubt does not settle meanwhile.
+        // Time spent under a challenge does not count towards stability.
         if is_of_one && !self.is_in_doubt() {
             let since = self.quorum.filter(|(_, last)| now < *last + SETTLED);
             self.quorum = Some((since.map_or(now, |(since, _)| since), now));
@@ -108,7 +106,7 @@ impl<I: Instant> Places<I> {
         self.quorum.is_some_and(|(since, last)| last >= since + SETTLED && now < last + SETTLED)
     }
 
-    /// Notes a peer's era; where it is, if that is elsewhere, and whether that was not known.
+    /// Records a peer's generation. For a foreign peer, returns its origin and whether that is new.
     fn meet(&mut self, peer: NodeId, theirs: Option<Era>) -> Option<(Elsewhere, bool)> {
         let before = self.others.get(&peer).cloned();
         if let Some(Elsewhere::Cluster(_)) = before {
@@ -124,13 +122,14 @@ impl<I: Instant> Places<I> {
         Some((place, is_news))
     }
 
-    /// A peer is gone. It may come back with another directory, or with a damaged log: then it asks
-    /// before it says where it is, and must be answered that it is elsewhere.
+    /// Forgets a disconnected peer. It may return with another directory or a corrupt log. Its
+    /// repair requests then precede its claim, and must be answered so that it learns that it is
+    /// foreign.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.others.remove(&peer);
     }
 
-    /// Notes a peer's cluster; whether it is another one and that was not known.
+    /// Records a peer's cluster id. Returns whether the peer is newly found to be foreign.
     fn meet_cluster(&mut self, peer: NodeId, own: &str, theirs: &str) -> bool {
         if own != theirs {
             let place = Elsewhere::Cluster(theirs.to_owned());
@@ -145,14 +144,15 @@ impl<I: Instant> Places<I> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
-    /// The era of this node's directory; the first where it has learned none yet.
+    /// Returns the directory's generation, or the first generation if none is known yet.
     pub fn era(&self) -> Era {
         self.0.own.era.get().unwrap_or_default()
     }
 
-    /// Takes note of those who belonged to the cluster before it was begun anew and do no more: they
-    /// hear of that, and are no members for having the same era, as one has that came back and was
-    /// removed again. It holds nothing else of the desk, which may end before it.
+    /// Returns a callback that sets the former members: nodes of an earlier generation that are not
+    /// in this one. They are notified of the new generation but never accepted, even with a
+    /// matching generation (after rejoining and being removed again). The callback may outlive
+    /// `self`.
     pub fn note_formers(&self) -> Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync> {
         let formers = Arc::clone(&self.0.formers);
         Box::new(move |newest| *lock(&formers) = newest)
@@ -166,21 +166,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         lock(&self.0.places).others.contains_key(&peer)
     }
 
-    /// A peer says which cluster it is of.
+    /// Handles a peer's cluster id.
     pub(super) fn hear_cluster(&self, from: NodeId, theirs: &str) {
         lock(&self.0.unanswered).insert(from);
         let own = &self.0.own.cluster;
         if lock(&self.0.places).meet_cluster(from, own, theirs) {
             tracing::error!(
                 peer = %from, %theirs, %own,
-                "a peer is of another cluster by its file, and takes no part: correct `id` under \
-                 [cluster] there"
+                "ignoring a peer that is configured for another cluster; correct `id` under \
+                 [cluster] in its config file"
             );
             lock(&self.0.accepted).remove(&from);
         }
     }
 
-    /// Whether a peer that presents itself is here; one that must hear of this era is told.
+    /// Returns whether a claim comes from this generation, and notifies a foreign peer if needed.
     pub(super) fn meets(&self, from: NodeId, era: Option<Era>, claim: Life) -> bool {
         let own = self.era();
         let Some((place, is_news)) = lock(&self.0.places).meet(from, era) else {
@@ -195,11 +195,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         if is_news && theirs.number == own.number {
             tracing::error!(
                 peer = %from, %theirs, %own,
-                "a member goes on in another era that began from the same one: the cluster was \
-                 begun anew twice. Decide which one counts, stop the nodes of the other for good"
+                "a member is in a sibling generation: the cluster was restored or recovered \
+                 twice. Choose one generation and permanently stop the nodes of the other"
             );
         } else if is_news {
-            tracing::warn!(peer = %from, %theirs, %own, "a member is of another era of the cluster");
+            tracing::warn!(peer = %from, %theirs, %own, "a member belongs to another generation of the cluster");
         }
         let outlives = theirs.number < own.number && self.0.is_of_quorum();
         if outlives || lock(&self.0.places).disowned.contains(&theirs) {
@@ -209,7 +209,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         false
     }
 
-    /// Whether this node is of the era of one who has accepted it. One that joins learns it.
+    /// Returns whether an accepting peer shares this node's generation. A joining node adopts it.
     pub(super) async fn learns(&self, era: Option<Era>) -> bool {
         let own = &self.0.own.era;
         match (own.get(), era) {
@@ -218,17 +218,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
             (None, Some(era)) => {
                 let directories = self.0.directories.lock().await;
                 if let Err(error) = DataDir::learn_era(directories.disk(), era).await {
-                    tracing::error!(%error, %era, "the cluster's era was not kept; it is asked again");
+                    tracing::error!(%error, %era, "cannot persist the cluster generation; retrying");
                     return false;
                 }
-                tracing::info!(%era, "this node joins the cluster in its era");
+                tracing::info!(%era, "adopted the cluster's generation");
                 own.learn(era);
                 true
             }
         }
     }
 
-    /// A peer says that its era has a quorum.
+    /// Handles a peer's report that its generation has a quorum.
     pub(super) async fn meets_survivor(&self, witness: NodeId, era: Option<Era>) {
         let (Some(own), Some(theirs)) = (self.0.own.era.get(), era) else { return };
         if own.number < theirs.number && !self.goes_on_beside(theirs).await {
@@ -238,22 +238,22 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         if is_news && own.number < theirs.number {
             tracing::error!(
                 peer = %witness, %theirs, %own,
-                "a member was begun anew, though this cluster has not lost its quorum: there are two \
-                 now, and this one goes on. Stop that node for good, copy its `data_dir` aside if what \
-                 it took may be missed, and run `quorate cluster member replace` here"
+                "split brain: a member was restored or recovered although this cluster kept its \
+                 quorum. This cluster continues. Stop that node permanently, copy its `data_dir` \
+                 aside if you need its writes, and run `quorate cluster member replace` here"
             );
         } else if is_news {
             tracing::error!(
                 peer = %witness, %theirs, %own,
-                "the cluster that this node was begun anew from did not lose its quorum, and goes \
-                 on: there are two now. Decide which one counts. To end this one, stop its nodes for \
-                 good, copy their `data_dir` aside, and let them join the other with `quorate cluster \
+                "split brain: the cluster that this node was restored or recovered from kept its \
+                 quorum and continues. Choose one of the two. To retire this one, stop its nodes, \
+                 copy their `data_dir` aside, and join them to the other with `quorate cluster \
                  member replace`"
             );
         }
     }
 
-    /// Whether this node's era had its quorum when it met this later one, as far as is known here.
+    /// Whether this generation is known to have had a quorum when it met the later one.
     async fn goes_on_beside(&self, later: Era) -> bool {
         let (is_noted, has_settled) = {
             let places = lock(&self.0.places);
@@ -265,7 +265,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         is_noted || has_settled
     }
 
-    /// A peer says that its era goes on beside a later one.
+    /// Handles a peer's report that its generation has rejected a later one.
     pub(super) async fn is_told_to_go_on(&self, peer: NodeId, era: Option<Era>, later: Era) {
         let is_here = era.is_some() && era == self.0.own.era.get() && !self.is_elsewhere(peer);
         if is_here && !lock(&self.0.places).disowned.contains(&later) {
@@ -275,7 +275,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
 
     async fn disown(&self, later: Era) {
         if let Err(error) = disown_era(self.0.directories.lock().await.disk(), later).await {
-            tracing::error!(%error, "that this era goes on was not kept; a restart may end it");
+            tracing::error!(%error, "cannot persist a rejected generation; a restart may stop this node");
         }
         lock(&self.0.places).disown(later);
         self.0.ring();
@@ -283,17 +283,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
-    /// Takes up what was noted in an earlier life.
+    /// Loads the generations that earlier incarnations rejected.
     pub(super) async fn recall(&self) {
         match disowned_eras(self.directories.lock().await.disk()).await {
             Ok(noted) => noted.into_iter().for_each(|later| lock(&self.places).disown(later)),
             Err(error) => {
-                tracing::warn!(%error, "beside which eras this one went on was not read");
+                tracing::warn!(%error, "cannot read the rejected generations");
             }
         }
     }
 
-    /// This node stands still until one of its era says that it goes on.
+    /// Fences this node until a member of its generation rejects the later one.
     fn doubt(&self, witness: NodeId, later: Era) {
         let until = RT::Instant::now() + VOUCHED_WITHIN;
         let is_news = {
@@ -305,13 +305,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
         if is_news {
             tracing::warn!(
                 peer = %witness, %later,
-                "the cluster was begun anew without this node; it ends unless another member of its \
-                 own era says that this one has not lost its quorum"
+                "the cluster was restored or recovered without this node; stopping unless a \
+                 member of this generation confirms that it kept its quorum"
             );
         }
     }
 
-    /// Nobody has said so in time.
+    /// Stops this node if no member has rejected the later generation in time.
     pub(super) fn end_if_nobody_goes_on(&self, now: RT::Instant) {
         let doubt = lock(&self.places).doubt.filter(|doubt| now >= doubt.until);
         if let Some(Doubt { witness, later, .. }) = doubt {
@@ -325,7 +325,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
         if known.is_empty() { lock(&self.places).founders.clone() } else { known }
     }
 
-    /// Whether this node is one of a quorum that has accepted it, or follows one.
+    /// Whether a quorum of voters, counting this node if it is one, has accepted this node.
     pub(super) fn is_of_quorum(&self) -> bool {
         let voters = self.voters();
         let accepted = lock(&self.accepted);
@@ -333,7 +333,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
         voters.iter().filter(here).count() >= majority(voters.len())
     }
 
-    /// Why this node must end, if so many of its voters are elsewhere that the rest is no quorum.
+    /// Returns an error if so many voters are foreign that the rest is no quorum.
     fn outnumbered(&self) -> Option<AdmissionError> {
         let (voters, up) = (self.voters(), lock(&self.up).clone());
         let places = lock(&self.places);

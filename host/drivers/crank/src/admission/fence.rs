@@ -1,7 +1,7 @@
-//! Where admission stands in the way of frames: a peer that has not accepted this
-//! life of the directory gets no frame of the log from here, and none of its comes
-//! in. So this node takes part in no quorum but with those who know it. From a peer of
-//! another cluster or era nothing comes in at all but its words about that.
+//! Enforces admission on the network.
+//!
+//! Raft frames are exchanged only with peers that have accepted this incarnation, so this node
+//! forms quorums only with peers that know it. Foreign peers can deliver only admission messages.
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
@@ -10,7 +10,7 @@ use quorate_types::{Disk, Gone, Inbox, Lane, NodeId, SendError, Wire, WireEvent}
 use super::Desk;
 use super::word::{Said, WORD_BYTES_MAX, read_cluster};
 
-/// Lanes on which votes are cast and entries promised.
+/// Whether the lane carries votes or log entries.
 const fn is_fenced(lane: Lane) -> bool {
     match lane {
         Lane::Append | Lane::Vote | Lane::Snapshot => true,
@@ -18,7 +18,7 @@ const fn is_fenced(lane: Lane) -> bool {
     }
 }
 
-/// The wire as the log has it.
+/// The network as Raft sees it: peers that have not accepted this node appear disconnected.
 #[derive(Debug)]
 pub struct Fence<RT: AsyncRuntime, D: Disk, W> {
     desk: Desk<RT, D, W>,
@@ -32,7 +32,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Clone> Clone for Fence<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Fence<RT, D, W> {
-    /// This wire, with this desk in the way.
+    /// Wraps a network.
     pub fn new(desk: Desk<RT, D, W>, wire: W) -> Self {
         Self { desk, wire }
     }
@@ -47,13 +47,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Wire for Fence<RT, D, W> {
     }
 }
 
-/// Takes this room's words out of what arrives, and passes on what may pass. For the rooms inside
-/// a peer comes up when it has accepted this node.
+/// Inbound filter that consumes admission messages and drops fenced frames. The next inbox sees a
+/// peer come up only once that peer has accepted this node.
 #[derive(Debug)]
 pub struct Porch<I, RT: AsyncRuntime, D: Disk, W> {
-    /// Whose words.
+    /// The receiver of admission messages.
     pub desk: Desk<RT, D, W>,
-    /// Whatever else comes.
+    /// The receiver of all other events.
     pub inside: I,
 }
 
@@ -69,7 +69,8 @@ impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Porch<I, RT, D, W> 
                 if frame.len() <= WORD_BYTES_MAX =>
             {
                 if let Some(said) = Said::read(frame) {
-                    // Boxed, or the future of every frame would be as large as that of writing a file.
+                    // Boxed so that the future of every frame is not as large as that of a file
+                    // write.
                     if Box::pin(self.desk.hear(*from, said)).await {
                         self.inside.deliver(WireEvent::PeerUp(*from)).await;
                     }
@@ -83,7 +84,7 @@ impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Porch<I, RT, D, W> 
             }
             WireEvent::PeerUp(peer) => return self.desk.peer_up(*peer),
             WireEvent::PeerGone(peer, gone) => {
-                // One that turns out dead later was passed on as gone before.
+                // A refused connection proves that a peer already reported as down is dead.
                 if !self.desk.peer_gone(*peer, *gone) && *gone != Gone::Refused {
                     return;
                 }

@@ -1,131 +1,132 @@
-//! Why a node may not take part, and what its people do next.
+//! Admission errors, each with the operator's next step.
 
 use std::sync::Arc;
 
 use quorate_storage::{DirectoryId, DiskError, Life, join_anew};
 use quorate_types::{Era, NodeId};
 
-/// Why a node may not take part.
+/// The reason that a node may not vote.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum AdmissionError {
-    /// It voted from another directory before.
+    /// The node has voted from a different directory.
     #[error(
-        "node {node} has voted from the directory {known}, as node {witness} remembers, and this \
-         one is {own}: what it promised there is not known here, so it must not vote again. Put \
-         the old directory back under `data_dir`, or {}",
+        "node {node} has voted from data directory {known} according to node {witness}, but this \
+         is directory {own}; its earlier votes are unknown, so it must not vote again. Put the \
+         old directory back under `data_dir`, or {}",
         join_anew(.node)
     )]
     VotedElsewhere {
         /// This node.
         node: NodeId,
-        /// Who says so.
+        /// The rejecting peer.
         witness: NodeId,
-        /// The directory that it voted from.
+        /// The directory that the node voted from.
         known: DirectoryId,
-        /// The one that it has now.
+        /// The current directory.
         own: DirectoryId,
     },
-    /// Its directory is not what it was.
+    /// The directory is behind the state that a peer has recorded.
     #[error(
-        "the data directory of node {node} is older than the node: this is its life {} with a log \
-         up to {:#x}, and node {witness} has met life {} with a log up to {:#x}. It is an old copy, \
-         or its disk lost what it had synced; votes and acknowledged writes may be missing, so it \
-         must not take part. Put the newest directory back under `data_dir`, or {}",
+        "the data directory of node {node} is stale: it has boot count {} and log position {:#x}, \
+         but node {witness} has seen boot count {} and log position {:#x}. It is an old copy, or \
+         the disk lost synced data, so votes and acknowledged writes may be missing. Put the \
+         newest directory back under `data_dir`, or {}",
         own.life, own.position, known.life, known.position, join_anew(.node)
     )]
     Behind {
         /// This node.
         node: NodeId,
-        /// Who says so.
+        /// The rejecting peer.
         witness: NodeId,
-        /// What it remembers.
+        /// The peer's record.
         known: Box<Life>,
-        /// What this is.
+        /// This node's claim.
         own: Box<Life>,
     },
-    /// Another process goes on from a copy of its directory.
+    /// Another process is running from a copy of the directory.
     #[error(
-        "another process runs as node {node} from a copy of this data directory, as node {witness} \
-         sees: one of them must not. Stop one for good and remove its copy; if both shall run, {}",
+        "another process runs as node {node} from a copy of this data directory, according to \
+         node {witness}. Stop one of them and remove its copy; to run both, {}",
         join_anew(.node)
     )]
     Elsewhere {
         /// This node.
         node: NodeId,
-        /// Who says so.
+        /// The rejecting peer.
         witness: NodeId,
     },
-    /// The cluster has begun another life without it.
+    /// The cluster has started a later generation without this node.
     #[error(
-        "the data directory of node {node} is of era {own} of the cluster, which was begun anew as \
-         era {now} since, from a backup or from a survivor, as node {witness} says: what this node \
-         holds is no part of it any more, and an emptied directory counts as of era 0. So {}; or, \
-         where {node} is no member now, `quorate cluster member add NEW@ADDRESS --peer PEER`",
+        "the data directory of node {node} belongs to generation {own}, but node {witness} \
+         reports that the cluster was restored or recovered as generation {now}, so this node's \
+         data is obsolete (an emptied directory counts as generation 0). To rejoin, {}; if {node} \
+         is no longer a member, use `quorate cluster member add NEW@ADDRESS --peer PEER`",
         join_anew(.node)
     )]
     EarlierEra {
         /// This node.
         node: NodeId,
-        /// Who says so.
+        /// The rejecting peer.
         witness: NodeId,
-        /// That of its directory.
+        /// The directory's generation.
         own: Era,
-        /// The witness's.
+        /// The peer's generation.
         now: Era,
     },
-    /// So many of its voters are of other eras that it can have no quorum in its own.
+    /// Too many voters are in other generations for this node to form a quorum.
     #[error(
-        "the data directory of node {node} is of era {own} of the cluster, and so many of its voters \
-         are of another that no quorum is left for it: {}. Where they serve, this directory was \
-         restored beside a running cluster, and nothing is put over what that one has acknowledged \
-         since: {}. Where nothing serves, stop all nodes, empty every `data_dir`, and restore each in \
-         one era: give what the first `quorate cluster restore` prints to the others as `--era`",
+        "the data directory of node {node} belongs to generation {own}, and too many of its \
+         voters are in other generations to form a quorum: {}. If they are serving, this \
+         directory was restored beside a running cluster and must not overwrite its data: {}. If \
+         no node is serving, stop all nodes, empty every `data_dir` and restore them into one \
+         generation: pass the value that the first `quorate cluster restore` prints to the others \
+         as `--generation`",
         places(.others), join_anew(.node)
     )]
     Outnumbered {
         /// This node.
         node: NodeId,
-        /// That of its directory.
+        /// The directory's generation.
         own: Era,
-        /// Those, each with its own.
+        /// The foreign voters and their generations.
         others: Vec<(NodeId, Era)>,
     },
-    /// Its members are of another cluster than its file says.
+    /// The members belong to a different cluster than the config file names.
     #[error(
-        "node {node} is of the cluster `{own}` by its file, and its members are of `{theirs}`, as node \
-         {witness} says. Correct `id` under [cluster] and empty `data_dir`, which was made for \
-         `{own}`; or correct the [[member]]s, if `{own}` is right"
+        "node {node} is configured for cluster `{own}`, but node {witness} reports that its \
+         members belong to `{theirs}`. Correct `id` under [cluster] and empty `data_dir`, which \
+         was created for `{own}`; if `{own}` is right, correct the [[member]] entries"
     )]
     OtherCluster {
         /// This node.
         node: NodeId,
-        /// Who says so.
+        /// The rejecting peer.
         witness: NodeId,
-        /// By its file.
+        /// The cluster id in the config file.
         own: String,
-        /// The witness's.
+        /// The peer's cluster id.
         theirs: String,
     },
-    /// Its members know its key under another id than its file says.
+    /// The members list this node's key under a different node id.
     #[error(
-        "this is node {node} by its file, and its key was admitted as node {listed}: it would vote in \
-         the name of that one. At a member run `quorate cluster member remove {}`, then `quorate \
-         cluster member add NEW@ADDRESS --peer PEER` with an id that was never used; write that id \
-         into this file, and empty `data_dir`",
+        "this node is configured as {node}, but its key was admitted as node {listed}. On a \
+         member, run `quorate cluster member remove {}`, then `quorate cluster member add \
+         NEW@ADDRESS --peer PEER` with an unused id; put that id in this config file and empty \
+         `data_dir`",
         listed.0
     )]
     OtherId {
-        /// This node, by its file.
+        /// The id in the config file.
         node: NodeId,
-        /// As its members list it.
+        /// The id in the member list.
         listed: NodeId,
     },
-    /// That it was admitted could not be kept.
-    #[error("that this node may vote could not be kept: {0}")]
+    /// The admission could not be persisted.
+    #[error("cannot persist this node's admission: {0}")]
     Disk(Arc<DiskError>),
 }
 
 fn places(others: &[(NodeId, Era)]) -> String {
-    let place = |(node, era): &(NodeId, Era)| format!("node {node} of era {era}");
+    let place = |(node, era): &(NodeId, Era)| format!("node {node} in generation {era}");
     others.iter().map(place).collect::<Vec<_>>().join(", ")
 }

@@ -1,4 +1,4 @@
-//! Voters with directories in memory, and a wire that is a table of porches.
+//! Admission tests, using in-memory directories and an in-memory network.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,7 +17,7 @@ const SECOND: DirectoryId = DirectoryId([2; 16]);
 
 type SimDesk = Desk<SimRuntime, MemoryDisk, Net>;
 
-/// Plays a scenario under a seed, in virtual time.
+/// Runs a scenario with a fixed seed, in virtual time.
 fn play(scenario: impl Future<Output = ()>) {
     SimRuntime::with_seed(3).block_on(scenario);
 }
@@ -27,7 +27,7 @@ async fn pause(span: Duration) {
 }
 
 fn presence(node: u64, directory: DirectoryId, life: u64, position: u64) -> Presence {
-    // Two processes never draw the same number.
+    // Boot ids are unique per process.
     let boot = BOOTS.fetch_add(1, Ordering::Relaxed);
     let (cluster, era) = ("harbour".to_owned(), Some(Era::FIRST).into());
     let (position, voters) = (Box::new(move || position), Box::new(BTreeSet::<NodeId>::new));
@@ -41,9 +41,9 @@ fn every_quorum_that_a_voter_stands_in_has_a_witness() {
     for voters in 2..=9 {
         let others = voters - 1;
         let witnesses = witnesses(voters);
-        assert!(witnesses <= others, "{voters} voters can begin");
-        assert!(witnesses + majority(voters) - 1 > others, "a quorum of {voters} has one");
-        assert!(2 * witnesses > others, "those who remember and those who are asked meet");
+        assert!(witnesses <= others, "{voters} voters can bootstrap");
+        assert!(witnesses + majority(voters) - 1 > others, "a quorum of {voters} has a witness");
+        assert!(2 * witnesses > others, "any two witness sets overlap");
     }
     assert_eq!(witnesses(1), 0);
 }
@@ -52,10 +52,10 @@ type Arrival = (NodeId, Lane, Bytes);
 type Ends = Arc<Table<BTreeMap<NodeId, Queue<Arrival>>>>;
 type Passed = Queue<WireEvent>;
 
-/// Frames under way, at most: a few words a node.
+/// Limit on frames in flight; each node sends only a few.
 const UNDER_WAY_MAX: usize = 1_000;
 
-/// One node's end of a net on which absent nodes are not connected.
+/// One node's endpoint. Nodes without an endpoint are disconnected.
 #[derive(Clone)]
 struct Net {
     me: NodeId,
@@ -70,7 +70,7 @@ impl Wire for Net {
     }
 }
 
-/// Counts what is passed on.
+/// Collects the events that pass the filter.
 struct Inside(Passed);
 
 impl Inbox for Inside {
@@ -79,8 +79,8 @@ impl Inbox for Inside {
     }
 }
 
-/// Starts a voter on a net; its desk, and what its porch passes on. Its place on the net is that
-/// of the newest process, as a connection is.
+/// Starts a voter, and returns its admission state and the events that pass its filter. The newest
+/// process takes over the node's endpoint, as it would a connection.
 async fn voter(ends: &Ends, own: Presence, disk: &MemoryDisk) -> (SimDesk, Passed) {
     let me = own.node;
     let desk = Desk::new(own, Directories::open(disk.clone()).await.expect("sound"));
@@ -106,7 +106,7 @@ async fn voter(ends: &Ends, own: Presence, disk: &MemoryDisk) -> (SimDesk, Passe
     (desk, passed)
 }
 
-/// Those who are there connect to each other.
+/// Connects the given nodes to each other.
 fn connect(desks: &[&SimDesk]) {
     for desk in desks {
         let others = desks.iter().map(|other| other.0.own.node);
@@ -126,7 +126,7 @@ fn own(at: u8) -> DirectoryId {
     DirectoryId([10 + at; 16])
 }
 
-/// Three voters that have begun, each in its first life with a log up to 100.
+/// Three admitted voters, each with boot count 1 and log position 100.
 struct Begun {
     ends: Ends,
     disks: [MemoryDisk; 3],
@@ -150,7 +150,7 @@ async fn begun() -> Begun {
 }
 
 impl Begun {
-    /// The process of node 2 ends, its port refusing.
+    /// Ends node 2 so that its port refuses connections.
     fn end_two(&mut self) {
         self.desks.truncate(1);
         self.passed.truncate(1);
@@ -171,7 +171,7 @@ fn a_cluster_begins_and_later_starts_wait_for_nobody() {
         let began = <SimRuntime as AsyncRuntime>::Instant::now();
         assert_eq!(admit(&again).await, Ok(()));
         assert!(began.elapsed() <= ANSWER_WITHIN + ASK_EVERY, "{:?}", began.elapsed());
-        assert!(!again.is_accepted_by(NodeId(1)), "but its log speaks to nobody yet");
+        assert!(!again.is_accepted_by(NodeId(1)), "Raft frames are still fenced");
     });
 }
 
@@ -188,8 +188,8 @@ fn who_was_removed_since_a_file_was_written_is_not_waited_for() {
         };
         among(&[1, 2, 3, 4, 5]).await.expect_err("two of four others are too few");
         among(&[1, 3, 4, 5]).await.expect_err("one of the two was removed");
-        among(&[5]).await.expect_err("it is not alone");
-        among(&[1, 2, 3, 5]).await.expect("two of three will do").expect("admitted");
+        among(&[5]).await.expect_err("a list of one is outdated");
+        among(&[1, 2, 3, 5]).await.expect("two of three suffice").expect("admitted");
     });
 }
 
@@ -203,7 +203,7 @@ fn a_key_of_another_id_is_refused_at_every_start_but_never_after_admission() {
             let refused = new.admit(&file, mistaken).await;
             assert!(matches!(refused, Err(AdmissionError::OtherId { .. })), "{refused:?}");
         }
-        begun.desks[0].admit(&three(), mistaken).await.expect("that list is of the past");
+        begun.desks[0].admit(&three(), mistaken).await.expect("an outdated list is ignored");
     });
 }
 
@@ -220,7 +220,7 @@ fn a_voter_without_its_directory_is_refused_for_good() {
         for words in [
             own(2).to_string().as_str(),
             &SECOND.to_string(),
-            "node n1 remembers",
+            "according to node n1",
             "data_dir",
             "quorate cluster member replace 2 NEW@ADDRESS",
         ] {
@@ -246,7 +246,7 @@ fn an_older_copy_is_refused_whatever_its_life() {
         let disk = begun.disks[1].crash();
         let (sound, _) = voter(&begun.ends, presence(2, own(2), 2, 100), &disk).await;
         assert_eq!(admit(&sound).await, Ok(()));
-        assert!(sound.is_accepted_by(NodeId(1)), "the directory itself goes on");
+        assert!(sound.is_accepted_by(NodeId(1)), "the original directory is accepted");
     });
 }
 
@@ -254,12 +254,12 @@ fn an_older_copy_is_refused_whatever_its_life() {
 fn a_copy_beside_its_original_is_refused_and_the_original_stays() {
     play(async {
         let begun = begun().await;
-        // Let node 2 be heard; then its copy, one life later, takes its place on the net now and
-        // then, as two processes under one key take each other's connections.
+        // After node 2 has sent heartbeats, its restarted copy takes over the endpoint, as two
+        // processes with one key take over each other's connections.
         pause(SAY_EVERY * 2).await;
         let disk = begun.disks[1].fork();
         let (copy, _) = voter(&begun.ends, presence(2, own(2), 2, 100), &disk).await;
-        let said = admit(&copy).await.expect_err("both speak");
+        let said = admit(&copy).await.expect_err("both processes are running");
         assert!(said.contains("another process runs as node n2"), "{said}");
         assert!(begun.desks[1].failure().is_none(), "{:?}", begun.desks[1].failure());
     });
@@ -293,7 +293,7 @@ fn an_original_whose_copy_went_on_is_told_while_it_runs() {
             matches!(failure, AdmissionError::Behind { known, .. } if known.life == 5),
             "{failure}"
         );
-        assert!(!begun.desks[1].is_accepted_by(NodeId(3)), "nothing of its log passes any more");
+        assert!(!begun.desks[1].is_accepted_by(NodeId(3)), "Raft frames are fenced");
     });
 }
 
@@ -304,7 +304,7 @@ fn a_new_directory_waits_until_enough_others_hold_it() {
         let (one, _) = voter(&ends, presence(1, FIRST, 1, 0), &MemoryDisk::new()).await;
         let (_two, _) = voter(&ends, presence(2, own(2), 1, 0), &MemoryDisk::new()).await;
         let waits = SimRuntime::timeout(Duration::from_secs(60), admit(&one)).await;
-        assert!(waits.is_err(), "of three voters, both others must hold it");
+        assert!(waits.is_err(), "both other voters must record the directory");
         let (_three, _) = voter(&ends, presence(3, own(3), 1, 0), &MemoryDisk::new()).await;
         assert_eq!(admit(&one).await, Ok(()));
     });
@@ -329,8 +329,8 @@ fn frames_of_the_log_pass_when_the_peer_has_accepted_and_others_always() {
         assert_eq!(fence.send(NodeId(2), Lane::Vote, log.clone()), Err(SendError::Unconnected));
         desk.peer_up(NodeId(2));
         let event = passed.pop().await.expect("passed on");
-        assert!(matches!(event, WireEvent::PeerUp(NodeId(2))), "it is up when it has accepted");
-        fence.send(NodeId(2), Lane::Vote, log.clone()).expect("it has accepted");
+        assert!(matches!(event, WireEvent::PeerUp(NodeId(2))), "the peer is up once it accepts");
+        fence.send(NodeId(2), Lane::Vote, log.clone()).expect("the peer has accepted");
         sender.send(NodeId(1), Lane::Vote, log).expect("connected");
         let event = passed.pop().await.expect("passed on");
         assert!(matches!(event, WireEvent::Frame { lane: Lane::Vote, .. }), "{event:?}");

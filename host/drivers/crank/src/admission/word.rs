@@ -1,6 +1,8 @@
-//! What desks say to each other: short frames on the lane `Control`, with a head of
-//! their own, since the kernel's begin with CBOR. Numbers are big-endian. In the first
-//! era of a cluster a word does not name its era, as before there were any.
+//! The wire format of admission messages.
+//!
+//! They are short frames on the `Control` lane, with a magic prefix that distinguishes them from
+//! the kernel's CBOR frames. Numbers are big-endian. Frames of a cluster's first generation omit
+//! it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_storage::{DirectoryId, Life, Verdict};
@@ -8,14 +10,14 @@ use quorate_types::Era;
 
 use crate::contacts;
 
-/// Names frames of this room and their version. CBOR reads its first byte as a text of four bytes.
+/// Magic prefix and version. As CBOR, the first byte would start a four-byte string.
 const HEAD: [u8; 4] = *b"dir2";
-/// The same with an era.
+/// The prefix of frames that carry a generation.
 const HEAD_OF_ERA: [u8; 4] = *b"dir3";
-/// Names the cluster of who sends it, by its id.
+/// The prefix of a frame that carries the sender's cluster id.
 const HEAD_OF_CLUSTER: [u8; 5] = contacts::head_of(contacts::CLUSTER);
 const ERA_BYTES: usize = 4 + 16;
-/// The number of no era: that of one who joins and has learned none.
+/// The generation number sent by a joining node that has not learned one yet.
 const UNKNOWN: u32 = u32::MAX;
 const LIFE_BYTES: usize = 16 + 3 * 8;
 const HERE_BYTES: usize = HEAD.len() + ERA_BYTES + 1 + LIFE_BYTES;
@@ -25,22 +27,22 @@ pub(super) fn write_cluster(id: &str) -> Bytes {
     [&HEAD_OF_CLUSTER[..], id.as_bytes()].concat().into()
 }
 
-/// The id of a cluster, where the frame names one.
+/// Returns the cluster id, if the frame carries one.
 pub(super) fn read_cluster(frame: &[u8]) -> Option<&str> {
     std::str::from_utf8(frame.strip_prefix(&HEAD_OF_CLUSTER)?).ok()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Word {
-    /// This is what I vote from.
+    /// The sender's claim about its data directory.
     Here(Life),
-    /// To the process of this boot: what is thought of you, by what is remembered.
+    /// The verdict on the claim of process `boot`, with the record that it was checked against.
     Heard { boot: u64, verdict: Verdict, known: Life },
-    /// To those of the same era: it goes on beside this later one.
+    /// Tells members that their generation continues beside this later one.
     GoesOn { beside: Era },
 }
 
-/// A word, and the era of who says it; none where it joins and has learned none.
+/// A message and its sender's generation, which a joining node may not know yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Said {
     pub(super) era: Option<Era>,
@@ -105,7 +107,7 @@ fn put_era(out: &mut BytesMut, era: Era) {
     out.put_u128(era.mark);
 }
 
-/// Reads what the caller has measured.
+/// The caller has checked the length.
 fn era(rest: &mut &[u8]) -> Era {
     Era { number: rest.get_u32(), mark: rest.get_u128() }
 }
@@ -117,7 +119,7 @@ fn put_life(out: &mut BytesMut, life: &Life) {
     out.put_u64(life.position);
 }
 
-/// Reads what the caller has measured.
+/// The caller has checked the length.
 fn life(rest: &mut &[u8]) -> Life {
     let mut directory = [0; 16];
     rest.copy_to_slice(&mut directory);

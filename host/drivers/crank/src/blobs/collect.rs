@@ -1,13 +1,11 @@
-//! Content that nobody needs any more goes, on each node by itself.
+//! Garbage collection of blobs, which each node runs on its own store.
 //!
-//! The store is walked folder by folder. What no record of this node's view refers
-//! to is a *suspect*, from when it was first seen so; storing it again clears it. A
-//! suspect of `GRACE` is named to the kernel, which asks the leader, and what the
-//! leader knows of no use for either is dropped, unless it was cleared meanwhile.
+//! The store is scanned one folder at a time. A blob that no local record refers to becomes a
+//! candidate, and storing it again clears that. After `GRACE` the kernel asks the leader about it.
+//! If the leader knows no reference either, the blob is deleted, unless it was cleared meanwhile.
 //!
-//! An upload precedes the task that refers to it or the key that names it, and an
-//! agent's output its completion. So long as that follows within `GRACE`, nothing
-//! acknowledged is lost.
+//! An upload precedes the task or key that refers to it, and an agent's output precedes its
+//! completion. No acknowledged data is lost as long as the reference follows within `GRACE`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,20 +17,20 @@ use quorate_types::{Digest, Disk, Wire};
 use super::BlobExchange;
 use crate::crank::Parts;
 
-/// From a blob's upload, or from the end of its last use, until it may go.
+/// Time from a blob's upload or last reference until it may be deleted.
 pub(super) const GRACE: Duration = Duration::from_secs(3600);
-/// One folder of 256 is looked at this often: the whole store in seventeen minutes.
+/// Interval between scans of one of the 256 folders; a full pass takes seventeen minutes.
 const STEP: Duration = Duration::from_secs(4);
-/// Blobs named to the kernel at once: 8 KiB of digests. What is beyond waits for the next walk.
+/// Blobs reported to the kernel at once (8 KiB of digests). The rest wait for the next pass.
 pub(super) const RIPE_MAX: usize = 256;
-/// Whoever stores what is being dropped looks again after this span.
+/// Poll interval of an upload that waits for the same blob's deletion to finish.
 const DROPPING_POLL: Duration = Duration::from_millis(1);
 
-/// Blobs here that seem unused. As many as there is garbage, at 40 B each.
+/// Local blobs that appear unreferenced, at 40 bytes each.
 #[derive(Debug)]
 pub(super) struct Suspects<I> {
     since: BTreeMap<Digest, I>,
-    /// Those that are being removed at this moment.
+    /// Blobs whose deletion is in progress.
     dropping: BTreeSet<Digest>,
 }
 
@@ -43,7 +41,7 @@ impl<I> Default for Suspects<I> {
 }
 
 impl<I: Instant> Suspects<I> {
-    /// The unused blobs of one folder, as just seen; gives those that have been so for long.
+    /// Records one folder's unreferenced blobs, and returns those whose grace period has expired.
     fn seen(&mut self, now: I, folder: u8, unused: &BTreeSet<Digest>) -> Vec<Digest> {
         let (mut first, mut last) = ([0; 32], [u8::MAX; 32]);
         (first[0], last[0]) = (folder, folder);
@@ -63,7 +61,7 @@ impl<I: Instant> Suspects<I> {
         self.since.get(blob).is_some_and(|since| now.saturating_duration_since(*since) >= GRACE)
     }
 
-    /// It is about to be stored; false while it is being dropped.
+    /// Clears a blob that is about to be stored. Returns false while it is being deleted.
     fn clear(&mut self, blob: &Digest) -> bool {
         self.since.remove(blob);
         !self.dropping.contains(blob)
@@ -71,12 +69,12 @@ impl<I: Instant> Suspects<I> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
-    /// Looks at one folder of the store: which of its blobs have seemed unused for `GRACE`.
+    /// Scans one folder, and returns the blobs that have been unreferenced for `GRACE`.
     pub(crate) async fn ripe(&self, folder: u8, refers: impl Fn(&Digest) -> bool) -> Vec<Digest> {
         let here = match self.0.store.list_folder(folder).await {
             Ok(here) => here,
             Err(error) => {
-                tracing::warn!(folder, %error, "a folder of blobs cannot be listed");
+                tracing::warn!(folder, %error, "cannot list a blob folder");
                 return Vec::new();
             }
         };
@@ -84,7 +82,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         self.lock().suspects.seen(<RT::Instant as Instant>::now(), folder, &unused)
     }
 
-    /// Drops those that are still suspects of `GRACE`: what was stored again meanwhile is none.
+    /// Deletes those of the blobs that are still expired, skipping any that were stored again.
     pub(crate) async fn drop_unused(&self, blobs: Vec<Digest>) {
         for blob in blobs {
             let now = <RT::Instant as Instant>::now();
@@ -97,14 +95,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                 suspects.dropping.insert(blob);
             }
             match self.0.store.remove(blob).await {
-                Ok(_was_here) => tracing::debug!(node = %self.0.node, %blob, "unused; dropped"),
-                Err(error) => tracing::warn!(%blob, %error, "a blob cannot be dropped"),
+                Ok(_was_here) => tracing::debug!(node = %self.0.node, %blob, "deleted an unreferenced blob"),
+                Err(error) => tracing::warn!(%blob, %error, "cannot delete a blob"),
             }
             self.lock().suspects.dropping.remove(&blob);
         }
     }
 
-    /// Clears a blob of suspicion, before it is stored.
+    /// Removes a blob from the candidates before it is stored.
     pub(super) async fn clear(&self, blob: Digest) {
         while !self.lock().suspects.clear(&blob) {
             RT::sleep(DROPPING_POLL).await;
@@ -112,8 +110,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     }
 }
 
-/// Walks the store until the kernel's loop, which holds the other end of `ended`, is gone: at
-/// once, since what it has of the node keeps the data directory in use.
+/// Scans the blob store for garbage until the event loop drops the sender of `ended`. The task must
+/// exit promptly, because its `parts` keep the data directory locked.
 pub(crate) async fn walk<RT: AsyncRuntime, D: Disk, W: Wire>(
     parts: Parts<RT, D, W>,
     mut ended: impl Future + Send + Unpin,
@@ -129,7 +127,7 @@ pub(crate) async fn walk<RT: AsyncRuntime, D: Disk, W: Wire>(
         let ripe = parts.blobs.ripe(folder, |blob| view.refers_to(blob)).await;
         folder = folder.wrapping_add(1);
         if !ripe.is_empty() && inputs.push(Input::Unused(ripe)).is_err() {
-            tracing::debug!("the kernel's mailbox is full; unused blobs stay until the next walk");
+            tracing::debug!("kernel mailbox full; unreferenced blobs stay until the next pass");
         }
     }
 }

@@ -1,12 +1,10 @@
-//! Copies that went with who kept them are made again.
+//! Re-replicates blobs whose copies were lost with a node.
 //!
-//! What was acknowledged is on two *keepers*, the voters of the system group: a node
-//! loses its vote before it leaves for good, and those that follow without one come
-//! and go. When a keeper is one no more, when a node begins, and once a day, each node
-//! looks at every blob that it has: who else keeps it is asked, and what too few keep is
-//! offered until enough do. A keeper that leaves does so as well, for as long as it is
-//! there. The blobs of a node that nobody has yet taken are asked for again every
-//! [`AGAIN`].
+//! An acknowledged blob is stored on two holders. The holders are the system group's voters,
+//! because a node gives up its vote before it leaves, whereas learners come and go. When a holder
+//! is removed, at startup and once a day, each node asks its peers about every local blob and
+//! offers those with too few copies. A departing holder does the same while it runs. Failed offers
+//! are retried every [`AGAIN`].
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -18,32 +16,31 @@ use quorate_types::{Digest, Disk, NodeId, Refusal, Wire};
 
 use super::{ANSWER_WITHIN, Answer, BlobExchange, Frame, SERVED_MAX, Shared};
 
-/// What could not be spread is tried again after this span.
+/// Retry interval for under-replicated blobs.
 const AGAIN: Duration = Duration::from_millis(500);
-/// All of it is looked at again after this span: a copy may have been lost without a word.
+/// Interval between full scans, which find copies that were lost silently.
 const WALK_AGAIN: Duration = Duration::from_secs(24 * 3600);
-/// Who asks whether a node may leave waits so long at a time,
+/// Time that one call of `leave` waits.
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
-/// looking this often.
 const LEAVE_POLL: Duration = Duration::from_millis(10);
-/// Questions to one peer that are under way together: as many as it answers at once.
+/// Concurrent requests to one peer: as many as it serves at once.
 const ASKED_TOGETHER: usize = SERVED_MAX;
-/// Beyond every blob's end: who has it says how long it is and sends nothing of it.
+/// An offset past the end of every blob. The response carries the size and no data.
 pub(super) const BEYOND: u64 = u64::MAX;
 
-/// Who keeps content, as this node knows.
+/// The nodes whose copies count, as known locally.
 #[derive(Debug, Default)]
 pub(super) struct Keepers {
-    /// Empty before the log has told.
+    /// Empty until the log reports the voters.
     pub(super) nodes: BTreeSet<NodeId>,
-    /// Counts changes that may have cost copies: an older walk ends.
+    /// Incremented by each change that may have lost copies, which ends the previous scan.
     round: u64,
-    /// The last round whose walk has found all safe.
+    /// The last round whose scan left every blob fully replicated.
     safe: u64,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
-    /// These keep content from now on. What too few of them have is spread, in the background.
+    /// Sets the holders. If any was removed, starts re-replication in the background.
     pub(crate) fn set_keepers(&self, nodes: BTreeSet<NodeId>) {
         let round = {
             let keepers = &mut self.lock().keepers;
@@ -58,8 +55,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         drop(RT::spawn(walk(Arc::downgrade(&self.0), round)));
     }
 
-    /// Returns when all content that this node has is kept by enough others, who keep theirs without
-    /// it: then it may be removed.
+    /// Succeeds once this node is not a holder and all its blobs have enough copies elsewhere, so
+    /// that it can be removed.
     pub(crate) async fn leave(&self) -> Result<(), Refusal> {
         let is_over = || {
             let keepers = &self.lock().keepers;
@@ -70,7 +67,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         let mut waited = Duration::ZERO;
         while !is_over() {
             if waited >= LEAVE_WITHIN {
-                let what = "not all of it has been copied yet; try again";
+                let what = "the node's blobs are still being copied to other members; try again";
                 return Err(Refusal::Conflict(what.to_owned()));
             }
             waited += LEAVE_POLL;
@@ -79,8 +76,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         Ok(())
     }
 
-    /// Those of these digests whose content some node has. Anything can look like one, so they are asked
-    /// for many at a time, and a peer that says nothing is asked no more.
+    /// Returns the digests whose blobs exist on some node. Any value can look like a digest, so
+    /// requests are batched, and a peer that times out is not asked again.
     pub(crate) async fn existing(&self, digests: BTreeSet<Digest>) -> BTreeSet<Digest> {
         let (mut found, mut unknown) = (BTreeSet::new(), Vec::new());
         for digest in digests {
@@ -119,12 +116,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         found
     }
 
-    /// The node ends: nothing is spread any more.
+    /// Stops re-replication at shutdown.
     pub(crate) fn end_walks(&self) {
         self.lock().keepers.round += 1;
     }
 
-    /// Makes sure that enough keepers have it; whether they do, as far as could be asked.
+    /// Offers a blob until enough holders have it. Returns whether they do.
     async fn spread(&self, digest: Digest) -> bool {
         let wanted = self.copies_wanted();
         let mut copies = usize::from(self.keeps(self.0.node));
@@ -146,10 +143,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         }
         let content = match self.here(digest).await {
             Ok(Some(content)) => content,
-            // Dropped meanwhile.
+            // The blob was deleted meanwhile.
             Ok(None) => return true,
             Err(error) => {
-                tracing::warn!(%digest, %error, "content that too few have cannot be read");
+                tracing::warn!(%digest, %error, "cannot read an under-replicated blob");
                 return true;
             }
         };
@@ -158,7 +155,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                 break;
             }
             if let Answer::Stored = self.offer(peer, digest, &content).await {
-                tracing::debug!(%peer, %digest, "another copy was made");
+                tracing::debug!(%peer, %digest, "replicated a blob");
                 copies += 1;
             }
         }
@@ -166,7 +163,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     }
 }
 
-/// Goes on until another round begins or the node is gone.
+/// Scans periodically until a new round starts or the node stops.
 async fn walk<RT: AsyncRuntime, D: Disk, W: Wire>(node: Weak<Shared<RT, D, W>>, round: u64) {
     let is_current =
         || node.upgrade().is_some_and(|shared| BlobExchange(shared).lock().keepers.round == round);
@@ -176,7 +173,7 @@ async fn walk<RT: AsyncRuntime, D: Disk, W: Wire>(node: Weak<Shared<RT, D, W>>, 
     }
 }
 
-/// Looks at every blob of a node, and then at those that too few have, until all are safe.
+/// Scans every local blob, then retries the under-replicated ones until none is left.
 async fn walk_once<RT: AsyncRuntime, D: Disk, W: Wire>(node: &Weak<Shared<RT, D, W>>, round: u64) {
     let current = || {
         let exchange = BlobExchange(node.upgrade()?);
@@ -188,7 +185,7 @@ async fn walk_once<RT: AsyncRuntime, D: Disk, W: Wire>(node: &Weak<Shared<RT, D,
         let Some(exchange) = current() else { return };
         match exchange.0.store.list_folder(folder).await {
             Ok(blobs) => short.extend(spread_all(&current, blobs).await),
-            Err(error) => tracing::warn!(folder, %error, "a folder of blobs cannot be listed"),
+            Err(error) => tracing::warn!(folder, %error, "cannot list a blob folder"),
         }
     }
     while !short.is_empty() {
@@ -200,7 +197,7 @@ async fn walk_once<RT: AsyncRuntime, D: Disk, W: Wire>(node: &Weak<Shared<RT, D,
     }
 }
 
-/// Of these blobs, those that too few have afterwards.
+/// Replicates the blobs, and returns those that remain under-replicated.
 async fn spread_all<RT: AsyncRuntime, D: Disk, W: Wire>(
     current: &impl Fn() -> Option<BlobExchange<RT, D, W>>,
     blobs: Vec<Digest>,

@@ -1,12 +1,11 @@
-//! Content from peers, one chunk after the other.
+//! Fetches a blob from peers, one chunk at a time.
 //!
-//! What has come stays when a peer falls silent: the next one, or the same when it is
-//! back, is asked for the rest. Pieces of several peers are verified as one content;
-//! where they do not make it, the last peer is asked for the whole.
+//! If a peer stops responding, the transfer resumes at the same offset from the next peer, or from
+//! the same one later. If chunks from several peers fail verification, the last peer is asked for
+//! the whole blob.
 //!
-//! A node that has just started reaches its peers one by one, and those that come first may
-//! not have what the others do: content is *not found* only when too few nodes are left
-//! unheard to hold all its copies.
+//! A node that has just started connects to its peers one by one. A blob is therefore reported as
+//! not found only when too few nodes remain unasked to hold all its copies.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -19,22 +18,22 @@ use quorate_types::{Digest, Disk, NodeId, Refusal, Wire};
 
 use super::{ANSWER_WITHIN, Answer, BlobExchange, COPIES, Frame, size_of};
 
-/// Peers are gone through so often while one that may have it says nothing.
+/// Passes over the peers while one that may have the blob is unresponsive.
 const ROUNDS: u32 = 3;
-/// Between two rounds: a lost connection is back within that.
+/// Pause between passes, long enough to re-establish a connection.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// What came of asking one peer.
+/// The outcome of pulling from one peer.
 pub(super) enum Pulled {
     Whole(Bytes),
-    /// It does not have the content, or another under its name.
+    /// The peer does not have the blob, or has different content under its digest.
     Absent,
-    /// It did not answer, or not all the time.
+    /// The peer did not respond, or stopped responding.
     Silent,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
-    /// Content that is not here.
+    /// Fetches a blob that is not stored locally.
     pub(super) async fn elsewhere(&self, digest: Digest) -> Result<Bytes, Refusal> {
         let mut begun = BytesMut::new();
         let (mut silent, mut without) = (BTreeSet::new(), BTreeSet::from([self.0.node]));
@@ -62,8 +61,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         Err(Refusal::Unavailable(format!("blob {}: no answer from {who}", digest.short())))
     }
 
-    /// Goes on with what has `begun`, which others may have sent; what is there of it stays when the
-    /// peer falls silent.
+    /// Resumes a transfer from `received`, which other peers may have filled. The buffer is
+    /// retained if the peer stops responding.
     pub(super) async fn pull(&self, peer: NodeId, digest: Digest, begun: &mut BytesMut) -> Pulled {
         let mut is_mixed = !begun.is_empty();
         loop {
@@ -86,7 +85,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                 return Pulled::Whole(content);
             }
             if !std::mem::take(&mut is_mixed) {
-                tracing::warn!(%peer, %digest, "a peer sent content of another digest");
+                tracing::warn!(%peer, %digest, "a peer sent a blob that does not match its digest");
                 return Pulled::Absent;
             }
         }

@@ -1,4 +1,4 @@
-//! Where the list of members comes from once there is a log.
+//! Feeds member discovery from the system group's applied state.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use quorate_types::{EventKind, GroupId, Index, NodeId, Term, Wire};
 use super::Contacts;
 use crate::post::Mailbox;
 
-/// Hears what the log room tells the kernel, and looks at the list in each new state.
+/// A Raft observer that updates member discovery, then forwards each event to the kernel.
 #[derive(Debug)]
 pub struct Listener<W> {
-    /// Who follows the list.
+    /// The discovery state to update.
     pub contacts: Contacts<W>,
-    /// The kernel's.
+    /// The kernel's mailbox.
     pub inside: Mailbox,
 }
 

@@ -1,4 +1,4 @@
-//! One group's log and snapshot, copied from one voter.
+//! Copies one group's log and snapshot from one voter.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use quorate_types::{Disk, GroupId, Index, NodeId, Term, Wire};
 
 use super::{ASK_EVERY, Entry, Patient, Piece, RepairError, Standing, Word, recency};
 
-/// Who does not say within this span how it stands may be gone for good.
+/// A voter that does not report its status within this time may be gone permanently.
 const STANDING_WITHIN: Duration = Duration::from_secs(2);
-/// The same for a piece: it reads a whole snapshot before it gives the first, which takes seconds.
+/// Timeout for a chunk. The source reads a whole snapshot before the first, which takes seconds.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
 
-/// A copy under way.
+/// A copy in progress.
 pub(super) struct Copying<'a, RT, D, W> {
     pub(super) patient: &'a Patient<RT, D, W>,
     pub(super) from: NodeId,
@@ -22,14 +22,14 @@ pub(super) struct Copying<'a, RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
-    /// Copies at least up to `last`, where the log ended when all were asked; none where it does not
-    /// have that any more, changes meanwhile, or its owner is silent.
+    /// Copies at least up to `last`, the end of the log in the voter's status. Returns `None` if
+    /// the log no longer has that entry, changes meanwhile, or the voter stops responding.
     pub(super) async fn run(
         self,
         last: Option<(Index, Term)>,
     ) -> Result<Option<Anew>, RepairError> {
         let Some(Standing { purged, .. }) = self.standing().await? else { return Ok(None) };
-        // Before the snapshot, which may take so long that they are cut meanwhile.
+        // Entries come first, because they may be purged during a slow snapshot transfer.
         let Some(records) = self.entries(purged, last).await? else { return Ok(None) };
         if let Some((index, term)) = purged {
             let Some(snapshot) = self.snapshot(index).await? else { return Ok(None) };
@@ -41,7 +41,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
         Ok(Some(Anew { vote: None, committed: None, purged, records }))
     }
 
-    /// How it stands; none where it is silent.
+    /// Requests the voter's status. Returns `None` on a timeout.
     pub(super) async fn standing(&self) -> Result<Option<Standing>, RepairError> {
         let (group, question) = (self.group, Word::Ask);
         let standings = self
@@ -53,7 +53,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
         Ok(standings.into_iter().flatten().find(|standing| standing.group == group))
     }
 
-    /// Sees that there is a snapshot here that ends at `index` or behind it.
+    /// Ensures that a local snapshot covers `index`.
     async fn snapshot(&self, index: Index) -> Result<Option<SnapshotMeta>, RepairError> {
         let group = self.group;
         self.patient.snapshots.discard_damaged(group).await?;
@@ -66,7 +66,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
         Ok(Some(meta))
     }
 
-    /// Its snapshot, if that ends at `index` or behind it and stays while it is read.
+    /// Fetches the voter's snapshot, if it covers `index` and is not replaced during the transfer.
     pub(super) async fn fetch_snapshot(
         &self,
         index: Index,
@@ -86,7 +86,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
             let Some(piece) = found.flatten() else { return Ok(None) };
             let begun = first.get_or_insert_with(|| piece.clone());
             if (begun.index, begun.total) != (piece.index, piece.total) || piece.index < index {
-                // Another snapshot has taken its place.
+                // The snapshot was replaced, or is too old.
                 return Ok(None);
             }
             body.extend_from_slice(&piece.bytes);
@@ -102,8 +102,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
         }
     }
 
-    /// Entries behind `after`, until the copy is as up to date as `last` (Raft paper, 5.4.1): a log
-    /// that is written to has no end. None where it has changed meanwhile.
+    /// Fetches the entries after `after` until the copy is as up to date as `last` (Raft paper,
+    /// 5.4.1), since an active log has no end. Returns `None` if the log has changed.
     async fn entries(
         &self,
         after: Option<(Index, Term)>,
@@ -130,7 +130,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
         Ok(Some(records))
     }
 
-    /// Asks until this answer comes; none where it is silent.
+    /// Repeats a request until a matching response arrives. Returns `None` on a timeout.
     async fn ask<T>(
         &self,
         question: &Word,

@@ -1,4 +1,4 @@
-//! Answers nodes whose log is damaged, from this node's own log.
+//! Serves repair requests from this node's log and snapshots.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,15 +11,14 @@ use super::{Entry, PIECE_BYTES, Piece, Side, Standing, Word};
 use crate::era::OwnEra;
 use crate::groups::Groups;
 
-/// A snapshot, read.
 type Read = Option<(GroupId, SnapshotMeta, bytes::Bytes)>;
 
-/// What only groups that run can say and do.
+/// The operations that need running Raft groups.
 pub trait Replicas: Send + Sync + 'static {
-    /// Who votes in a group.
+    /// Returns a group's voters.
     fn voters(&self, group: GroupId) -> Vec<NodeId>;
 
-    /// Begins a snapshot, where the newest does not reach `index` and so much is applied.
+    /// Starts a snapshot if `index` is applied and the latest snapshot does not cover it.
     fn snapshot_upto(&self, group: GroupId, index: Index);
 }
 
@@ -42,11 +41,11 @@ struct Inner<RT: AsyncRuntime, D: Disk, W> {
     wire: OnceLock<W>,
     snapshots: Snapshots<D>,
     replicas: OnceLock<Box<dyn Replicas>>,
-    /// The snapshot that was last asked for: its pieces are asked for one after the other.
+    /// The last requested snapshot, cached because its chunks are requested in sequence.
     read: RT::Mutex<Read>,
 }
 
-/// Answers from this log and these snapshots. Clones share it.
+/// Serves repair requests. Clones share state.
 pub struct Pharmacy<RT: AsyncRuntime, D: Disk, W>(Arc<Inner<RT, D, W>>);
 
 impl<RT: AsyncRuntime, D: Disk, W> std::fmt::Debug for Pharmacy<RT, D, W> {
@@ -62,17 +61,17 @@ impl<RT: AsyncRuntime, D: Disk, W> Clone for Pharmacy<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
-    /// Answers nobody yet. The log is of this cluster and era.
+    /// Creates a server for the log of the given cluster and generation.
     pub fn new((cluster, era): (String, OwnEra), log: Log<RT, D>, snapshots: Snapshots<D>) -> Self {
         let (wire, replicas, read) = (OnceLock::new(), OnceLock::new(), RT::Mutex::new(None));
         Self(Arc::new(Inner { cluster, era, log, wire, snapshots, replicas, read }))
     }
 
-    /// From now on the groups run; until then nobody is answered, and asks again.
+    /// Starts serving once the groups run. Earlier requests go unanswered and are retried.
     pub fn open(&self, wire: W, replicas: impl Replicas) {
         let fresh =
             self.0.wire.set(wire).is_ok() && self.0.replicas.set(Box::new(replicas)).is_ok();
-        assert!(fresh, "opened once");
+        assert!(fresh, "the server is opened only once");
     }
 
     async fn serve(&self, from: NodeId, word: Word) {
@@ -80,7 +79,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
         if let Some(answer) = self.answer(word).await
             && let Err(error) = wire.send(from, Lane::Blob, answer.write())
         {
-            tracing::debug!(%from, %error, "an answer about the log was not taken");
+            tracing::debug!(%from, %error, "cannot send a repair response");
         }
     }
 
@@ -89,7 +88,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
         match word {
             Word::Ask => {
                 let groups = self.0.log.groups().into_iter();
-                // What a member of a council has heard and said is its own, and of use to no other.
+                // A council member's log is specific to that member and useless to others.
                 let groups = groups.filter(|group| *group != GroupId::COUNCIL);
                 let standings = groups.map(|group| self.standing(group, replicas)).collect();
                 let side = Side { cluster: self.0.cluster.clone(), era: self.0.era.get() };
@@ -105,7 +104,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
                 replicas.snapshot_upto(group, index);
                 None
             }
-            // Answers to questions of a life that is over.
+            // Late responses to this node's own repair.
             Word::Stand(..) | Word::Entries { .. } | Word::Snapshot { .. } => None,
         }
     }
@@ -161,13 +160,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
     async fn piece(&self, group: GroupId, offset: u64) -> Option<Piece> {
         let mut read = self.0.read.lock().await;
         let is_read = match &*read {
-            // The first piece is asked for again and again while a large snapshot is read.
+            // The first chunk is requested repeatedly while a large snapshot is being read.
             Some((of, meta, _)) if *of == group => offset > 0 || self.is_newest(group, meta).await,
             Some(_) | None => false,
         };
         if !is_read {
             let latest = self.0.snapshots.latest(group).await;
-            let latest = latest.map_err(|error| tracing::error!(%error, "no snapshot to give"));
+            let latest = latest.map_err(|error| tracing::error!(%error, "cannot read a snapshot to serve"));
             *read = latest.ok().flatten().map(|(meta, body)| (group, meta, body));
         }
         let (_, meta, body) = read.as_ref()?;
@@ -182,19 +181,19 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
             bytes,
         };
         if at + piece.bytes.len() == body.len() {
-            // The last one; what was read need not be held for the next node that asks.
+            // Release the cache after the last chunk.
             *read = None;
         }
         Some(piece)
     }
 }
 
-/// Takes this room's questions out of what arrives, and passes the rest on.
+/// Inbound filter that consumes repair messages.
 #[derive(Debug)]
 pub struct Counter<I, RT: AsyncRuntime, D: Disk, W> {
-    /// Who answers them.
+    /// The receiver of repair messages.
     pub pharmacy: Pharmacy<RT, D, W>,
-    /// Whatever else comes.
+    /// The receiver of all other events.
     pub inside: I,
 }
 
@@ -203,7 +202,7 @@ impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Counter<I, RT, D, W
         if let WireEvent::Frame { from, lane: Lane::Blob, frame } = &event
             && let Some(word) = Word::read(frame)
         {
-            // Boxed, or the future of every frame would be as large as that of reading a disk.
+            // Boxed so that the future of every frame is not as large as that of a disk read.
             return Box::pin(self.pharmacy.serve(*from, word)).await;
         }
         self.inside.deliver(event).await;

@@ -1,8 +1,8 @@
-//! A damaged snapshot beside a sound log is replaced by another member's.
+//! Replaces a corrupt snapshot beside a valid log with another member's snapshot.
 //!
-//! A snapshot holds only what was committed, so any one member's will do that reaches as far as the
-//! lost one did; whoever has applied that much takes one if asked. The damaged file stays until the
-//! new one is durable, so that a repair which is interrupted begins again with the next start.
+//! A snapshot holds only committed state, so any that covers the lost one will do, and a member
+//! that has applied enough takes one on request. The corrupt file stays until its replacement is
+//! durable, so an interrupted repair runs again at the next start.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +16,11 @@ use super::copy::Copying;
 use super::{ANEW_AFTER, Patient, RepairError, TELL_EVERY, Word};
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
-    /// Puts a snapshot in the place of the one that is `lost`, and fits `log` to it. Asks those who
-    /// are `listed` as members at that time, for as long as none of them has one.
+    /// Replaces the `lost` snapshot and aligns `log` with the new one. Polls the currently `listed`
+    /// members until one can provide it.
     ///
     /// # Errors
-    /// The damage itself, where there is nobody to ask; [`RepairError::Elsewhere`], where all are.
+    /// The original corruption if there is no peer, or [`RepairError::Foreign`] if all are foreign.
     pub async fn replace(
         &self,
         lost: DamagedSnapshot,
@@ -38,21 +38,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
                 let fitted = make_way_for_snapshot(log, (self.node, group), &meta).await;
                 fitted.map_err(RepairError::Fit)?;
                 self.snapshots.write(group, meta, body).await?;
-                tracing::warn!(%group, "the snapshot was replaced by another member's");
+                tracing::warn!(%group, "the snapshot was replaced with another member's");
                 return Ok(());
             }
             if now >= tell_at {
                 tell_at = now + TELL_EVERY;
                 tracing::warn!(
                     node = %self.node, %group, %index, ?others,
-                    "waits for a member that has applied as much, to replace a damaged snapshot"
+                    "waiting for an up-to-date member in order to replace the corrupt snapshot"
                 );
             }
             RT::sleep(ANEW_AFTER).await;
         }
     }
 
-    /// Tries each of these once.
+    /// Tries each peer once.
     async fn fetch_from_any(
         &self,
         others: &BTreeSet<NodeId>,
@@ -79,7 +79,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         index: Index,
     ) -> Result<Option<(SnapshotMeta, Bytes)>, RepairError> {
         let copying = Copying { patient: self, from, group };
-        // Only this answer names the side that it is on.
+        // Only the status response reveals a foreign peer.
         if copying.standing().await?.is_none() {
             return Ok(None);
         }

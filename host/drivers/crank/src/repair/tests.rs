@@ -1,4 +1,4 @@
-//! Voters with logs in memory, one of them damaged, and a wire that is a table.
+//! Repair tests, using in-memory logs and an in-memory network.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use super::*;
 type SimLog = Log<SimRuntime, MemoryDisk>;
 type Ends = Arc<Table<BTreeMap<NodeId, Queue<(NodeId, Bytes)>>>>;
 
-/// Frames under way, at most: a question and its answer a voter.
+/// Limit on frames in flight; each voter has one request and one response.
 const UNDER_WAY_MAX: usize = 100;
 
 const GROUP: GroupId = GroupId(0);
@@ -33,7 +33,7 @@ impl Wire for Net {
     }
 }
 
-/// Groups of these voters, which take no snapshots.
+/// Groups with these voters that never take snapshots.
 struct Voters(&'static [u64]);
 
 impl Replicas for Voters {
@@ -50,7 +50,7 @@ impl Inbox for Nobody {
     async fn deliver(&self, _event: WireEvent) {}
 }
 
-/// Puts an inbox on the net.
+/// Attaches an inbox to the network.
 fn attach(ends: &Ends, me: NodeId, inbox: impl Inbox) {
     let arrives = Queue::new(UNDER_WAY_MAX);
     ends.lock().expect("no test panics with it").insert(me, arrives.clone());
@@ -87,12 +87,12 @@ fn side(era: Era) -> Side {
     Side { cluster: "harbour".to_owned(), era: Some(era) }
 }
 
-/// A voter that answers: entries of these terms from 1 on, in a term.
+/// Starts a voter in `term` that serves the given `(index, term)` entries.
 async fn voter(ends: &Ends, node: u64, term: u64, entries: &[(u64, u64)]) -> (MemoryDisk, SimLog) {
     voter_of((side(Era::FIRST), &[1, 2, 3]), ends, node, term, entries).await
 }
 
-/// One on this side, where these vote as it knows.
+/// Like `voter`, with the given cluster and set of known voters.
 async fn voter_of(
     place: (Side, &'static [u64]),
     ends: &Ends,
@@ -120,7 +120,7 @@ async fn counter(
     Counter { pharmacy, inside: Nobody }
 }
 
-/// This node's disk with rot in the middle of its log, and what a start says of it.
+/// Returns a disk with a flipped bit in the middle of its log, and the salvage of that log.
 async fn damaged() -> (MemoryDisk, Salvage) {
     let disk = MemoryDisk::new();
     let log = open(ME, &disk).await.expect("new");
@@ -153,7 +153,7 @@ fn listed() -> BTreeSet<NodeId> {
 fn the_furthest_log_is_copied_and_the_highest_term_is_kept() {
     SimRuntime::with_seed(3).block_on(async {
         let ends = Ends::default();
-        // Longer, but of an older term: what it has behind 70 was never committed.
+        // The longer log has an older term, so its entries after 70 were never committed.
         let longer: Vec<_> = (1..=200).map(|index| (index, 1)).collect();
         let newer: Vec<_> = (1..=70).map(|index| (index, 1)).chain([(71, 3), (72, 3)]).collect();
         let _two = voter(&ends, 2, 9, &longer).await;
@@ -164,7 +164,7 @@ fn the_furthest_log_is_copied_and_the_highest_term_is_kept() {
         let found: Vec<_> = log.read(GROUP, Index(0)..Index(u64::MAX));
         let expected: Vec<_> = newer.iter().map(|(index, term)| record(*index, *term)).collect();
         assert_eq!(found, expected);
-        assert_eq!(log.vote(GROUP), Some(vote_for_itself(Term(9), ME)), "the highest of all");
+        assert_eq!(log.vote(GROUP), Some(vote_for_itself(Term(9), ME)), "the highest term");
     });
 }
 
@@ -181,13 +181,13 @@ fn every_other_voter_must_answer_also_one_that_only_they_know() {
         assert_eq!(
             disk.bytes("log/00000000000000000002.wal"),
             before,
-            "nothing is changed until then"
+            "the log is unchanged while waiting"
         );
         let _three = voter(&ends, 3, 1, &[(1, 1), (2, 1)]).await;
         waits.await.expect("repaired");
         let log = open(ME, &disk).await.expect("sound");
         assert_eq!(log.last(GROUP), Some((Index(2), Term(1))));
-        assert_eq!(log.vote(GROUP), Some(vote_for_itself(Term(4), ME)), "its own is readable");
+        assert_eq!(log.vote(GROUP), Some(vote_for_itself(Term(4), ME)), "the node's own vote is readable");
     });
 }
 
@@ -196,7 +196,7 @@ fn a_voter_that_went_on_in_another_era_is_no_source_and_is_not_left_out() {
     SimRuntime::with_seed(3).block_on(async {
         let lagoon = Side { cluster: "lagoon".to_owned(), era: Some(Era::FIRST) };
         for (elsewhere, told) in
-            [(side(Era::FIRST.next(7)), "node n2 is of era 1:"), (lagoon, "the cluster `lagoon`")]
+            [(side(Era::FIRST.next(7)), "node n2 now belongs to generation 1:"), (lagoon, "cluster `lagoon`")]
         {
             let ends = Ends::default();
             let _two = voter_of((elsewhere, &[2]), &ends, 2, 1 << 36, &[(1 << 36, 1 << 36)]).await;
@@ -204,8 +204,8 @@ fn a_voter_that_went_on_in_another_era_is_no_source_and_is_not_left_out() {
             let (disk, salvage) = damaged().await;
             let before = disk.bytes("log/00000000000000000002.wal");
             let refused = patient(&ends, &disk).await.repair(salvage, listed).await;
-            let said = refused.expect_err("nobody has all of it").to_string();
-            for words in [told, "is of era 0 of the cluster `harbour`", "member replace"] {
+            let said = refused.expect_err("a voter is foreign").to_string();
+            for words in [told, "belongs to generation 0 of cluster `harbour`", "member replace"] {
                 assert!(said.contains(words), "no `{words}` in: {said}");
             }
             assert_eq!(disk.bytes("log/00000000000000000002.wal"), before, "nothing is changed");
@@ -219,7 +219,7 @@ fn who_is_no_member_any_more_is_not_waited_for() {
         let ends = Ends::default();
         let _three = voter_of((side(Era::FIRST), &[1, 3]), &ends, 3, 1, &[(1, 1), (2, 1)]).await;
         let (disk, salvage) = damaged().await;
-        // Its own list is old, and it hears of the newer one while it asks.
+        // The node starts with an outdated list and learns the newer one during the repair.
         let looks = Cell::new(0);
         let listed = || {
             looks.set(looks.get() + 1);
@@ -239,7 +239,7 @@ fn who_learns_that_it_is_alone_keeps_its_damaged_log() {
         let shrinking = || list.replace([ME].into());
         let patient = patient(&Ends::default(), &disk).await;
         patient.repair(salvage, shrinking).await.expect_err("nobody to ask");
-        open(ME, &disk).await.expect_err("no empty log has taken its place");
+        open(ME, &disk).await.expect_err("the corrupt log is still in place");
     });
 }
 
@@ -276,7 +276,7 @@ fn a_snapshot_is_read_once_however_often_its_first_piece_is_asked_for() {
             theirs.write(GROUP, meta, vec![5; PIECE_BYTES + 1].into()).await.expect("written");
             assert_eq!(first_piece().await, Some(index));
             disk.tamper(&theirs.list().await.expect("listed")[0].file, Vec::clear);
-            assert_eq!(first_piece().await, Some(index), "the file is not looked into again");
+            assert_eq!(first_piece().await, Some(index), "the snapshot is cached");
         }
     });
 }
@@ -312,7 +312,7 @@ fn a_log_that_was_cut_comes_with_its_snapshot() {
     });
 }
 
-/// Does something to a voter before the n-th frame that comes to it, from 1.
+/// Calls a hook before each frame that a voter receives, with the frame's number from 1.
 struct Meddler<F>(F, Counter<Nobody, SimRuntime, MemoryDisk, Net>, AtomicU64);
 
 impl<F: Fn(u64) + Send + Sync + 'static> Inbox for Meddler<F> {
@@ -323,7 +323,7 @@ impl<F: Fn(u64) + Send + Sync + 'static> Inbox for Meddler<F> {
     }
 }
 
-/// Where a log ends that is repaired from node 2, with three entries, and node 3, with two.
+/// Repairs from node 2 (three entries) and node 3 (two entries), and returns the last entry.
 async fn repaired_while(meddle: fn(&SimLog, u64)) -> Option<(Index, Term)> {
     let ends = Ends::default();
     let (disk, log) = voter(&ends, 2, 1, &[(1, 1), (2, 1), (3, 1)]).await;
@@ -372,7 +372,7 @@ fn a_damaged_snapshot_is_replaced_by_one_of_this_era_that_reaches_as_far() {
         let (three, _log) =
             voter_of((side(Era::FIRST.next(7)), &[3]), &ends, 3, 1, &[(1, 1)]).await;
         take(&two, 4, "too old").await;
-        take(&three, 9, "of another era").await;
+        take(&three, 9, "foreign").await;
         let own = take(&disk, 5, "rotten").await;
         disk.tamper(&own.list().await.expect("listed")[0].file, |bytes| bytes[54] ^= 1);
         let lost = async || own.damaged().await.expect("read").pop().expect("it is damaged");
@@ -389,7 +389,7 @@ fn a_damaged_snapshot_is_replaced_by_one_of_this_era_that_reaches_as_far() {
 
         let all = || [1, 2, 3].map(NodeId).into();
         let waits = patient.replace(lost().await, &log, all);
-        SimRuntime::timeout(Duration::from_secs(60), waits).await.expect_err("none will do");
+        SimRuntime::timeout(Duration::from_secs(60), waits).await.expect_err("no snapshot is usable");
         take(&two, 5, "sound").await;
         patient.replace(lost().await, &log, all).await.expect("replaced");
         let (_meta, body) = own.latest(GROUP).await.expect("sound").expect("there");
@@ -410,7 +410,7 @@ fn entries_are_not_kept_beside_a_snapshot_that_has_overruled_them() {
         let (disk, salvage) = damaged().await;
         let patient = patient(&ends, &disk).await;
         let mut waits = Box::pin(patient.repair(salvage, listed));
-        SimRuntime::timeout(Duration::from_secs(5), &mut waits).await.expect_err("they do not fit");
+        SimRuntime::timeout(Duration::from_secs(5), &mut waits).await.expect_err("the entries conflict");
         two.truncate_after(GROUP, Index(2), drop).expect("taken");
         append(&two, vec![record(3, 2)]).await;
         waits.await.expect("repaired");
@@ -422,5 +422,5 @@ fn entries_are_not_kept_beside_a_snapshot_that_has_overruled_them() {
 fn frames_of_this_room_are_no_frames_of_the_blob_exchange() {
     let frame = Word::Ask.write();
     assert!(Word::read(&frame).is_some() && Word::read(&frame[1..]).is_none());
-    assert!(cbor::decode::<(u16, u8)>(&frame, FRAME_BYTES_MAX).is_err(), "theirs are an array");
+    assert!(cbor::decode::<(u16, u8)>(&frame, FRAME_BYTES_MAX).is_err(), "blob frames are arrays");
 }

@@ -1,12 +1,10 @@
-//! What is left of a cluster whose quorum is lost for good goes on from one survivor,
-//! alone, in another era.
+//! Recovers from a permanent loss of quorum: one survivor becomes the sole voter of a new
+//! generation.
 //!
-//! Everything in the survivor's log counts, also what it does not know to be
-//! committed: what was acknowledged is on a quorum, and so perhaps on this node alone
-//! of those that are left. What it does not have is lost, and nobody can tell what that
-//! was; so the survivor with the longest log is the one to take, and none of the others
-//! may take part again. Its directory is not changed: the new one is made beside it
-//! and takes its name.
+//! The survivor's whole log is applied, including entries not known to be committed, because it may
+//! hold the last copy of an acknowledged one. Entries that it lacks are lost without trace. The
+//! survivor with the longest log is therefore the right one, and the others must never take part
+//! again. The old directory is not modified; a new one is built beside it and takes its name.
 
 use std::fs;
 use std::io;
@@ -24,41 +22,41 @@ use super::{beside, check_place, clear, ids_given, lay_out, members_of, new_mark
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
 
-/// Why nothing was recovered. The data directory is as it was.
+/// A failed recovery. The data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The directory cannot be used, or a node has it open.
+    /// The directory is unusable or in use.
     #[error(transparent)]
     Disk(#[from] FileDiskError),
-    /// It is of another node or cluster than the file says.
-    #[error("`{}` is the directory of {found}, and the node file is of {wanted}", dir.display())]
+    /// The directory belongs to another node or cluster.
+    #[error("data directory `{}` belongs to {found}, but the config file is for {wanted}", dir.display())]
     Foreign {
         /// The directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The directory's owner.
         found: String,
-        /// Whose the file is.
+        /// The node in the config file.
         wanted: String,
     },
-    /// There is nothing in it to go on from.
-    #[error("`{}` holds no log of group {group}: it never took part", dir.display())]
+    /// The directory has no log to recover from.
+    #[error("`{}` has no log for group {group}: the node never took part", dir.display())]
     Nothing {
         /// The directory.
         dir: PathBuf,
-        /// Of this group.
+        /// The group without a log.
         group: GroupId,
     },
-    /// Something in it cannot be read.
-    #[error("`{}` is not sound, so nothing goes on from it", dir.display())]
+    /// The directory is corrupt.
+    #[error("cannot recover from `{}`: the directory is corrupt", dir.display())]
     Unsound {
         /// The directory.
         dir: PathBuf,
-        /// What is wrong.
+        /// The cause.
         #[source]
         source: Failure,
     },
-    /// No quorum is lost.
-    #[error("node {node} is the only voter of every group and can go on as it is: start it")]
+    /// The node is the only voter, so no quorum was lost.
+    #[error("node {node} is the only voter of every group and needs no recovery; start it")]
     Alone {
         /// The node.
         node: NodeId,
@@ -68,46 +66,46 @@ pub enum RecoverError {
     LayOut(#[from] LayOutError),
 }
 
-/// How a survivor stands in one group.
+/// A survivor's status in one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Standing {
-    /// Where its log ends.
+    /// The end of the log.
     #[serde(flatten)]
     pub place: Place,
-    /// Up to where it knows that its log is committed.
+    /// The highest index known to be committed.
     pub committed: Index,
-    /// Who votes, by its log.
+    /// The voters according to the log.
     pub voters: Vec<NodeId>,
 }
 
-/// How a survivor stands.
+/// The state of a surviving node's data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Survivor {
     /// The node.
     pub node: NodeId,
-    /// Its cluster.
+    /// The cluster id.
     pub cluster: String,
-    /// Its era.
+    /// The cluster generation.
     pub era: Era,
-    /// Each group.
+    /// The status of each group.
     pub groups: Vec<Standing>,
-    /// Its directory.
+    /// The data directory.
     pub dir: PathBuf,
 }
 
 struct Found {
     survivor: Survivor,
     states: Vec<State>,
-    /// While it is held no node begins on this directory.
+    /// Holds the directory lock, so that no node can start.
     disk: FileDisk,
 }
 
-/// How the survivor stands whose node file this is. Changes nothing.
+/// Inspects the configured node's data directory without changing it.
 pub fn survey(config: &NodeConfig) -> Borrowed<'_, Result<Survivor, RecoverError>> {
     Box::pin(async move { Ok(find(config).await?.survivor) })
 }
 
-/// Begins another era of the cluster from what this node has, with it as the only voter.
+/// Starts a new generation from this node's data, with this node as the only voter.
 pub fn recover(config: &NodeConfig) -> Borrowed<'_, Result<Begun, RecoverError>> {
     Box::pin(async move {
         let dir = &config.node.data_dir;
@@ -137,7 +135,7 @@ pub fn recover(config: &NodeConfig) -> Borrowed<'_, Result<Begun, RecoverError>>
     })
 }
 
-/// A node that stands for itself; all others belonged to the cluster before.
+/// Plans a generation in which all other nodes are former members.
 fn plan<'a>(config: &'a NodeConfig, era: Era, states: &[State]) -> Plan<'a> {
     let node = config.id();
     let listed: Vec<RosterMember> = match roster_of(states).filter(|roster| roster.begun()) {
@@ -146,7 +144,7 @@ fn plan<'a>(config: &'a NodeConfig, era: Era, states: &[State]) -> Plan<'a> {
     };
     let ids_given = ids_given(states);
     let (own, formers): (Vec<_>, Vec<_>) = listed.into_iter().partition(|one| one.id == node);
-    // It may have moved since.
+    // Prefer the config file, since the node's address may have changed.
     let own = members_of(config).into_iter().find(|one| one.id == node).or(own.into_iter().next());
     let reason = format!("the cluster lost its quorum and goes on from node {node}");
     Plan { config, era, members: own.into_iter().collect(), ids_given, reason, formers }
@@ -157,7 +155,7 @@ async fn find(config: &NodeConfig) -> Result<Found, RecoverError> {
     let unsound = |source: Failure| RecoverError::Unsound { dir: dir.clone(), source };
     let disk = FileDisk::open_to_read(dir)?;
     let identity = DataDir::read(&disk).await.map_err(|error| unsound(error.into()))?;
-    let identity = identity.ok_or_else(|| unsound("it has no identity".into()))?;
+    let identity = identity.ok_or_else(|| unsound("the identity file is missing".into()))?;
     let Identity { cluster, node, directory, era, .. } = identity;
     if (&cluster, node) != (&config.cluster.id, config.id()) {
         let found = format!("node {node} of `{cluster}`");
@@ -184,7 +182,7 @@ async fn find(config: &NodeConfig) -> Result<Found, RecoverError> {
     Ok(Found { survivor, states, disk })
 }
 
-/// A group's state with all of its log applied.
+/// Applies a group's entire log to its latest snapshot.
 async fn replay(
     config: &NodeConfig,
     log: &LogSurvey,
@@ -204,7 +202,7 @@ async fn replay(
     {
         if found.purged.is_some_and(|(purged, _)| purged > place.last) {
             return Err(
-                format!("group {group}: its log was cut and no snapshot is before it").into()
+                format!("group {group}: the log was purged and no snapshot covers it").into()
             );
         }
         let mark = found.committed.as_ref().map(|mark| log_committed(mark)).transpose()?;
@@ -231,8 +229,8 @@ async fn replay(
     Ok((Standing { place, committed, voters }, State { place, ledger }))
 }
 
-/// The blobs of one directory under the same names in another. A blob is never written again in
-/// its place, so that both may have the same file.
+/// Hard-links or copies the blobs into another directory. Blobs are never modified in place, so
+/// both directories can share the files.
 fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
     let names = match fs::read_dir(from) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -252,7 +250,7 @@ fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
     sync_folder(to)
 }
 
-/// The old directory goes aside and the new one takes its name; durable when this returns.
+/// Durably moves the old directory aside and renames the new one into its place.
 fn put_in_place(anew: &Path, dir: &Path, aside: &Path) -> io::Result<()> {
     sync_folder(anew)?;
     fs::rename(dir, aside)?;
@@ -260,13 +258,13 @@ fn put_in_place(anew: &Path, dir: &Path, aside: &Path) -> io::Result<()> {
     sync_name(dir)
 }
 
-/// Goes on where an earlier attempt was interrupted between the two names.
+/// Completes an attempt that was interrupted between the two renames.
 async fn finish(
     config: &NodeConfig,
     anew: &Path,
     dir: &Path,
 ) -> Result<Option<Begun>, RecoverError> {
-    // `formers` is the last file of a new directory.
+    // `formers` is the last file written to a new directory.
     if dir.exists() || !anew.join(FORMERS).exists() {
         return Ok(None);
     }

@@ -1,8 +1,9 @@
-//! A new cluster from a backup. Each of its nodes is restored from the same file, in
-//! the same era, into an empty directory; its node file names the members, who are the
-//! voters. Ids, keys and addresses may be those of the cluster before, or others. The
-//! era's mark names the backup: nodes that began from two of them would take each other's
-//! state for their own.
+//! Restores a cluster from a backup.
+//!
+//! Each node is restored from the same file, with the same generation, into an empty directory. The
+//! members in its config file become the voters; their ids, keys and addresses may be new. The
+//! generation's nonce identifies the backup, so that nodes restored from different backups cannot
+//! mistake each other's state for their own.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
@@ -22,109 +23,110 @@ use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
 use crate::storage::{BackedUp, look_at_backup, read_group};
 
-/// A node that runs takes a connection at once.
+/// A running node accepts a connection well within this time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// Why nothing was restored. The data directory is as it was.
+/// A failed restore. The data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The backup cannot be read.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// It can be read, and what is in it is not sound.
-    #[error("{what} in the backup is not sound: {found}")]
+    /// The backup is readable, but its content is corrupt.
+    #[error("{what} in the backup is corrupt: {found}")]
     Unsound {
-        /// What.
+        /// The corrupt item.
         what: String,
-        /// In what way.
+        /// The check's finding.
         found: String,
     },
-    /// The cluster in it has another number of shards.
+    /// The shard counts of the backup and the config file differ.
     #[error(
-        "the backup is of a cluster of {backup} shards and the node file says {file}; that number \
-         is fixed for good: write `shards = {backup}` under [cluster]"
+        "the backup has {backup} shards, but the config file has {file}; the shard count cannot \
+         change, so write `shards = {backup}` under [cluster]"
     )]
     Shards {
-        /// In the backup.
+        /// The backup's shard count.
         backup: u16,
-        /// In the node file.
+        /// The configured shard count.
         file: u16,
     },
-    /// It speaks of what this program does not know.
+    /// The backup needs a newer binary.
     #[error(
-        "the backup is of feature level {backup} and this program knows {known}; use a newer one"
+        "the backup has feature level {backup}, but this binary supports only {known}; use a \
+         newer release"
     )]
     Level {
-        /// In the backup.
+        /// The backup's feature level.
         backup: u32,
-        /// Here.
+        /// The highest supported level.
         known: u32,
     },
-    /// The node is to join others.
+    /// The node is configured to join an existing cluster.
     #[error(
-        "the node file says `joins = true`, and a node that joins gets all from the others: start it \
-         with an empty directory. Restored are the voters of the new cluster, each named by a \
-         [[member]] in all of their files"
+        "cannot restore a node with `join = true`: start it with an empty directory, and it gets \
+         its data from the cluster. Restore only the new cluster's voters, each listed as a \
+         [[member]] in every config file"
     )]
     Joins,
-    /// The era that was named does not follow the backup's.
+    /// The requested generation is not the successor of the backup's.
     #[error(
-        "era {asked} does not follow era {backup} of the backup; give what the first `restore` \
-         printed, or nothing"
+        "generation {asked} does not follow the backup's generation {backup}; pass the value that \
+         the first `restore` printed, or omit it"
     )]
     Era {
-        /// Named.
+        /// The requested generation.
         asked: Era,
-        /// The backup's.
+        /// The backup's generation.
         backup: Era,
     },
-    /// The era that was named began from another backup.
+    /// The requested generation was restored from a different backup.
     #[error(
-        "era {asked} began from another backup than `{}`, and nodes of one cluster begin from one state: \
-         copy the file that the first `restore` was given to this node", file.display()
+        "generation {asked} was restored from a different backup than `{}`; copy the file used \
+         for the first `restore` to this node", file.display()
     )]
     OtherBackup {
-        /// Named.
+        /// The requested generation.
         asked: Era,
         /// The backup.
         file: PathBuf,
     },
-    /// Something is there already.
+    /// The data directory is not empty.
     #[error(
-        "the data directory `{}` is not empty: it holds {found}, and no backup is put over it, \
-         since what was acknowledged after the backup would be lost unseen", dir.display()
+        "the data directory `{}` is not empty: it holds {found}, and restoring over it would \
+         silently lose the writes made since the backup", dir.display()
     )]
     NotEmpty {
         /// The directory.
         dir: PathBuf,
-        /// What is in it.
+        /// A description of its content.
         found: String,
     },
-    /// A cluster runs.
+    /// Another member is running.
     #[error(
-        "{member} answers at {address}: a cluster runs, and no backup is put over what it has \
-         acknowledged since. If {member} was restored already, give the era that this printed as \
-         `--era`. If only node {node} lost its data: {}",
+        "{member} is running at {address}, and a restore must not overwrite a live cluster. If \
+         {member} was already restored, pass the generation that it printed as `--generation`. If \
+         only node {node} lost its data: {}",
         join_anew(node)
     )]
     Running {
-        /// Who answers.
+        /// The running member.
         member: NodeId,
-        /// Where.
+        /// The member's address.
         address: SocketAddr,
         /// This node.
         node: NodeId,
     },
-    /// The directory cannot be used.
+    /// The directory is unusable or in use.
     #[error(transparent)]
     Disk(#[from] FileDiskError),
-    /// Something of it cannot be written.
+    /// The new directory cannot be written.
     #[error(transparent)]
     LayOut(#[from] LayOutError),
 }
 
-/// Lays out this node's data directory from a backup. All nodes of one cluster are restored in one
-/// era: the first draws it.
+/// Creates this node's data directory from a backup. The first node passes no generation and gets a
+/// random one, which all other nodes must pass.
 pub fn restore<'a>(
     file: &'a Path,
     config: &'a NodeConfig,
@@ -159,7 +161,7 @@ pub fn restore<'a>(
         let plan = Plan { config, era, members, ids_given: ids_given(&states), reason, formers };
         let disk = lay_out(&anew, &plan, states).await?;
         let store = Blobs::open(disk.clone()).await.map_err(|error| written(error.into()))?;
-        // What follows the groups is blobs, of which one at a time is held.
+        // Blobs follow the groups, and are held in memory one at a time.
         while let Some(item) = next {
             if let BackupItem::Blob(digest, content) = item {
                 store.put(digest, content).await.map_err(|error| written(error.into()))?;
@@ -178,7 +180,7 @@ fn open(file: &Path) -> Result<File, BackupError> {
     Ok(File::open(file)?)
 }
 
-/// Whether it can be restored here; the era.
+/// Checks that the backup can be restored with this config, and returns the new generation.
 fn check(
     found: &BackedUp,
     file: &Path,
@@ -213,7 +215,7 @@ fn check(
     }
 }
 
-/// The part of a mark that is drawn; the rest names the backup.
+/// The random bits of a generation nonce. The other bits identify the backup.
 const DRAWN: u128 = u64::MAX as u128;
 
 fn name_of(backup: Digest) -> u128 {
@@ -231,7 +233,7 @@ async fn check_empty(dir: &Path) -> Result<(), RestoreError> {
         Ok(disk) => match DataDir::read(&disk).await {
             Ok(Some(identity)) => {
                 let era = identity.era.unwrap_or_default();
-                format!("node {} of `{}`, era {era}", identity.node, identity.cluster)
+                format!("node {} of `{}`, generation {era}", identity.node, identity.cluster)
             }
             Ok(None) | Err(_) => format!("`{}`", first.display()),
         },
@@ -241,7 +243,7 @@ async fn check_empty(dir: &Path) -> Result<(), RestoreError> {
     Err(RestoreError::NotEmpty { dir: dir.to_owned(), found })
 }
 
-/// Whoever restores the first node of a cluster has stopped all others.
+/// Checks that all other members are stopped, as they must be for the first restore.
 async fn check_silent(config: &NodeConfig) -> Result<(), RestoreError> {
     let node = config.id();
     for member in config.members.iter().filter(|member| NodeId(member.id) != node) {
@@ -254,17 +256,17 @@ async fn check_silent(config: &NodeConfig) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// Members of the cluster before that are none of the new one.
+/// Returns the backup's members that are not in the new cluster.
 fn formers_of(states: &[State], members: &[RosterMember]) -> Vec<RosterMember> {
     let before = states.iter().flat_map(|state| state.ledger.roster().members());
     let is_member = |former: &RosterMember| members.iter().any(|member| member.peer == former.peer);
     before.filter(|former| !is_member(former)).cloned().collect()
 }
 
-/// The directory gets its name, durable when this returns.
+/// Durably renames the new directory into place.
 fn put_in_place(anew: &Path, dir: &Path) -> io::Result<()> {
     sync_folder(anew)?;
-    // Takes the place of an empty directory, and of no other.
+    // A rename replaces only an empty directory.
     fs::rename(anew, dir)?;
     sync_name(dir)
 }

@@ -1,4 +1,4 @@
-//! The keys of a node file.
+//! Rejects unknown keys in the config file.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use quorate_types::nearest::nearest;
 
 use super::ConfigError;
 
-/// Every key that something reads, by section.
+/// The known keys, by section.
 const KEYS: [(&str, &[&str]); 10] = [
     (
         "",
@@ -36,7 +36,7 @@ const KEYS: [(&str, &[&str]); 10] = [
     ("supervisor", &["agents", "restart", "crashes", "within_s"]),
 ];
 
-/// Refuses a key that nothing reads.
+/// Fails on the first unknown key.
 pub(super) fn check(file: &Path, table: &toml::Table) -> Result<(), ConfigError> {
     check_section(file, "", table)?;
     for (section, value) in table {
@@ -47,7 +47,7 @@ pub(super) fn check(file: &Path, table: &toml::Table) -> Result<(), ConfigError>
                     check_section(file, section, table)?;
                 }
             }
-            // Of a wrong type: the typed reading says so.
+            // Deserialization reports values of the wrong type.
             toml::Value::String(_)
             | toml::Value::Integer(_)
             | toml::Value::Float(_)
@@ -69,7 +69,7 @@ fn check_section(file: &Path, section: &str, table: &toml::Table) -> Result<(), 
         |name: &str| if section.is_empty() { name.to_owned() } else { format!("{section}.{name}") };
     let hint = match nearest(key, known.iter().copied()) {
         Some(name) => format!("did you mean `{}`?", at(name)),
-        None => format!("the keys here are: {}", known.join(", ")),
+        None => format!("valid keys are: {}", known.join(", ")),
     };
     Err(ConfigError::UnknownKey { file: file.to_owned(), key: at(key), hint })
 }

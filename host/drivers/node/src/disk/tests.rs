@@ -1,4 +1,4 @@
-//! Files behave as the seam says, and the log lives on them.
+//! Tests that `FileDisk` follows the `Disk` contract and can hold the log, snapshots and blobs.
 
 use openraft_rt_tokio::TokioRuntime;
 use quorate_storage::{Blobs, DirectoryId, Log, LogOptions, Record, Snapshots};
@@ -86,7 +86,7 @@ async fn a_directory_has_one_disk_at_a_time() {
     drop(disk);
     assert!(FileDisk::open(&root).is_err(), "an open file keeps the directory");
     drop(file);
-    // The threads let go of the lock when they notice, which nothing announces.
+    // The threads release the lock asynchronously, so poll for it.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
     while let Err(error) = FileDisk::open(&root) {
         assert!(std::time::Instant::now() < deadline, "still locked: {error}");
@@ -99,7 +99,7 @@ async fn after_a_failed_sync_nothing_is_written_any_more() {
     let (_dir, disk) = fresh();
     let file = disk.open("a", Open::New).await.expect("new");
     file.write_and_sync(0, Bytes::from_static(b"kept")).await.expect("durable");
-    // There is no such folder: the sync fails, as one would on a broken disk.
+    // Syncing a missing directory fails like a sync on a broken disk.
     let failed = disk.sync_dir("nowhere").await.expect_err("no such folder");
     assert_eq!(failed.kind(), io::ErrorKind::Other, "a failed sync is never a full disk");
     for refused in [
@@ -111,7 +111,7 @@ async fn after_a_failed_sync_nothing_is_written_any_more() {
         disk.remove("a").await,
         disk.sync_dir("").await,
     ] {
-        let said = refused.expect_err("the directory is done with").to_string();
+        let said = refused.expect_err("writes are blocked").to_string();
         assert!(said.contains("sync failed"), "{said}");
     }
     assert_eq!(file.read_at(0, 10).await.expect("read")[..], b"kept"[..]);
@@ -154,7 +154,7 @@ async fn a_directory_opened_to_read_is_not_changed() {
         disk.remove("a").await,
         disk.sync_dir("").await,
     ] {
-        let kind = refused.expect_err("to read only").kind();
+        let kind = refused.expect_err("read-only").kind();
         assert_eq!(kind, io::ErrorKind::ReadOnlyFilesystem);
     }
     assert!(disk.open("b", Open::New).await.is_err());

@@ -1,4 +1,4 @@
-//! A fixed number of threads that take blocking work in order.
+//! A fixed-size thread pool that runs blocking jobs in order.
 
 use std::fs::File;
 use std::io;
@@ -9,19 +9,17 @@ use tokio::sync::{Semaphore, oneshot};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Work that waits or runs at once, for each thread. A caller awaits its work, so as many wait as
-/// there are tasks that use the disk; beyond this they wait before their work is queued.
+/// Limit on queued and running jobs per thread. Further callers wait for a permit.
 const QUEUED_MAX: usize = 64;
 
-/// The threads. They end when this is dropped and the queue is empty.
+/// The threads exit once this is dropped and the queue is empty.
 pub(super) struct Threads {
     jobs: Sender<Job>,
     room: Arc<Semaphore>,
 }
 
 impl Threads {
-    /// Starts `count` threads; each holds the directory's lock while it lives, since work that is
-    /// still queued belongs to this process.
+    /// Starts `count` threads. Each holds the directory lock, because queued jobs can still write.
     pub(super) fn start(name: &str, count: usize, lock: &Arc<File>) -> io::Result<Self> {
         let (jobs, queue) = channel::<Job>();
         let queue = Arc::new(Mutex::new(queue));
@@ -38,18 +36,18 @@ impl Threads {
         Ok(Self { jobs, room: Arc::new(Semaphore::new(QUEUED_MAX * count)) })
     }
 
-    /// Runs `work` on one of the threads. Once queued it is done, even if nobody waits any more.
+    /// Runs `work` on the pool. A queued job runs even if its caller has stopped waiting.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let gone = || io::Error::other("the disk's threads are gone");
+        let gone = || io::Error::other("the disk threads have exited");
         let room = Arc::clone(&self.room).acquire_owned().await.map_err(|_closed| gone())?;
         let (answer, answered) = oneshot::channel();
         let job = move || {
             let result = work();
             drop(room);
-            // Whoever asked may have stopped waiting; the work is done all the same.
+            // The caller may have stopped waiting.
             drop(answer.send(result));
         };
         self.jobs.send(Box::new(job)).map_err(|_refused| gone())?;
@@ -57,7 +55,7 @@ impl Threads {
     }
 }
 
-/// The next job, or none when nobody can send one any more.
+/// Returns the next job, or `None` once the sender is dropped.
 fn next(queue: &Mutex<Receiver<Job>>) -> Option<Job> {
     queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok()
 }

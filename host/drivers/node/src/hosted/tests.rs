@@ -1,4 +1,4 @@
-//! Agents that share the places of a node.
+//! Tests of hosted agents: instance pool limits, grants and isolation.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use quorate_types::plugin::{Publisher, PublisherKey};
 
 use super::*;
 
-/// What the node file says of an agent with so many slots.
+/// Returns the config section of an agent.
 fn section(name: &str, slots: u32) -> AgentSection {
     let text = format!("name = \"{name}\"\nplugin = \"code-indexer\"\nslots = {slots}");
     toml::from_str(&text).expect("an agent's section")
@@ -52,7 +52,7 @@ fn agents_of_one_kind_have_no_more_slots_together_than_there_are_places() {
     let house = House::new();
     let alone = house.agent(2_000, &[]).err().expect("too many");
     assert!(alone.contains("2000 slots") && alone.contains("1092 instances"), "{alone}");
-    let first = house.agent(1_000, &[]).expect("there are as many");
+    let first = house.agent(1_000, &[]).expect("the slots fit");
     let second = house.agent(100, &[first]).err().expect("too many together");
     assert!(second.contains("100 slots") && second.contains("other agents have 1000"), "{second}");
 }
@@ -75,12 +75,12 @@ fn a_signed_agent_has_what_its_publisher_let_it_have_and_no_more() {
         let section = AgentSection { plugin: file.display().to_string(), ..section("indexer", 1) };
         HostedAgent::new(&section, &house.hosts, &house.judge, &house.commons, &[])
     };
-    let refused = signed_with(&[]).err().expect("it imports more than types");
+    let refused = signed_with(&[]).err().expect("an import is not granted");
     assert!(refused.contains("which it was not granted"), "{refused}");
     let all = ["log", "clock", "random", "blobs", "keys", "calls", "output", "http"];
     let agent = signed_with(&all).unwrap_or_else(|why| panic!("{why}"));
 
-    // Nobody else's plugin takes its name and what it has kept, as long as its publisher is trusted.
+    // No other publisher can take over the name, and so the keys, while this one is trusted.
     let Seal::Signed(own) = &agent.seal else { panic!("it is signed") };
     let publisher =
         Publisher { key: own.publisher, name: "acme".to_owned(), grants: BTreeSet::new() };
@@ -113,16 +113,16 @@ async fn instances_that_wait_make_room_and_a_full_node_is_no_crash() {
         Ok(())
     });
     let work = || second.work(Arc::clone(&second.own), order(), Arc::clone(&listener), &all);
-    let refused = fault_of(&work().await.expect_err("there is no place"));
+    let refused = fault_of(&work().await.expect_err("the pool is full"));
     assert!(refused.crowded && refused.again_after.is_some(), "{refused:?}");
     assert!(!refused.crashed, "{refused:?}");
-    assert!(heard.lock().expect("heard").is_empty(), "it has not begun");
+    assert!(heard.lock().expect("heard").is_empty(), "the work has not started");
 
     first.idle().instances.extend(every.pop());
     let answer = work().await.expect_err("there is nothing to index");
     assert!(matches!(answer, AgentFault::Invalid(_)), "{answer}");
     assert_eq!(*heard.lock().expect("heard"), [Word::Begun]);
-    assert!(first.idle().instances.is_empty(), "it gave its place away");
+    assert!(first.idle().instances.is_empty(), "the idle instance was evicted");
 }
 
 #[tokio::test]
@@ -131,7 +131,7 @@ async fn a_fresh_agent_keeps_no_instance_for_what_comes_next() {
     for fresh in [false, true] {
         let section = AgentSection { fresh, ..section("indexer", 1) };
         let agent = HostedAgent::new(&section, &house.hosts, &house.judge, &house.commons, &[]);
-        let all = [agent.expect("there is room")];
+        let all = [agent.expect("the slots fit")];
         let listener: Listener = Arc::new(|_word| Ok(()));
         let ended = all[0].work(Arc::clone(&all[0].own), order(), listener, &all).await;
         assert!(matches!(ended, Err(AgentFault::Invalid(_))), "there is nothing to index");

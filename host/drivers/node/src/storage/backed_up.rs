@@ -1,7 +1,7 @@
-//! A backup file, for people: what is in it, and whether it is sound. Every frame is
-//! checked, the whole against its own digest, each group's state against the digest
-//! that it states and against one from scratch, every blob through its name, and that
-//! no blob is missing that a record refers to.
+//! Inspects and verifies a backup file.
+//!
+//! The checks cover every frame, the digest of the whole file, each group's stated and recomputed
+//! state digest, each blob's digest, and the presence of every blob that a record refers to.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -16,36 +16,36 @@ use serde::Serialize;
 
 use super::Check;
 
-/// What the check of blobs is called.
+/// The name of the blob check.
 const BLOBS: &str = "blobs";
 
-/// What was found in a backup.
+/// The content of a backup and the results of its checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BackedUp {
-    /// Whose it is.
+    /// The backup's header.
     #[serde(flatten)]
     pub head: BackupHead,
-    /// Its groups.
+    /// The groups.
     pub groups: Vec<BackupGroup>,
-    /// Blobs in it.
+    /// The number of blobs.
     pub blobs: u64,
-    /// Blobs that records refer to and that are not in it.
+    /// Referenced blobs that the backup lacks.
     pub missing: Vec<Digest>,
-    /// The SHA-256 of all but its last frame, which names it.
+    /// The SHA-256 of all frames but the last, which identifies the backup.
     pub digest: Digest,
-    /// Each thing that was checked.
+    /// The results of the checks.
     pub checks: Vec<Check>,
 }
 
 impl BackedUp {
-    /// What keeps it from being restored: the first check that failed, unless it is only that no
-    /// node had some blob, which is missed no more in a cluster that was restored.
+    /// Returns the first failed check that prevents a restore. Missing blobs do not: no node had
+    /// them, so a restored cluster is no worse off.
     pub fn unsound(&self) -> Option<&Check> {
         self.checks.iter().find(|check| !check.sound && check.what != BLOBS)
     }
 }
 
-/// Reads a backup from its begin to its end.
+/// Reads and verifies a whole backup.
 pub fn look_at_backup(file: &Path) -> Result<BackedUp, BackupError> {
     let (mut reader, head) = BackupReader::open(BufReader::new(File::open(file)?))?;
     let layout = Layout::new(head.shards).unwrap_or(Layout::ONE);
@@ -84,7 +84,7 @@ pub fn look_at_backup(file: &Path) -> Result<BackedUp, BackupError> {
     Ok(BackedUp { head, groups, blobs: there, missing, digest, checks })
 }
 
-/// The state in a group's snapshot, which must have the digest that both it and the backup state.
+/// Decodes a group's snapshot, and checks it against its own digest and the backup's.
 pub(crate) fn read_group(
     layout: Layout,
     group: &BackupGroup,
@@ -94,10 +94,10 @@ pub(crate) fn read_group(
     let ledger = Ledger::restore(empty, body).map_err(|error| error.to_string())?;
     let anew = ledger.recompute_digest();
     if anew != group.digest || ledger.digest() != anew {
-        return Err(format!("its digest is stated as {} and computed as {anew}", group.digest));
+        return Err(format!("the stated digest is {}, but the computed digest is {anew}", group.digest));
     }
     if ledger.index() > group.index {
-        return Err(format!("its state is at {}, beyond {}", ledger.index(), group.index));
+        return Err(format!("the state is at index {}, beyond {}", ledger.index(), group.index));
     }
     Ok(ledger)
 }
@@ -109,11 +109,11 @@ fn complete(layout: Layout, groups: &[BackupGroup]) -> Result<String, String> {
         return Ok(format!("all {} of {} shards", due.len(), layout.shards_count()));
     }
     let shown: Vec<String> = found.iter().map(ToString::to_string).collect();
-    Err(format!("{} groups are due and these are there: {}", due.len(), shown.join(", ")))
+    Err(format!("expected {} groups, found: {}", due.len(), shown.join(", ")))
 }
 
-/// `named` digests stand in keys and are of no blob in the backup: whether they are of any, nobody
-/// knows.
+/// Checks the blobs. `named` counts digests in key values that match no blob in the backup; those
+/// may not be blob references at all.
 fn blobs(
     head: &BackupHead,
     there: u64,
@@ -122,12 +122,12 @@ fn blobs(
 ) -> Result<String, String> {
     match (head.blobs, missing.first()) {
         (true, None) if named > 0 => Ok(format!(
-            "{there}, each with the content of its name; {named} digests in keys are of none of them"
+            "{there}, each matching its digest; {named} digests in keys match no blob"
         )),
-        (_, None) => Ok(format!("{there}, each with the content of its name")),
+        (_, None) => Ok(format!("{there}, each matching its digest")),
         (false, Some(_)) => Ok(format!("{} were left out", missing.len())),
         (true, Some(first)) => Err(format!(
-            "{} that records refer to are missing, {first} first: no node had them",
+            "{} referenced blobs are missing, starting with {first}: no node had them",
             missing.len()
         )),
     }

@@ -1,4 +1,4 @@
-//! Whether what lies in a data directory is what was put there.
+//! Verifies the integrity of a data directory.
 
 use std::path::Path;
 
@@ -15,14 +15,14 @@ use serde::Serialize;
 use super::{InspectError, read_error};
 use crate::disk::FileDisk;
 
-/// One thing that was checked.
+/// The result of one integrity check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Check {
-    /// What.
+    /// The item checked.
     pub what: String,
-    /// Whether it is sound.
+    /// Whether the check passed.
     pub sound: bool,
-    /// What was found: figures, or what is wrong and what to do.
+    /// A summary of the item, or the problem and its remedy.
     pub found: String,
 }
 
@@ -39,8 +39,8 @@ impl Check {
     }
 }
 
-/// Checks all of a data directory. What cannot be read at all is a check that failed, unless it
-/// is the directory itself.
+/// Verifies a whole data directory. An unreadable item is a failed check; an unreadable directory
+/// is an error.
 pub fn verify(root: &Path) -> Borrowed<'_, Result<Vec<Check>, InspectError>> {
     Box::pin(async move {
         let disk = FileDisk::open_to_read(root)?;
@@ -48,7 +48,7 @@ pub fn verify(root: &Path) -> Borrowed<'_, Result<Vec<Check>, InspectError>> {
         let identity = match DataDir::read(&disk).await {
             Ok(Some(identity)) => identity,
             Ok(None) => return Err(InspectError::NoIdentity(root.display().to_string())),
-            // Without the directory's id no frame of its log can be told from another's.
+            // Without the directory id, the log's frames cannot be told from another directory's.
             Err(error) => return Ok(vec![Check::of("identity", Err(error))]),
         };
         let Identity { cluster, node, directory, .. } = &identity;
@@ -73,15 +73,15 @@ fn check_log(log: &LogSurvey) -> Check {
     let found = |found: &quorate_storage::Recovered| {
         let torn = match found.torn_bytes {
             0 => String::new(),
-            bytes => format!(", {bytes} bytes of an unfinished write behind them"),
+            bytes => format!(", followed by {bytes} bytes of a torn write"),
         };
         format!("{frames} frames in {} segments{torn}", log.segments.len())
     };
     Check::of("log", log.recovered.as_ref().map(found))
 }
 
-/// How the groups share the work, by those that have left something: every group of a cluster
-/// begins with it, and shards are numbered from 1. The council's records lie in the same log.
+/// Infers the shard layout from the groups on disk: all groups exist from bootstrap, and shards are
+/// numbered from 1. The council shares the log but is no shard.
 fn layout_of(log: &LogSurvey, snapshots: &[SnapshotFile]) -> Layout {
     let written = log.segments.iter().flat_map(|segment| segment.entries.keys());
     let found = log.recovered.iter().flat_map(|found| found.groups.keys());
@@ -91,7 +91,7 @@ fn layout_of(log: &LogSurvey, snapshots: &[SnapshotFile]) -> Layout {
     shards.and_then(Layout::new).unwrap_or(Layout::ONE)
 }
 
-/// Checks every snapshot; the newest sound ledger of each group.
+/// Checks every snapshot, and returns the valid ledgers.
 async fn check_snapshots(
     disk: &FileDisk,
     files: &[SnapshotFile],
@@ -104,14 +104,14 @@ async fn check_snapshots(
         let what = format!("snapshot {} at {}", file.group, file.index);
         let body = match snapshots.read_file(file).await {
             Ok(Some((_meta, body))) => body,
-            // Removed in this moment; but nobody is there to do so.
+            // The file was just removed, which the directory lock should prevent.
             Ok(None) => continue,
             Err(error) => {
                 checks.push(Check::of(what, Err(error)));
                 continue;
             }
         };
-        // Refuses a body without the digest that it states.
+        // `restore` rejects a body that does not match its stated digest.
         let empty = Ledger::of(layout, file.group, &Faults::none());
         let ledger = Ledger::restore(empty, &body);
         checks.push(Check::of(what, ledger.as_ref().map(digest_of)));
@@ -133,7 +133,7 @@ fn check_groups(
     checks: &mut Vec<Check>,
 ) {
     let Ok(recovered) = &log.recovered else { return };
-    // What the council keeps is no command of a ledger.
+    // The council's records are not ledger commands.
     let groups = recovered.groups.iter().filter(|(group, _found)| **group != GroupId::COUNCIL);
     for (group, found) in groups {
         let newest = ledgers.iter().filter(|(of, ..)| of == group).max_by_key(|(_, at, _)| *at);
@@ -147,13 +147,13 @@ fn check_groups(
         let what = format!("group {group}");
         let checked = match begin {
             Some((at, ledger)) => replay(log, *group, found, at, ledger),
-            None => Err("its log was cut and there is no sound snapshot before it".to_owned()),
+            None => Err("the log was purged and no valid snapshot covers it".to_owned()),
         };
         checks.push(Check::of(what, checked));
     }
 }
 
-/// Applies what is known to be committed behind a snapshot.
+/// Applies the entries after a snapshot that are known to be committed.
 fn replay(
     log: &LogSurvey,
     group: GroupId,
@@ -162,7 +162,7 @@ fn replay(
     mut ledger: Ledger,
 ) -> Result<String, String> {
     if let Some((purged, _)) = found.purged.filter(|(purged, _)| *purged > snapshot) {
-        return Err(format!("its log begins after {purged} and its snapshot ends at {snapshot}"));
+        return Err(format!("the log starts after {purged}, but the snapshot ends at {snapshot}"));
     }
     let term = found.vote.as_ref().map(|vote| log_vote(vote)).transpose()?;
     let committed = found.committed.as_ref().map(|mark| log_committed(mark)).transpose()?;
@@ -170,7 +170,7 @@ fn replay(
     let mut applied = snapshot;
     for record in log.records(group).into_iter().filter(|record| record.index > snapshot) {
         if term.is_none_or(|(term, ..)| record.term > term) {
-            return Err(format!("entry {} is of a term that it never voted in", record.index));
+            return Err(format!("entry {} has a later term than the last vote", record.index));
         }
         let index = record.index;
         let entry = log_entry(record.payload).map_err(|error| format!("entry {index}: {error}"))?;
@@ -184,7 +184,7 @@ fn replay(
     }
     let (kept, anew): (Digest, Digest) = (ledger.digest(), ledger.recompute_digest());
     if kept != anew {
-        return Err(format!("at {applied} the digest kept is {kept} and computed anew {anew}"));
+        return Err(format!("at {applied} the incremental digest is {kept}, but the recomputed digest is {anew}"));
     }
     Ok(format!("{} entries; {} at {applied}", found.entries, digest_of(&ledger)))
 }

@@ -1,5 +1,5 @@
-//! One that was recovered while it was cut off comes back to the others. Here nodes
-//! have their lists of members as well, by which they would lose each other.
+//! A node that was recovered during a partition meets its old cluster again. These tests include
+//! member discovery, where the wrong generation's list would disconnect the old members.
 
 use quorate_ledger::{Ledger, Rebirth, RosterMember};
 use quorate_raft::Observer;
@@ -20,7 +20,7 @@ struct Member {
     door: Arc<Door>,
 }
 
-/// A log that ends here and names these members.
+/// Returns a ledger with these members, reset after index `last`.
 fn listing(last: u64, members: &[u64]) -> Arc<Ledger> {
     let member = |id: &u64| {
         let (id, name) = (NodeId(*id), format!("node {id}"));
@@ -32,7 +32,7 @@ fn listing(last: u64, members: &[u64]) -> Arc<Ledger> {
     Arc::new(ledger.reborn(Index(last), &rebirth))
 }
 
-/// A life of a node, whose file names all three.
+/// Starts an incarnation of a node whose config file lists all three members.
 async fn member(ends: &Ends, own: Presence, disk: MemoryDisk) -> Member {
     let (node, net) = (own.node, Net { me: own.node, ends: Arc::clone(ends) });
     let contact = |id: NodeId| (id, Contact { peer: id.to_string(), address: String::new() });
@@ -59,7 +59,7 @@ impl Member {
         listener.restored(GroupId::SYSTEM, log.index(), log);
     }
 
-    /// Its process ends; what it had on disk.
+    /// Ends the process and returns its disk.
     async fn end(self, ends: &Ends, others: &[&Self]) -> MemoryDisk {
         if let Some(end) = lock(ends).remove(&self.node) {
             end.close();
@@ -71,7 +71,7 @@ impl Member {
     }
 }
 
-/// They connect, where both have the other on their lists.
+/// Connects two members, the first of which must list the second.
 async fn meet(one: &Member, other: &Member) {
     assert!(one.contacts.listed().contains(&other.node), "{} lost {}", one.node, other.node);
     one.door.deliver(WireEvent::PeerUp(other.node)).await;
@@ -94,7 +94,7 @@ fn one_that_was_recovered_parts_no_others_and_ends_none_that_starts_later() {
         two.follows(&log);
         meet(&one, &two).await;
         pause(SETTLED * 2).await;
-        // While node 2 is down, the third is back, with a list behind a leap.
+        // While node 2 is down, the recovered node 3 returns with a list at a much higher index.
         let disk = two.end(&ends, &[&one]).await;
         let recovered = of_era(Some(NOW), &[3], presence(3, own(9), 1, 100));
         let recovered = member(&ends, recovered, MemoryDisk::new()).await;
@@ -103,7 +103,7 @@ fn one_that_was_recovered_parts_no_others_and_ends_none_that_starts_later() {
         pause(SETTLED * 2).await;
         assert!(one.desk.failure().is_none(), "{:?}", one.desk.failure());
 
-        // Node 2 meets that one first, and cannot know yet.
+        // Node 2 meets the recovered node first, before it knows of the rejection.
         let two = member(&ends, first(2, 2), disk).await;
         meet(&two, &recovered).await;
         pause(SAY_EVERY).await;
@@ -116,7 +116,7 @@ fn one_that_was_recovered_parts_no_others_and_ends_none_that_starts_later() {
             assert_eq!(member.contacts.listed(), three());
         }
 
-        // What it was told stands when it starts again, with nobody there to say so.
+        // The rejection survives a restart, even with no member left to repeat it.
         let disk = two.end(&ends, &[&one, &recovered]).await;
         one.end(&ends, &[&recovered]).await;
         let two = member(&ends, first(2, 3), disk).await;
@@ -140,7 +140,7 @@ fn one_that_joins_and_hears_of_another_era_first_finds_its_own() {
         let joins = member(&ends, Presence { era: era.clone(), ..new }, MemoryDisk::new()).await;
         joins.door.deliver(WireEvent::PeerUp(NodeId(3))).await;
         pause(SAY_EVERY).await;
-        assert_eq!(joins.contacts.listed(), three(), "whom its file names stays known");
+        assert_eq!(joins.contacts.listed(), three(), "configured members stay listed");
         era.learn(Era::FIRST);
         meet(&joins, &one).await;
         pause(SAY_EVERY).await;
@@ -149,11 +149,11 @@ fn one_that_joins_and_hears_of_another_era_first_finds_its_own() {
         pause(SETTLED).await;
         let disk = joins.end(&ends, &[&one]).await;
         let joined = member(&ends, presence(4, own(4), 2, 0), disk).await;
-        assert_eq!(joined.contacts.listed(), members, "its file is older");
+        assert_eq!(joined.contacts.listed(), members, "the saved list overrides the config file");
     });
 }
 
-/// What came through to the rooms inside.
+/// The events that passed the filters.
 #[derive(Clone, Default)]
 struct Heard(Arc<Table<Vec<WireEvent>>>);
 
@@ -185,8 +185,8 @@ fn who_finds_no_leader_asks_whom_its_file_names_for_members_and_for_nothing_else
         listener.leadership(GroupId::SYSTEM, Some(NodeId(2)), Term(1));
         usher.deliver(WireEvent::PeerUp(NodeId(2))).await;
         pause(SETTLED).await;
-        assert!(is_dialled(&[1, 2, 3]), "a member leads, and knows who belongs to it");
-        // It is still the last that was heard of.
+        assert!(is_dialled(&[1, 2, 3]), "a node with a leader dials only members");
+        // Node 2 remains the last known leader.
         usher.deliver(WireEvent::PeerGone(NodeId(2), Gone::Refused)).await;
         lock(&heard.0).clear();
         pause(SETTLED).await;
@@ -199,11 +199,11 @@ fn who_finds_no_leader_asks_whom_its_file_names_for_members_and_for_nothing_else
         let inside = |heard: &Heard| lock(&heard.0).len();
         usher.deliver(WireEvent::PeerUp(stranger)).await;
         say(Bytes::from_static(b"an entry")).await;
-        assert_eq!(inside(&heard), 0, "it may be anybody");
+        assert_eq!(inside(&heard), 0, "an unlisted peer is filtered");
         say(contacts::list_word(Era::FIRST, &listing(200, &[1, 4, 5]))).await;
         assert!(is_dialled(&[1, 2, 4, 5]));
         assert_eq!(contacts.listed(), [1, 4, 5].map(NodeId).into());
-        assert!(matches!(lock(&heard.0)[..], [WireEvent::PeerUp(NodeId(5))]), "now it is known");
+        assert!(matches!(lock(&heard.0)[..], [WireEvent::PeerUp(NodeId(5))]), "the peer is now listed");
         say(Bytes::from_static(b"an entry")).await;
         usher.deliver(WireEvent::PeerGone(stranger, Gone::Closed)).await;
         assert_eq!(inside(&heard), 3);

@@ -1,5 +1,5 @@
-//! Clusters that were begun anew, beside what they were begun from or after it, and
-//! nodes that have the wrong cluster in their file.
+//! Tests of restored and recovered clusters that meet other generations, and of nodes that are
+//! configured with the wrong cluster id.
 
 use quorate_storage::disowned_eras;
 
@@ -8,13 +8,13 @@ use crate::admission::elsewhere::{SETTLED, VOUCHED_WITHIN};
 
 pub(super) const NOW: Era = Era { number: 1, mark: 0xabc };
 
-/// A node of this era; its log names these voters, where it knows any.
+/// Sets a node's generation and the voters that its log reports.
 pub(super) fn of_era(era: Option<Era>, voters: &[u64], presence: Presence) -> Presence {
     let voters: BTreeSet<NodeId> = voters.iter().copied().map(NodeId).collect();
     Presence { era: era.into(), voters: Box::new(move || voters.clone()), ..presence }
 }
 
-/// A directory as a node of this era has it.
+/// Creates a data directory of the given generation.
 async fn directory(era: Option<Era>, node: u64) -> MemoryDisk {
     let disk = MemoryDisk::new();
     let (cluster, peer, directory) = ("harbour".to_owned(), "peer".to_owned(), own(9));
@@ -23,7 +23,7 @@ async fn directory(era: Option<Era>, node: u64) -> MemoryDisk {
     disk
 }
 
-/// One that is alone in this era, and so its quorum.
+/// Starts a node that is the only voter of its generation.
 async fn sole(era: Era, node: u64, ends: &Ends) -> (SimDesk, Passed) {
     let presence = of_era(Some(era), &[node], presence(node, own(9), 1, 100));
     voter(ends, presence, &directory(Some(era), node).await).await
@@ -37,7 +37,7 @@ fn assert_says(said: &str, words: &[&str]) {
 }
 
 impl Begun {
-    /// The process of the first node has ended, and the others have seen it.
+    /// Ends the first node and notifies the others.
     fn lose_first(&mut self) {
         drop((self.desks.remove(0), self.passed.remove(0)));
         if let Some(end) = lock(&self.ends).remove(&NodeId(1)) {
@@ -61,16 +61,16 @@ fn a_member_of_the_era_before_is_refused_by_name_and_harms_nobody() {
         let ends = Ends::default();
         let (now, inside) = sole(NOW, 1, &ends).await;
         let (old, _) = sole(Era::FIRST, 2, &ends).await;
-        let said = admit(&old).await.expect_err("its cluster was begun anew");
-        let advice = ["member replace 2", "member add", "joins = true"];
-        assert_says(&said, &["era 0", "era 1:0", "node n1 says"]);
+        let said = admit(&old).await.expect_err("the cluster has a later generation");
+        let advice = ["member replace 2", "member add", "join = true"];
+        assert_says(&said, &["generation 0", "generation 1:0", "node n1 reports"]);
         assert_says(&said, &advice);
         pause(SAY_EVERY * 3).await;
         assert!(now.failure().is_none() && !now.is_accepted_by(NodeId(2)));
-        // Whatever else it sends does not come in.
+        // All its other frames are dropped.
         assert!(now.is_elsewhere(NodeId(2)));
         for lane in [Lane::Gossip, Lane::Call, Lane::Control, Lane::Blob, Lane::Append] {
-            let frame = Bytes::from_static(b"of the era before");
+            let frame = Bytes::from_static("stale frame");
             let net = Net { me: NodeId(2), ends: Arc::clone(&ends) };
             net.send(NodeId(1), lane, frame).expect("connected");
         }
@@ -82,7 +82,7 @@ fn a_member_of_the_era_before_is_refused_by_name_and_harms_nobody() {
 #[test]
 fn one_that_is_restored_beside_a_running_cluster_is_refused_and_the_cluster_goes_on() {
     play(async {
-        // However young the cluster is.
+        // The age of the cluster does not matter.
         for age in [SAY_EVERY, SETTLED * 2] {
             let mut begun = begun().await;
             pause(age).await;
@@ -91,9 +91,9 @@ fn one_that_is_restored_beside_a_running_cluster_is_refused_and_the_cluster_goes
             let disk = directory(Some(NOW), 1).await;
             let (restored, _) = voter(&begun.ends, restored, &disk).await;
             connect(&[&restored, &begun.desks[0], &begun.desks[1]]);
-            let said = admit(&restored).await.expect_err("a quorum of its voters is elsewhere");
-            assert_says(&said, &["node n1 is of era 1:0", "node n2 of era 0, node n3 of era 0"]);
-            assert_says(&said, &["quorate cluster member replace 1 NEW@ADDRESS", "--era"]);
+            let said = admit(&restored).await.expect_err("a majority of the voters is foreign");
+            assert_says(&said, &["node n1 belongs to generation 1:0", "node n2 in generation 0, node n3 in generation 0"]);
+            assert_says(&said, &["quorate cluster member replace 1 NEW@ADDRESS", "--generation"]);
             pause(SETTLED).await;
             begun.assert_goes_on();
         }
@@ -113,8 +113,8 @@ fn one_that_comes_back_when_all_were_restored_is_refused_before_they_have_begun(
         let span = Duration::from_secs(5);
         let waiting = |at: usize| SimRuntime::timeout(span, admit(&desks[at]));
         let (one, two, old) = futures::join!(waiting(0), waiting(1), waiting(2));
-        assert!(one.is_err() && two.is_err(), "the restored ones wait for their third");
-        assert_says(&old.expect("told").expect_err("refused"), &["is of era 0", "as era 1:0"]);
+        assert!(one.is_err() && two.is_err(), "the restored nodes wait for the third");
+        assert_says(&old.expect("finishes in time").expect_err("refused"), &["belongs to generation 0", "as generation 1:0"]);
     });
 }
 
@@ -128,10 +128,10 @@ fn a_majority_outlives_what_was_recovered_while_it_was_cut_off() {
         connect(&[&recovered, &begun.desks[0], &begun.desks[1]]);
         pause(SETTLED).await;
         begun.assert_goes_on();
-        assert!(recovered.failure().is_none(), "people decide about what it took meanwhile");
+        assert!(recovered.failure().is_none(), "only an operator may discard its writes");
         assert!(!recovered.is_accepted_by(NodeId(2)));
 
-        // What it has decided stands when a node is started again.
+        // The rejection survives a restart.
         let disk = begun.disks[1].crash();
         assert_eq!(disowned_eras(&disk).await.expect("readable"), [NOW].into());
         drop((begun.desks.remove(0), begun.passed.remove(0)));
@@ -157,7 +157,7 @@ fn survivors_who_were_given_up_end_when_they_come_back_however_many_they_are() {
         std::mem::take(&mut *lock(&ends)).values().for_each(Queue::close);
         let (recovered, _) = sole(NOW, 1, &ends).await;
         pause(SETTLED * 2).await;
-        // They meet each other first.
+        // The abandoned nodes meet each other first.
         let its_end = lock(&ends).remove(&NodeId(1)).expect("it is there");
         let mut back = Vec::new();
         for (node, disk) in [(2, &disks[1]), (3, &disks[2])] {
@@ -172,10 +172,10 @@ fn survivors_who_were_given_up_end_when_they_come_back_however_many_they_are() {
         connect(&[&recovered, &back[0], &back[1]]);
         pause(SAY_EVERY).await;
         let pass = back[0].is_accepted_by(NodeId(3)) || back[1].is_accepted_by(NodeId(2));
-        assert!(!pass, "from now on nothing of their log passes");
+        assert!(!pass, "Raft frames are fenced");
         pause(VOUCHED_WITHIN + SAY_EVERY).await;
         for old in &back {
-            let failure = old.failure().expect("it was given up");
+            let failure = old.failure().expect("the node was abandoned");
             assert!(matches!(failure, AdmissionError::EarlierEra { now: NOW, .. }), "{failure}");
         }
         assert!(recovered.failure().is_none());
@@ -198,7 +198,7 @@ fn what_one_of_another_era_or_cluster_remembers_ends_nobody() {
         }
         let word = Word::Heard { boot, verdict: Verdict::Behind, known };
         now.hear(NodeId(4), Said { era: Some(NOW), word }).await;
-        assert!(now.failure().is_some(), "a member of its own is believed");
+        assert!(now.failure().is_some(), "a member of the same generation is trusted");
     });
 }
 
@@ -226,7 +226,7 @@ fn one_that_joins_learns_the_era_and_keeps_it() {
         let joins = of_era(None, &[], presence(4, own(4), 1, 0));
         let (new, _) = voter(&ends, joins, &disk).await;
         let members = [1, 4].map(NodeId).into();
-        new.admit(&members, || Listing::Unknown).await.expect("it was not refused");
+        new.admit(&members, || Listing::Unknown).await.expect("admitted");
         assert_eq!(new.era(), NOW);
         let kept = quorate_storage::DataDir::read(&disk.crash()).await.expect("sound");
         assert_eq!(kept.expect("there").era, Some(NOW));
@@ -244,18 +244,18 @@ fn one_with_another_cluster_in_its_file_is_refused_by_name() {
             desks.push(voter(&ends, Presence { cluster, ..own }, &MemoryDisk::new()).await.0);
         }
         connect(&desks.iter().collect::<Vec<_>>());
-        let said = admit(&desks[2]).await.expect_err("its members are of another cluster");
+        let said = admit(&desks[2]).await.expect_err("the members belong to another cluster");
         assert_says(
             &said,
-            &["node n3 is of the cluster `lagoon`", "are of `harbour`", "[cluster]"],
+            &["node n3 is configured for cluster `lagoon`", "belong to `harbour`", "[cluster]"],
         );
         pause(SAY_EVERY * 3).await;
         for desk in &desks[..2] {
             assert!(desk.failure().is_none() && !desk.is_accepted_by(NodeId(3)));
             let directories = desk.0.directories.lock().await;
-            assert_eq!(directories.of(NodeId(3)), None, "it may come with a new directory");
+            assert_eq!(directories.of(NodeId(3)), None, "a foreign directory is not recorded");
         }
-        // One that joins asks a single member, and that is enough.
+        // A joining node is rejected by the single member that it contacts.
         let presence = Presence { cluster: "lagoon".to_owned(), ..presence(4, own(4), 1, 0) };
         let (joins, _) = voter(&ends, of_era(None, &[], presence), &MemoryDisk::new()).await;
         connect(&[&desks[0], &joins]);

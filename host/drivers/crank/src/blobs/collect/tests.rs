@@ -1,4 +1,4 @@
-//! One store, walked by hand under the seeded runtime's clock.
+//! Garbage collection tests on a single store, in virtual time.
 
 use bytes::Bytes;
 use openraft_rt_sim::SimRuntime;
@@ -7,7 +7,7 @@ use quorate_types::{Lane, NodeId, SendError};
 
 use super::*;
 
-/// A wire that nobody is at the other end of.
+/// A network that discards every frame.
 #[derive(Clone)]
 struct Nobody;
 
@@ -30,7 +30,7 @@ async fn put(exchange: &Exchange, text: &'static str) -> Digest {
     exchange.put(Bytes::from_static(text.as_bytes())).await.expect("stored")
 }
 
-/// A look at the blob's folder, when these and no others are referred to.
+/// Scans the blob's folder, with only `referred` being referenced.
 async fn look(exchange: &Exchange, blob: Digest, referred: &[Digest]) -> Vec<Digest> {
     exchange.ripe(blob.0[0], |one| referred.contains(one)).await
 }
@@ -39,11 +39,11 @@ async fn look(exchange: &Exchange, blob: Digest, referred: &[Digest]) -> Vec<Dig
 fn an_unused_blob_goes_after_its_grace_and_not_before() {
     alone(async |exchange| {
         let blob = put(&exchange, "unused").await;
-        assert_eq!(look(&exchange, blob, &[]).await, [], "seen so for the first time");
+        assert_eq!(look(&exchange, blob, &[]).await, [], "the grace period starts now");
         SimRuntime::sleep(GRACE - Duration::from_secs(1)).await;
         assert_eq!(look(&exchange, blob, &[]).await, []);
         exchange.drop_unused(vec![blob]).await;
-        assert!(exchange.has(blob).await, "nobody can hurry it");
+        assert!(exchange.has(blob).await, "the grace period cannot be cut short");
         SimRuntime::sleep(Duration::from_secs(1)).await;
         assert_eq!(look(&exchange, blob, &[]).await, [blob]);
         exchange.drop_unused(vec![blob]).await;
@@ -60,7 +60,7 @@ fn a_use_starts_the_grace_anew() {
         assert_eq!(look(&exchange, blob, &[blob]).await, [], "a task refers to it");
         exchange.drop_unused(vec![blob]).await;
         assert!(exchange.has(blob).await);
-        assert_eq!(look(&exchange, blob, &[]).await, [], "its record was forgotten just now");
+        assert_eq!(look(&exchange, blob, &[]).await, [], "the reference has only just ended");
         SimRuntime::sleep(GRACE).await;
         assert_eq!(look(&exchange, blob, &[]).await, [blob]);
     });
@@ -76,7 +76,7 @@ fn an_upload_clears_what_was_about_to_go() {
         assert_eq!(ripe, [blob]);
         put(&exchange, "again").await;
         exchange.drop_unused(ripe).await;
-        assert!(exchange.has(blob).await, "its task may follow within another grace");
+        assert!(exchange.has(blob).await, "the upload restarts the grace period");
     });
 }
 
@@ -87,7 +87,7 @@ fn an_upload_during_the_drop_is_kept() {
         look(&exchange, blob, &[]).await;
         SimRuntime::sleep(GRACE).await;
         look(&exchange, blob, &[]).await;
-        // The drop has begun and is at the disk.
+        // The deletion has started and is waiting for the disk.
         exchange.lock().suspects.dropping.insert(blob);
         let uploader = exchange.clone();
         let upload = SimRuntime::spawn(async move { put(&uploader, "race").await });
@@ -95,7 +95,7 @@ fn an_upload_during_the_drop_is_kept() {
         assert!(exchange.0.store.remove(blob).await.expect("removed"));
         exchange.lock().suspects.dropping.remove(&blob);
         assert_eq!(upload.await.expect("it ran"), blob);
-        assert!(exchange.has(blob).await, "what was acknowledged after the drop is there");
+        assert!(exchange.has(blob).await, "the later upload survives");
     });
 }
 

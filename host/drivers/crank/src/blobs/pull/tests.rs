@@ -1,4 +1,4 @@
-//! Peers that fall silent, come back, or have something else.
+//! Tests of transfers from peers that stall, reconnect or send wrong data.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,11 +13,11 @@ use super::*;
 
 type Exchange = BlobExchange<SimRuntime, MemoryDisk, End>;
 
-/// What all ends of the wire know.
+/// State shared by all endpoints.
 #[derive(Default)]
 struct Between {
     nodes: BTreeMap<NodeId, Exchange>,
-    /// Parts that a node may still send; as many as it likes where nothing is said.
+    /// Chunks that each node may still send; unlimited if absent.
     left: BTreeMap<NodeId, u32>,
     parts: BTreeMap<NodeId, u32>,
 }
@@ -51,7 +51,7 @@ impl Wire for End {
 
 const READER: NodeId = NodeId(1);
 
-/// The reader and two others, whose stores hold what the scenario puts there.
+/// The reader and two peers.
 struct House(Arc<Mutex<Between>>);
 
 impl House {
@@ -91,7 +91,7 @@ impl House {
     }
 }
 
-/// Sixteen chunks, no two alike.
+/// Returns sixteen distinct chunks.
 fn content() -> Bytes {
     let chunk = |number: u8| vec![number; BLOB_CHUNK_BYTES];
     (0..16).flat_map(chunk).collect::<Vec<u8>>().into()
@@ -139,7 +139,7 @@ fn what_another_peer_sent_wrongly_is_asked_for_again() {
         let digest = Digest::of(&content);
         let peers = house.node(READER).peers_for(digest);
         house.keep(&peers[1..], &content).await;
-        // What the first one has, as a damaged disk would.
+        // The first peer's chunks, as read from a corrupt disk.
         let mut begun = BytesMut::from(&vec![9; 3 * BLOB_CHUNK_BYTES][..]);
         let pulled = house.node(READER).pull(peers[1], digest, &mut begun).await;
         assert!(matches!(pulled, Pulled::Whole(whole) if whole == content));
@@ -178,7 +178,7 @@ fn a_node_that_reaches_its_peers_one_by_one_waits_for_those_that_may_have_it() {
         let nowhere = house.node(READER).get(Digest::of(b"nowhere")).await;
         assert!(
             matches!(nowhere, Err(Refusal::NotFound(_))),
-            "one is away, and there are two copies"
+            "one unreachable node cannot hold both copies"
         );
     });
 }
