@@ -7,38 +7,30 @@
 //!
 //! `replication` replaces lost copies, and `gc` deletes unreferenced blobs.
 
-pub(crate) mod collect;
 #[cfg(test)]
 mod compat_tests;
-mod copies;
+mod gc;
 mod pull;
+mod replication;
+mod server;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
 use quorate_storage::{BlobError, Blobs};
 use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES, FRAME_BYTES_MAX};
 use quorate_types::{Digest, Disk, Lane, NodeId, Refusal, Wire, cbor};
 use serde::{Deserialize, Serialize};
 
-use collect::Suspects;
-use copies::Keepers;
-use pull::Pulled;
+use gc::Suspects;
+use replication::Keepers;
 
 /// A peer that does not answer a chunk request or an offer within this time is skipped.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// Limit on concurrent chunk reads for peers.
-const SERVED_MAX: usize = 64;
-/// Limit on queued chunk reads. Each takes at most milliseconds, so the last is still on time.
-/// Further requests are dropped, and their senders try another peer.
-const WAITING_MAX: usize = 1024;
-/// Limit on concurrently accepted offers. It is separate from the read limit so that two nodes
-/// pulling from each other cannot starve each other's reads.
-const ACCEPTED_MAX: usize = 256;
 /// Copies of an acknowledged blob, if the cluster is large enough.
 const COPIES: usize = 2;
 
@@ -188,7 +180,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
             }
             match self.offer(peer, digest, &content).await {
                 Answer::Stored => copies += 1,
-                Answer::Refused(why) => tracing::warn!(%peer, %digest, why, "a peer rejected a blob"),
+                Answer::Refused(why) => {
+                    tracing::warn!(%peer, %digest, why, "a peer rejected a blob")
+                }
                 Answer::Silent | Answer::Absent | Answer::Part { .. } => {
                     tracing::debug!(%peer, %digest, "a peer did not answer an offer");
                 }
@@ -219,7 +213,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
             return Ok(total);
         }
         for peer in self.peers_for(digest) {
-            let ask = |id| Frame::Get { id, digest, offset: copies::BEYOND };
+            let ask = |id| Frame::Get { id, digest, offset: replication::BEYOND };
             let asked = self.ask(peer, ANSWER_WITHIN, ask);
             if let Answer::Part { total, .. } = asked.await {
                 return Ok(total);
@@ -291,97 +285,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
             Frame::Offer { id, digest, total, inline } => {
                 self.take_in(from, id, digest, total, inline);
             }
-        }
-    }
-
-    fn serve(&self, asked: Asked) {
-        {
-            let mut state = self.lock();
-            if !begin(&mut state.serving, SERVED_MAX) {
-                if state.waiting.len() < WAITING_MAX {
-                    state.waiting.push_back(asked);
-                } else {
-                    tracing::warn!(from = %asked.from, "dropped a blob read: the queue is full");
-                }
-                return;
-            }
-        }
-        let this = self.clone();
-        drop(RT::spawn(async move {
-            let mut next = Some(asked);
-            while let Some(Asked { from, id, digest, offset }) = next {
-                let reply = match this.0.store.part(digest, offset, BLOB_CHUNK_BYTES).await {
-                    Ok(Some((total, bytes))) => Frame::Part { id, total, bytes },
-                    Ok(None) => Frame::Absent { id },
-                    Err(error) => {
-                        tracing::warn!(%digest, %error, "cannot read a blob");
-                        Frame::Absent { id }
-                    }
-                };
-                this.send(from, &reply);
-                next = this.next_asked();
-            }
-        }));
-    }
-
-    /// Takes the oldest queued read, or releases this task's permit if there is none.
-    fn next_asked(&self) -> Option<Asked> {
-        let mut state = self.lock();
-        let next = state.waiting.pop_front();
-        state.serving -= usize::from(next.is_none());
-        next
-    }
-
-    fn take_in(&self, from: NodeId, id: u64, digest: Digest, total: u64, inline: Option<Bytes>) {
-        if !begin(&mut self.lock().accepting, ACCEPTED_MAX) {
-            let why = format!("too many concurrent offers; the limit is {ACCEPTED_MAX}");
-            return self.send(from, &Frame::Refused { id, why });
-        }
-        let this = self.clone();
-        drop(RT::spawn(async move {
-            let reply = this.accept(from, id, digest, total, inline).await;
-            this.send(from, &reply);
-            this.lock().accepting -= 1;
-        }));
-    }
-
-    async fn accept(
-        &self,
-        from: NodeId,
-        id: u64,
-        digest: Digest,
-        total: u64,
-        inline: Option<Bytes>,
-    ) -> Frame {
-        if total > BLOB_BYTES_MAX {
-            return Frame::Refused {
-                id,
-                why: format!("{total} bytes; the limit is {BLOB_BYTES_MAX}"),
-            };
-        }
-        let pulled = match inline {
-            Some(content) if Digest::in_turns(&content).await == digest => Pulled::Whole(content),
-            Some(_another) => Pulled::Absent,
-            None => self.pull(from, digest, &mut BytesMut::new()).await,
-        };
-        let content = match pulled {
-            Pulled::Whole(content) => content,
-            Pulled::Absent => {
-                let why = "no content matching the digest was received".to_owned();
-                return Frame::Refused { id, why };
-            }
-            Pulled::Silent => {
-                let why = "the transfer timed out".to_owned();
-                return Frame::Refused { id, why };
-            }
-        };
-        match self.keep(digest, content).await {
-            // The sender would count this copy, unaware that this node is leaving.
-            Ok(()) if !self.keeps(self.0.node) => {
-                Frame::Refused { id, why: "this node no longer holds blob replicas".to_owned() }
-            }
-            Ok(()) => Frame::Stored { id },
-            Err(refusal) => Frame::Refused { id, why: refusal.to_string() },
         }
     }
 
@@ -478,13 +381,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
 
 fn unread(blob: &str, error: &BlobError) -> Refusal {
     Refusal::Unavailable(format!("blob {blob}: {error}"))
-}
-
-/// Increments `in_flight` unless it has reached `limit`. Returns whether it did.
-fn begin(under_way: &mut usize, most: usize) -> bool {
-    let room = *under_way < most;
-    *under_way += usize::from(room);
-    room
 }
 
 fn tell<RT: AsyncRuntime>(sender: AnswerSender<RT>, answer: Answer) {

@@ -16,13 +16,13 @@ use quorate_storage::{
 };
 use quorate_types::{Disk, Faults, Inbox, NodeId, Wire};
 
-use crate::admission::{AdmissionError, Desk, Fence, Porch, Presence};
 use crate::blobs::BlobExchange;
-use crate::contacts::{Contact, Contacts, Dial, Listener, Usher};
-use crate::era::OwnEra;
+use crate::discovery::{Contact, Contacts, Dial, Listener, Usher};
+use crate::generation::OwnEra;
 use crate::groups::Groups;
-use crate::post::{Mailbox, Post};
-use crate::repair::{Counter, Ear, Patient, Pharmacy, RepairError, Side};
+use crate::inbox::{Mailbox, Post};
+use crate::recovery::admission::{AdmissionError, Desk, Fence, Porch, Presence};
+use crate::recovery::repair::{Counter, Ear, Patient, Pharmacy, RepairError, Side};
 
 /// Receives the peers that belonged to an earlier generation and are no longer members.
 pub type NoteFormers = Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync>;

@@ -1,6 +1,9 @@
 //! The handle of a running node. It implements `Door` by sending inputs to the kernel's mailbox and
 //! matching the kernel's responses to the waiting callers.
 
+mod backup;
+mod kv_watch;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -20,11 +23,12 @@ use quorate_types::{
     CallId, Digest, Disk, Door, Event, Layout, Refusal, Reply, Request, Revision, Wire,
 };
 
-use crate::backup::{Backup, Origin};
-use crate::crank::{Parts, STOP_WITHIN};
 use crate::groups::Groups;
+use crate::parts::Parts;
 use crate::queue::Queue;
-use crate::watching::KvWatching;
+use backup::Backup;
+pub use backup::Origin;
+use kv_watch::KvWatching;
 
 type Answer = Result<Reply, Refusal>;
 type AnswerSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Answer>;
@@ -35,6 +39,9 @@ type CallItem = Result<CallEvent, Refusal>;
 const CALL_EVENTS_MAX: usize = 4096;
 /// Limit on the reply bytes buffered for all callers together.
 const UNREAD_BYTES_MAX: usize = 512 << 20;
+
+/// Time that a stopping node waits for its Raft groups to shut down.
+const STOP_WITHIN: Duration = Duration::from_secs(5);
 
 /// Writes additional metrics to a page.
 pub type Figures = Box<dyn Fn(&mut Page) + Send + Sync>;
@@ -211,7 +218,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Handle<RT, D, W> {
     }
 
     /// The blob exchange.
-    pub fn blobs(&self) -> &crate::BlobExchange<RT, D, W> {
+    pub fn blobs(&self) -> &crate::blobs::BlobExchange<RT, D, W> {
         &self.parts.blobs
     }
 
@@ -441,7 +448,10 @@ mod tests {
         assert!(queues.iter().all(|(taken, _queue)| *taken));
         let (taken, queue) = tell(8);
         assert!(!taken);
-        assert!(matches!(queue.try_pop(), Some(Err(Refusal::Timeout(_)))), "the caller gets an error");
+        assert!(
+            matches!(queue.try_pop(), Some(Err(Refusal::Timeout(_)))),
+            "the caller gets an error"
+        );
         let read = queues[0].1.try_pop().expect("a part");
         waiting.unread.read(&read);
         let queue = Queue::new(1);

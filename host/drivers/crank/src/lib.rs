@@ -13,37 +13,28 @@
 
 #![forbid(unsafe_code)]
 
-pub mod admission;
-mod backlog;
-mod backup;
-mod bell;
 pub mod blobs;
 pub mod boot;
-pub mod contacts;
-pub mod crank;
-mod dialect;
-pub mod era;
-pub mod events;
+pub mod discovery;
+pub mod event_loop;
+pub mod generation;
 pub mod groups;
-pub mod guests;
 pub mod handle;
-mod members;
-pub mod post;
+pub mod inbox;
+pub mod parts;
+pub mod plugin_host;
 pub mod queue;
-pub mod repair;
+pub mod recovery;
 #[cfg(test)]
 #[path = "../../../../tests/fixtures/samples.rs"]
 mod samples;
-mod watching;
 
-pub use admission::AdmissionError;
-pub use backup::Origin;
 pub use blobs::BlobExchange;
-pub use contacts::{Contact, Contacts, Dial, Listener, Listing, Usher};
-pub use crank::{Crank, Parts, WallClock};
-pub use era::OwnEra;
-pub use events::EventLog;
+pub use discovery::{Contact, Dial, Listener};
+pub use event_loop::Crank;
 pub use groups::Groups;
-pub use guests::Guests;
-pub use handle::{AskOrigin, Figures, Handle};
-pub use post::{Mailbox, Post};
+pub use handle::{Handle, Origin};
+pub use parts::Parts;
+pub use plugin_host::Guests;
+pub use recovery::admission::AdmissionError;
+pub use recovery::{admission, repair};

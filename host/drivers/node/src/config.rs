@@ -130,8 +130,8 @@ pub struct NodeSection {
     pub listen: SocketAddr,
     /// Whether the node joins an existing cluster, before or after being added to it. The listed
     /// members are then only peers to contact, not the voters of a new cluster.
-    #[serde(default)]
-    pub joins: bool,
+    #[serde(default, alias = "joins")]
+    pub join: bool,
 }
 
 /// `[[member]]`
@@ -341,7 +341,7 @@ impl NodeConfig {
     /// Checks that the members are a valid voter set, if starting this node would bootstrap a
     /// cluster. Afterwards the list only names peers to contact, and may include learners.
     pub fn check_founders(&self, file: &Path) -> Result<(), ConfigError> {
-        let founds = !self.node.joins && !self.node.data_dir.join("identity").exists();
+        let founds = !self.node.join && !self.node.data_dir.join("identity").exists();
         if founds {
             check_voters(self.members.len())
                 .map_err(|source| ConfigError::Founders { file: file.to_owned(), source })?;
@@ -384,7 +384,7 @@ impl NodeConfig {
         if !ids.contains_key(&self.node.id) {
             return contradiction(format!("node {} is not among the members", self.node.id));
         }
-        if self.node.joins && self.members.len() < 2 {
+        if self.node.join && self.members.len() < 2 {
             return contradiction(
                 "`join = true` needs at least one other [[member]] to contact".to_owned(),
             );
@@ -524,6 +524,14 @@ mod tests {
         std::fs::create_dir(dir.path().join("data")).expect("ours");
         std::fs::write(dir.path().join("data/identity"), "").expect("ours");
         config.check_founders(&file).expect("the cluster already exists");
+    }
+
+    #[test]
+    fn join_and_its_alias_are_read() {
+        for key in ["join", "joins"] {
+            let said = refused(&GOOD.replace("[node]", &format!("[node]\n{key} = true")));
+            assert!(said.contains("needs at least one other [[member]]"), "{said}");
+        }
     }
 
     #[test]

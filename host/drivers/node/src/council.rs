@@ -12,8 +12,8 @@ use quorate_types::{Faults, NodeId};
 
 use crate::config::CouncilSection;
 use crate::disk::FileDisk;
-use crate::home::Home;
-use crate::node::StartError;
+use crate::error::StartError;
+use crate::runtime_thread::Home;
 use crate::secrets::{entropy, read_key};
 
 /// The name of the genesis file, which is identical on all members.

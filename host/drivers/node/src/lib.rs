@@ -13,27 +13,25 @@
 
 #![forbid(unsafe_code)]
 
-mod agents;
-pub mod anew;
 pub mod config;
 pub mod council;
+pub mod disaster_recovery;
 mod disk;
-mod figures;
-mod home;
-mod hosted;
-mod judge;
+mod error;
+mod metrics;
 mod network;
 pub mod node;
-mod notes;
-mod policies;
-mod reach;
+mod plugins;
+mod runtime_thread;
 mod secrets;
+mod state_file;
 pub mod storage;
-mod versions;
 
 pub use config::{ConfigError, NodeConfig};
+pub use disaster_recovery as anew;
 pub use disk::{FileDisk, FileDiskError, sync_name};
-pub use node::{Node, StartError, builtin_balancers};
+pub use error::StartError;
+pub use node::{Node, builtin_balancers};
 pub use quorate_crank::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{

@@ -42,7 +42,7 @@ impl Network for Peers<'_> {
         let (own, peers) = (&self.config.node, self.addresses().collect());
         let options = TransportOptions::new(*self.key, self.config.id(), own.listen, peers);
         let transport = Transport::start_here(options, inbox).await?;
-        let formers = crate::anew::formers(&own.data_dir);
+        let formers = crate::disaster_recovery::formers(&own.data_dir);
         Ok((transport.clone(), dial(transport, formers, note)))
     }
 
@@ -61,7 +61,9 @@ fn dial(transport: Transport, formers: BTreeMap<NodeId, PeerAddress>, note: Note
                 Ok(address) => {
                     peers.insert(node, PeerAddress { peer_id, address });
                 }
-                Err(error) => tracing::warn!(%node, %error, "cannot dial a member: invalid address"),
+                Err(error) => {
+                    tracing::warn!(%node, %error, "cannot dial a member: invalid address")
+                }
             }
         }
         let is_new = |(node, former): &(&NodeId, &PeerAddress)| {

@@ -1,13 +1,12 @@
 //! Assembles a node from its config, starts it and stops it.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use openraft_rt_tokio::TokioRuntime;
 use quorate_council::{Ear, Hall};
-use quorate_crank::admission::{AdmissionError, Desk};
+use quorate_crank::admission::Desk;
 use quorate_crank::boot::{AdmitError, Admitted, Kept};
 use quorate_crank::{Crank, Handle, Origin, Parts};
 use quorate_kernel::{Kernel, KernelConfig, LEASE_TERM, LocalAgent, MemberInfo};
@@ -20,87 +19,25 @@ use quorate_types::text::told;
 use quorate_types::{Digest, Door, Era, Faults, GroupId, NodeId, Time};
 use quorate_wasm::{AgentHosts, CompileCache, CompilerProgram, PolicyHosts, builtin};
 
-use crate::agents::Components;
 use crate::config::NodeConfig;
 use crate::council::Part;
 use crate::disk::FileDisk;
-use crate::figures::Rooms;
-use crate::home::{Home, TURNS};
-use crate::hosted::HostedAgent;
-use crate::judge::Judge;
+use crate::error::StartError;
+use crate::metrics::Rooms;
 use crate::network::Peers;
-use crate::notes::NoteFile;
-use crate::policies::Policies;
-use crate::reach::Commons;
+use crate::plugins::Components;
+use crate::plugins::agent_env::Commons;
+use crate::plugins::hosted_agent::HostedAgent;
+use crate::plugins::policies::Policies;
+use crate::plugins::trust::Judge;
+use crate::runtime_thread::{Home, TURNS};
 use crate::secrets::{entropy, read_key};
+use crate::state_file::NoteFile;
 
 /// The policy used before any is activated. It is compiled at startup.
 const POLICY_FIRST: &str = "peak-ewma";
 /// Closing the log flushes pending writes, which takes milliseconds unless the disk is stuck.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
-
-/// A failure to start a node.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// A key, token or genesis file is unusable.
-    #[error("cannot use `{}`: {reason}", file.display())]
-    File {
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        reason: String,
-    },
-    /// The data directory cannot be used.
-    #[error("cannot use the data directory `{}`", dir.display())]
-    DataDir {
-        /// The directory.
-        dir: PathBuf,
-        /// The cause.
-        #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
-    /// A restore or recovery was interrupted.
-    #[error(
-        "the data directory is missing, and an interrupted `quorate cluster {verb}` has left \
-         `{}`; run the command again, or remove that directory to start empty",
-        left.display()
-    )]
-    Unfinished {
-        /// The `quorate cluster` subcommand.
-        verb: &'static str,
-        /// The temporary directory.
-        left: PathBuf,
-    },
-    /// The node may not vote from its data directory.
-    #[error("cannot vote from the data directory `{}`", dir.display())]
-    Admission {
-        /// The directory.
-        dir: PathBuf,
-        /// The cause.
-        #[source]
-        source: AdmissionError,
-    },
-    /// The transport did not start.
-    #[error("cannot start the peer transport")]
-    Transport(#[source] quorate_transport::StartError),
-    /// The log did not start.
-    #[error("cannot open the log")]
-    Raft(#[source] quorate_raft::StartError),
-    /// The node's thread failed to start, or panicked.
-    #[error("cannot run the node's thread")]
-    Thread(#[source] std::io::Error),
-    /// The component engines did not start.
-    #[error("cannot start the component engines: {0}")]
-    Engine(String),
-    /// An agent cannot be hosted.
-    #[error("agent `{agent}` cannot be hosted: {reason}")]
-    Agent {
-        /// The agent's name.
-        agent: String,
-        /// The cause.
-        reason: String,
-    },
-}
 
 type Door0 = Handle<TokioRuntime, FileDisk, Transport>;
 
@@ -316,7 +253,7 @@ async fn open(
     faults: &Faults,
 ) -> Result<(FileDisk, Kept<TokioRuntime, FileDisk>), StartError> {
     let (config, dir) = (peers.config, &peers.config.node.data_dir);
-    if let Some((verb, left)) = crate::anew::unfinished(dir) {
+    if let Some((verb, left)) = crate::disaster_recovery::unfinished(dir) {
         return Err(StartError::Unfinished { verb, left });
     }
     let identity = Identity {
@@ -325,20 +262,25 @@ async fn open(
         peer: quorate_transport::peer_id_of(peers.key),
         directory: DirectoryId(entropy()),
         // A joining node learns its generation during admission.
-        era: (!config.node.joins).then_some(Era::FIRST),
+        era: (!config.node.join).then_some(Era::FIRST),
     };
     let unusable = |source| StartError::DataDir { dir: dir.clone(), source };
     let disk = FileDisk::open(dir).map_err(|error| unusable(error.into()))?;
-    let kept =
-        Kept::open((disk.clone(), identity), LogOptions::SEGMENT_BYTES, faults, peers, |damage| {
+    let kept = Kept::open(
+        (disk.clone(), identity),
+        LogOptions::SEGMENT_BYTES,
+        faults,
+        peers,
+        |damage| {
             tracing::error!(%damage, "the data directory is corrupt; repairing it from other members");
-        });
+        },
+    );
     Ok((disk, kept.await.map_err(|error| unusable(error.into()))?))
 }
 
 fn raft_options(config: &NodeConfig, faults: &Faults) -> RaftOptions {
     let listed = config.members.iter().map(|member| NodeId(member.id));
-    let founders = if config.node.joins { BTreeSet::new() } else { listed.collect() };
+    let founders = if config.node.join { BTreeSet::new() } else { listed.collect() };
     RaftOptions {
         layout: config.layout(),
         profile: config.raft.profile.into(),

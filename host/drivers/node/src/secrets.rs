@@ -5,7 +5,7 @@ use std::path::Path;
 use quorate_types::Digest;
 use zeroize::Zeroizing;
 
-use crate::node::StartError;
+use crate::error::StartError;
 
 /// Generates a node key: a random ed25519 seed in hexadecimal.
 pub fn new_key() -> String {

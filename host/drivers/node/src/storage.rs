@@ -5,7 +5,7 @@
 //! recomputes each snapshot's state digest. It replays the committed log and compares the
 //! incremental digest with a recomputed one. Finally it checks every blob against its digest.
 
-mod backed_up;
+mod backup;
 mod check;
 
 use std::collections::BTreeMap;
@@ -20,8 +20,8 @@ use quorate_types::{GroupId, Index, NodeId, Term};
 use serde::Serialize;
 
 use crate::disk::{FileDisk, FileDiskError};
-pub(crate) use backed_up::read_group;
-pub use backed_up::{BackedUp, look_at_backup};
+pub(crate) use backup::read_group;
+pub use backup::{BackedUp, look_at_backup};
 pub use check::{Check, verify};
 
 /// A failure to inspect a data directory.

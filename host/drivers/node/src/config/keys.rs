@@ -15,7 +15,7 @@ const KEYS: [(&str, &[&str]); 10] = [
     ("council", &["dir"]),
     ("plugins", &["unsigned", "record", "threads", "memory_mib"]),
     ("cluster", &["id", "shards"]),
-    ("node", &["id", "data_dir", "key_file", "listen", "joins"]),
+    ("node", &["id", "data_dir", "key_file", "listen", "join"]),
     ("member", &["id", "name", "peer", "address"]),
     ("api", &["listen", "token_file"]),
     ("raft", &["profile"]),
@@ -62,7 +62,9 @@ fn check_section(file: &Path, section: &str, table: &toml::Table) -> Result<(), 
     let Some((_name, known)) = KEYS.iter().find(|(name, _)| *name == section) else {
         return Ok(());
     };
-    let Some(key) = table.keys().find(|key| !known.contains(&key.as_str())) else {
+    let is_alias = |key: &str| (section, key) == ("node", "joins");
+    let Some(key) = table.keys().find(|key| !known.contains(&key.as_str()) && !is_alias(key))
+    else {
         return Ok(());
     };
     let at =

@@ -184,7 +184,9 @@ fn replay(
     }
     let (kept, anew): (Digest, Digest) = (ledger.digest(), ledger.recompute_digest());
     if kept != anew {
-        return Err(format!("at {applied} the incremental digest is {kept}, but the recomputed digest is {anew}"));
+        return Err(format!(
+            "at {applied} the incremental digest is {kept}, but the recomputed digest is {anew}"
+        ));
     }
     Ok(format!("{} entries; {} at {applied}", found.entries, digest_of(&ledger)))
 }

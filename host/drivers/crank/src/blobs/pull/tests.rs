@@ -8,7 +8,7 @@ use quorate_storage::{Blobs, MemoryDisk};
 use quorate_types::limits::BLOB_CHUNK_BYTES;
 use quorate_types::{Lane, SendError, cbor};
 
-use super::super::SERVED_MAX;
+use super::super::server::SERVED_MAX;
 use super::*;
 
 type Exchange = BlobExchange<SimRuntime, MemoryDisk, End>;

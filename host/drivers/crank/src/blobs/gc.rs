@@ -1,0 +1,112 @@
+//! Garbage collection of blobs, which each node runs on its own store.
+//!
+//! The store is scanned one folder at a time. A blob that no local record refers to becomes a
+//! candidate, and storing it again clears that. After `GRACE` the kernel asks the leader about it.
+//! If the leader knows no reference either, the blob is deleted, unless it was cleared meanwhile.
+//!
+//! An upload precedes the task or key that refers to it, and an agent's output precedes its
+//! completion. No acknowledged data is lost as long as the reference follows within `GRACE`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft_rt::{AsyncRuntime, Instant};
+use quorate_types::{Digest, Disk, Wire};
+
+use super::BlobExchange;
+
+/// Time from a blob's upload or last reference until it may be deleted.
+pub(super) const GRACE: Duration = Duration::from_secs(3600);
+/// Blobs reported to the kernel at once (8 KiB of digests). The rest wait for the next pass.
+pub(super) const RIPE_MAX: usize = 256;
+/// Poll interval of an upload that waits for the same blob's deletion to finish.
+const DROPPING_POLL: Duration = Duration::from_millis(1);
+
+/// Local blobs that appear unreferenced, at 40 bytes each.
+#[derive(Debug)]
+pub(super) struct Suspects<I> {
+    since: BTreeMap<Digest, I>,
+    /// Blobs whose deletion is in progress.
+    dropping: BTreeSet<Digest>,
+}
+
+impl<I> Default for Suspects<I> {
+    fn default() -> Self {
+        Self { since: BTreeMap::new(), dropping: BTreeSet::new() }
+    }
+}
+
+impl<I: Instant> Suspects<I> {
+    /// Records one folder's unreferenced blobs, and returns those whose grace period has expired.
+    fn seen(&mut self, now: I, folder: u8, unused: &BTreeSet<Digest>) -> Vec<Digest> {
+        let (mut first, mut last) = ([0; 32], [u8::MAX; 32]);
+        (first[0], last[0]) = (folder, folder);
+        let known = self.since.range(Digest(first)..=Digest(last));
+        let cleared: Vec<Digest> =
+            known.map(|(blob, _since)| *blob).filter(|blob| !unused.contains(blob)).collect();
+        for blob in cleared {
+            self.since.remove(&blob);
+        }
+        for blob in unused {
+            self.since.entry(*blob).or_insert(now);
+        }
+        unused.iter().copied().filter(|blob| self.is_ripe(now, blob)).take(RIPE_MAX).collect()
+    }
+
+    fn is_ripe(&self, now: I, blob: &Digest) -> bool {
+        self.since.get(blob).is_some_and(|since| now.saturating_duration_since(*since) >= GRACE)
+    }
+
+    /// Clears a blob that is about to be stored. Returns false while it is being deleted.
+    fn clear(&mut self, blob: &Digest) -> bool {
+        self.since.remove(blob);
+        !self.dropping.contains(blob)
+    }
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
+    /// Scans one folder, and returns the blobs that have been unreferenced for `GRACE`.
+    pub(crate) async fn ripe(&self, folder: u8, refers: impl Fn(&Digest) -> bool) -> Vec<Digest> {
+        let here = match self.0.store.list_folder(folder).await {
+            Ok(here) => here,
+            Err(error) => {
+                tracing::warn!(folder, %error, "cannot list a blob folder");
+                return Vec::new();
+            }
+        };
+        let unused: BTreeSet<Digest> = here.into_iter().filter(|blob| !refers(blob)).collect();
+        self.lock().suspects.seen(<RT::Instant as Instant>::now(), folder, &unused)
+    }
+
+    /// Deletes those of the blobs that are still expired, skipping any that were stored again.
+    pub(crate) async fn drop_unused(&self, blobs: Vec<Digest>) {
+        for blob in blobs {
+            let now = <RT::Instant as Instant>::now();
+            {
+                let suspects = &mut self.lock().suspects;
+                if !suspects.is_ripe(now, &blob) {
+                    continue;
+                }
+                suspects.since.remove(&blob);
+                suspects.dropping.insert(blob);
+            }
+            match self.0.store.remove(blob).await {
+                Ok(_was_here) => {
+                    tracing::debug!(node = %self.0.node, %blob, "deleted an unreferenced blob")
+                }
+                Err(error) => tracing::warn!(%blob, %error, "cannot delete a blob"),
+            }
+            self.lock().suspects.dropping.remove(&blob);
+        }
+    }
+
+    /// Removes a blob from the candidates before it is stored.
+    pub(super) async fn clear(&self, blob: Digest) {
+        while !self.lock().suspects.clear(&blob) {
+            RT::sleep(DROPPING_POLL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

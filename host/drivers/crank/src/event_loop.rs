@@ -1,0 +1,362 @@
+//! The event loop: waits for an input or the kernel's timer, feeds a batch of inputs to the kernel,
+//! and executes the resulting effects.
+
+mod backlog;
+mod group_change;
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender, Select2};
+use quorate_kernel::io::Input;
+use quorate_kernel::{
+    Effect, Kernel, LogSetback, Now, Preparation, Ticket, Unfit, WorkFault, WorkId, WorkOrder,
+};
+use quorate_raft::{ProposeError, Raft, ReadError};
+use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::word::Word;
+use quorate_types::{Disk, GroupId, Lane, Payload, Refusal, Time, Wire};
+
+use crate::blobs::BlobExchange;
+use crate::handle::{Handle, Waiting};
+use crate::inbox::Mailbox;
+use crate::parts::Parts;
+use crate::queue::step_aside;
+use backlog::Backlog;
+
+/// Inputs per step. Bounds how long effects wait behind inputs.
+const STEP_INPUTS: usize = 256;
+/// Interval between scans of one of the 256 blob folders; a pass takes 17 minutes.
+const GC_SCAN_INTERVAL: Duration = Duration::from_secs(4);
+/// Minimum pause between two timer-only steps, which lets other tasks run.
+const TIMER_REST: Duration = Duration::from_millis(1);
+
+type CancelSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<()>;
+
+/// The event loop, which owns the kernel.
+pub struct Crank<RT: AsyncRuntime, D: Disk, W: Wire> {
+    kernel: Kernel,
+    parts: Parts<RT, D, W>,
+    waiting: Arc<Mutex<Waiting<RT>>>,
+    works: BTreeMap<WorkId, CancelSender<RT>>,
+    origin: RT::Instant,
+    backlog: Backlog,
+    /// The sleep and its deadline, reused because most steps leave the deadline unchanged.
+    timer: Option<(Time, Pin<Box<RT::Sleep>>)>,
+    /// Dropped with the loop, which ends blob garbage collection.
+    _turning: CancelSender<RT>,
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Crank<RT, D, W> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Crank").field("kernel", &self.kernel).finish_non_exhaustive()
+    }
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
+    /// Spawns the loop and returns the node's handle. `make` builds the kernel at time zero. The
+    /// loop ends when the handle's `stop` is called or the log fails.
+    pub fn start(parts: Parts<RT, D, W>, make: impl FnOnce(Now) -> Kernel) -> Handle<RT, D, W> {
+        let origin = <RT::Instant as Instant>::now();
+        let kernel = make(Now { mono: Time::ZERO, wall: (parts.wall)() });
+        let waiting = Arc::new(Mutex::new(Waiting::default()));
+        let handle = Handle::new(parts.clone(), Arc::clone(&waiting));
+        let (turning, ended) = <RT::Oneshot as Oneshot>::channel();
+        drop(RT::spawn(scan_blobs(parts.clone(), ended)));
+        let works = BTreeMap::new();
+        let backlog = Backlog::default();
+        let crank =
+            Self { kernel, parts, waiting, works, origin, backlog, timer: None, _turning: turning };
+        drop(RT::spawn(crank.turn()));
+        handle
+    }
+
+    fn now(&self) -> Now {
+        let span = <RT::Instant as Instant>::now() - self.origin;
+        Now { mono: Time::ZERO + span, wall: (self.parts.wall)() }
+    }
+
+    async fn turn(mut self) {
+        // The runtime swallows task panics. Without its kernel a node would keep leading and look
+        // healthy while answering nothing, so a panic must stop it.
+        let _fall = Fall(self.parts.mailbox.clone());
+        let mut rest = Duration::ZERO;
+        loop {
+            let first = match self.next_input(rest).await {
+                Next::Input(input) => Some(input),
+                Next::Timer => None,
+                Next::Closed => break,
+            };
+            // A timer that stays due is waiting for another task to make progress.
+            rest = if first.is_none() { TIMER_REST } else { Duration::ZERO };
+            let now = self.now();
+            if let Some(input) = first {
+                self.take(now, input);
+            }
+            for _ in 1..STEP_INPUTS {
+                let Some(input) = self.parts.mailbox.inputs.try_pop() else { break };
+                self.take(now, input);
+            }
+            self.kernel.settle(now);
+            while let Some(effect) = self.kernel.poll_effect() {
+                self.carry_out(effect);
+            }
+            self.backlog.flush(&self.parts.wire);
+            self.publish();
+            if !self.parts.mailbox.inputs.is_empty() {
+                step_aside().await;
+            }
+        }
+        self.end();
+    }
+
+    async fn next_input(&mut self, rest: Duration) -> Next {
+        let inputs = self.parts.mailbox.inputs.clone();
+        if inputs.is_closed() {
+            return Next::Closed;
+        }
+        // The network does not signal free capacity, so a backlog is polled.
+        let room = (!self.backlog.is_empty()).then(|| self.now().mono + TIMER_REST);
+        let Some(due) = self.kernel.poll_timeout().into_iter().chain(room).min() else {
+            return inputs.pop().await.map_or(Next::Closed, Next::Input);
+        };
+        let now = self.now().mono;
+        let due = due.max(now + rest);
+        if due <= now {
+            return inputs.try_pop().map_or(Next::Timer, Next::Input);
+        }
+        self.timer.take_if(|(set, _sleep)| *set != due);
+        let at = self.origin + due.since(Time::ZERO);
+        let (_due, sleep) = self.timer.get_or_insert_with(|| (due, Box::pin(RT::sleep_until(at))));
+        match RT::select2(inputs.pop(), sleep).await {
+            Select2::First(input) => input.map_or(Next::Closed, Next::Input),
+            Select2::Second(()) => Next::Timer,
+        }
+    }
+
+    fn take(&mut self, now: Now, input: Input) {
+        if let Input::WorkEnded(work, _result) = &input {
+            self.works.remove(work);
+        }
+        if let Input::GroupMembers { group: GroupId::SYSTEM, voters, .. } = &input {
+            self.parts.blobs.set_keepers(voters.iter().copied().collect());
+        }
+        self.kernel.handle(now, input);
+    }
+
+    fn carry_out(&mut self, effect: Effect) {
+        match effect {
+            Effect::Answer(id, result) => {
+                // Sent outside the lock, because the woken task takes it next.
+                if let Some(asker) = self.with_waiting(|waiting| waiting.asker(id)) {
+                    // The requester may have just gone away.
+                    drop(asker.send(result));
+                }
+            }
+            Effect::Tell(id, event) => {
+                if !self.with_waiting(|waiting| waiting.tell(id, event)) {
+                    self.parts.mailbox.inputs.push_always(Input::CancelCall(id));
+                }
+            }
+            Effect::Send(to, Lane::Call, frame) => {
+                self.backlog.send(&self.parts.wire, to, frame);
+            }
+            Effect::Send(to, lane, frame) => {
+                if let Err(error) = self.parts.wire.send(to, lane, frame) {
+                    tracing::debug!(%to, ?lane, %error, "cannot send a frame");
+                }
+            }
+            Effect::Propose(ticket, group, command) => self.propose(ticket, group, command),
+            Effect::Barrier(ticket, group) => self.barrier(ticket, group),
+            Effect::ChangeGroup(ticket, group, change) => {
+                let (raft, inputs) = (self.raft(group), self.parts.mailbox.inputs.clone());
+                let blobs = self.parts.blobs.clone();
+                drop(RT::spawn(async move {
+                    let leave = async || blobs.leave().await;
+                    let result = group_change::change(&raft, group, change, leave).await;
+                    inputs.push_always(Input::GroupChanged(ticket, result));
+                }));
+            }
+            Effect::StartWork(work, order) => self.start_work(work, *order),
+            Effect::CancelWork(work) => {
+                if let Some(cancel) = self.works.remove(&work) {
+                    // The send fails if the work has just finished.
+                    cancel.send(()).ok();
+                }
+            }
+            Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
+            Effect::Stop(why) => self.parts.mailbox.fail(why),
+            Effect::KeepLearnt(learnt) => {
+                drop(RT::spawn(self.parts.guests.keep_learnt(learnt)));
+            }
+            Effect::DropBlobs(unused) => {
+                let blobs = self.parts.blobs.clone();
+                drop(RT::spawn(async move { blobs.drop_unused(unused).await }));
+            }
+        }
+    }
+
+    fn with_waiting<T>(&self, act: impl FnOnce(&mut Waiting<RT>) -> T) -> T {
+        act(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn raft(&self, group: GroupId) -> Raft<RT, D> {
+        let Some(raft) = self.parts.groups.get(group) else {
+            unreachable!("the kernel uses the same layout, which has no group {group}")
+        };
+        raft.clone()
+    }
+
+    fn propose(&self, ticket: Ticket, group: GroupId, command: Bytes) {
+        let (raft, inputs) = (self.raft(group), self.parts.mailbox.inputs.clone());
+        drop(RT::spawn(async move {
+            let result = raft.propose(command).await.map_err(|error| match error {
+                ProposeError::NotLeader { .. } => LogSetback::NotLeader,
+                ProposeError::Busy(_) => LogSetback::Busy,
+                ProposeError::DiskFull => LogSetback::DiskFull,
+                ProposeError::TooLarge { .. } => LogSetback::TooLarge,
+                ProposeError::Stopped | ProposeError::Unknown => LogSetback::Unknown,
+            });
+            inputs.push_always(Input::Proposed(ticket, result));
+        }));
+    }
+
+    fn barrier(&self, ticket: Ticket, group: GroupId) {
+        let (raft, inputs) = (self.raft(group), self.parts.mailbox.inputs.clone());
+        drop(RT::spawn(async move {
+            let result = raft.read_barrier().await.map_err(|error| match error {
+                ReadError::NotLeader { .. } => LogSetback::NotLeader,
+                ReadError::Busy(_) => LogSetback::Busy,
+                ReadError::NoQuorum | ReadError::Stopped => LogSetback::Unknown,
+            });
+            inputs.push_always(Input::Barrier(ticket, result));
+        }));
+    }
+
+    fn start_work(&mut self, work: WorkId, order: WorkOrder) {
+        let (sender, cancelled) = <RT::Oneshot as Oneshot>::channel();
+        self.works.insert(work, sender);
+        let inputs = self.parts.mailbox.inputs.clone();
+        let is_task = order.task.is_some();
+        let said = inputs.clone();
+        let listener = Arc::new(move |word| {
+            if word == Word::Begun {
+                // Sent only once, and the work's deadlines depend on it.
+                said.push_always(Input::WorkSaid(work, word));
+                return Ok(());
+            }
+            said.push(Input::WorkSaid(work, word)).map_err(|_full| {
+                let what = "the node's mailbox".to_owned();
+                Refusal::Busy { what, retry_after_ms: 50 }
+            })
+        });
+        let running = self.parts.guests.run(order, listener);
+        let blobs = self.parts.blobs.clone();
+        drop(RT::spawn(async move {
+            let run = async move {
+                let output = running.await?;
+                fit(&blobs, output, is_task).await
+            };
+            if let Select2::First(result) = RT::select2(Box::pin(run), cancelled).await {
+                inputs.push_always(Input::WorkEnded(work, result));
+            }
+        }));
+    }
+
+    fn prepare(&self, ticket: Ticket, preparation: Preparation) {
+        let digest = preparation.digest;
+        let (blobs, guests) = (self.parts.blobs.clone(), Arc::clone(&self.parts.guests));
+        let inputs = self.parts.mailbox.inputs.clone();
+        drop(RT::spawn(async move {
+            let result = match blobs.get_to_run(digest).await {
+                Ok(component) => guests.prepare(preparation, component).await,
+                Err(refusal) => Err(Unfit::Absent(refusal.to_string())),
+            };
+            inputs.push_always(Input::Prepared(ticket, digest, result));
+        }));
+    }
+
+    fn publish(&self) {
+        let ready = self.kernel.ready();
+        let counts = self.kernel.counts();
+        self.with_waiting(|waiting| waiting.publish(ready, counts));
+    }
+
+    fn end(&mut self) {
+        self.works.clear();
+        self.parts.blobs.end_walks();
+        self.with_waiting(Waiting::end);
+    }
+}
+
+/// Fails the node if the loop panics.
+struct Fall(Mailbox);
+
+impl Drop for Fall {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.fail("the kernel has panicked".to_owned());
+        }
+    }
+}
+
+enum Next {
+    Input(Input),
+    Timer,
+    Closed,
+}
+
+/// Converts output to the form that its consumer needs: large task results become blobs, and call
+/// replies are inline.
+async fn fit<RT: AsyncRuntime, D: Disk, W: Wire>(
+    blobs: &BlobExchange<RT, D, W>,
+    output: Payload,
+    is_task: bool,
+) -> Result<Payload, WorkFault> {
+    let again =
+        |refusal: Refusal| WorkFault::passing(format!("its output could not be kept: {refusal}"));
+    match output {
+        Payload::Inline(bytes) if is_task && bytes.len() > INLINE_BYTES_MAX => {
+            let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+            let digest = blobs.put_of_agent(bytes).await.map_err(again)?;
+            Ok(Payload::Blob { digest, size })
+        }
+        Payload::Blob { digest, .. } if !is_task => {
+            blobs.get(digest).await.map(Payload::Inline).map_err(again)
+        }
+        // An agent may return a blob that has since been deleted.
+        Payload::Blob { digest, size } => match blobs.bytes(digest).await.map_err(again)? {
+            total if total == size => Ok(Payload::Blob { digest, size }),
+            total => Err(WorkFault::passing(format!(
+                "its output is blob {} of {total} bytes, and it says {size}",
+                digest.short()
+            ))),
+        },
+        short @ Payload::Inline(_) => Ok(short),
+    }
+}
+
+/// Scans the blob store for garbage until the event loop drops the sender of `ended`. The task must
+/// exit promptly, because its `parts` keep the data directory locked.
+async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Wire>(
+    parts: Parts<RT, D, W>,
+    mut ended: impl Future + Send + Unpin,
+) {
+    let mut folder = 0_u8;
+    loop {
+        let step = RT::select2(&mut ended, RT::sleep(GC_SCAN_INTERVAL)).await;
+        let inputs = &parts.mailbox.inputs;
+        if matches!(step, Select2::First(_)) || inputs.is_closed() {
+            break;
+        }
+        let view = parts.groups.views();
+        let ripe = parts.blobs.ripe(folder, |blob| view.refers_to(blob)).await;
+        folder = folder.wrapping_add(1);
+        if !ripe.is_empty() && inputs.push(Input::Unused(ripe)).is_err() {
+            tracing::debug!("kernel mailbox full; unreferenced blobs stay until the next pass");
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! A watch on keys or on a lock, which reads the latest state and waits for a notification if
+//! nothing is new. A node that is behind the watch's revision reports nothing until it catches up,
+//! so no change is delivered twice.
+
+use std::sync::Arc;
+
+use quorate_ledger::Ledger;
+use quorate_types::Refusal;
+use quorate_types::door::{Borrowed, Source};
+use quorate_types::kv::{Changes, KvWatch, Revision};
+
+use crate::inbox::notify::{Bell, Ear};
+
+/// Limit on changes per batch.
+const GIVEN_MAX: usize = 256;
+/// Entries without a matching change after which a watcher gets a progress notification, so that it
+/// can resume before its revision is compacted. One is sent earlier if that revision falls into the
+/// older half of the retained changes.
+const TELL_EVERY: u64 = 10_000;
+
+/// An active watch.
+pub(crate) struct KvWatching<F> {
+    watch: KvWatch,
+    view: F,
+    ear: Ear,
+    /// The last revision reported to the watcher.
+    told: Option<Revision>,
+    ended: bool,
+}
+
+impl<F: Fn() -> Arc<Ledger> + Send> KvWatching<F> {
+    pub(crate) fn new(watch: KvWatch, bell: Bell, view: F) -> Self {
+        Self { told: watch.after, watch, view, ear: bell.listen(), ended: false }
+    }
+
+    async fn changes(&mut self) -> Option<Result<Changes, Refusal>> {
+        while !self.ended {
+            self.ear.open();
+            let view = (self.view)();
+            let found = view.kv_changes(&self.watch, GIVEN_MAX);
+            let changes = match found {
+                Ok(changes) => changes,
+                Err(refusal) => {
+                    self.ended = true;
+                    return Some(Err(refusal));
+                }
+            };
+            // A watch without a start revision first receives the current one.
+            let far = self.told.is_none_or(|told| {
+                changes.seen.index.0 > told.index.0.saturating_add(TELL_EVERY)
+                    || is_nearly_forgotten(&view, told, changes.seen)
+            });
+            self.watch.after = Some(changes.seen);
+            if !changes.changes.is_empty() || far {
+                self.told = Some(changes.seen);
+                return Some(Ok(changes));
+            }
+            self.ended = !self.ear.hear().await;
+        }
+        None
+    }
+}
+
+/// Whether compaction has started and the reported revision is in the older half of what remains.
+fn is_nearly_forgotten(view: &Ledger, told: Revision, seen: Revision) -> bool {
+    let forgotten = view.kv_forgotten().index.0;
+    let kept = |until: Revision| until.index.0.saturating_sub(forgotten);
+    forgotten > 0 && 2 * kept(told) < kept(seen)
+}
+
+impl<F: Fn() -> Arc<Ledger> + Send> Source<Result<Changes, Refusal>> for KvWatching<F> {
+    fn next(&mut self) -> Borrowed<'_, Option<Result<Changes, Refusal>>> {
+        Box::pin(self.changes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::Future as _;
+    use std::sync::Mutex;
+    use std::task::{Context, Poll, Waker};
+
+    use quorate_ledger::{Command, ShardCommand};
+    use quorate_types::kv::{Act, KvRequest, Op, Subject};
+    use quorate_types::{Faults, GroupId, Index, Time};
+
+    use super::*;
+
+    struct Node {
+        ledger: Arc<Mutex<Arc<Ledger>>>,
+        bell: Bell,
+    }
+
+    impl Node {
+        fn new() -> Self {
+            let ledger = Arc::new(Ledger::new(&Faults::none()));
+            Self { ledger: Arc::new(Mutex::new(ledger)), bell: Bell::default() }
+        }
+
+        fn put(&self, index: u64, key: &str) {
+            let mut held = self.ledger.lock().expect("no panic under it");
+            let mut ledger = Ledger::clone(&held);
+            let op = Op::Put { key: key.to_owned(), value: "x".into(), lease: None, expect: None };
+            let namespace = "default".to_owned();
+            let request = KvRequest { namespace, nonce: None, acts: vec![Act::Op(op)] };
+            let entry = Command::from(ShardCommand::Kv(vec![request])).encode(Time(1));
+            ledger.apply(Index(index), &entry).expect("an entry of our own");
+            *held = Arc::new(ledger);
+            self.bell.ring(GroupId::SYSTEM, held.kv_newest());
+        }
+
+        fn watch(&self, after: Option<Revision>) -> KvWatching<impl Fn() -> Arc<Ledger> + use<>> {
+            let ledger = Arc::clone(&self.ledger);
+            let subject = Subject::Prefix("app/".to_owned());
+            let watch = KvWatch { namespace: "default".to_owned(), subject, after };
+            let view = move || Arc::clone(&ledger.lock().expect("no panic under it"));
+            KvWatching::new(watch, self.bell.clone(), view)
+        }
+    }
+
+    fn poll<F>(watch: &mut KvWatching<F>) -> Poll<Option<Result<Changes, Refusal>>>
+    where
+        F: Fn() -> Arc<Ledger> + Send,
+    {
+        let next = std::pin::pin!(watch.changes());
+        next.poll(&mut Context::from_waker(Waker::noop()))
+    }
+
+    fn count(polled: Poll<Option<Result<Changes, Refusal>>>) -> usize {
+        let Poll::Ready(Some(Ok(changes))) = polled else { panic!("{polled:?}") };
+        changes.changes.len()
+    }
+
+    #[test]
+    fn each_change_comes_once_and_a_node_that_is_behind_brings_none() {
+        let (ahead, behind) = (Node::new(), Node::new());
+        for node in [&ahead, &behind] {
+            node.put(1, "app/a");
+        }
+        ahead.put(2, "app/b");
+        let mut watch = ahead.watch(Some(Revision::default()));
+        assert_eq!(count(poll(&mut watch)), 2);
+        assert!(poll(&mut watch).is_pending());
+        ahead.put(3, "other/a");
+        assert!(poll(&mut watch).is_pending(), "the key is outside the prefix");
+        let mut elsewhere = behind.watch(watch.watch.after);
+        behind.put(2, "app/b");
+        assert!(poll(&mut elsewhere).is_pending(), "the other node already delivered this change");
+        behind.put(3, "other/a");
+        behind.put(4, "app/c");
+        assert_eq!(count(poll(&mut elsewhere)), 1);
+    }
+
+    #[test]
+    fn a_watch_of_a_quiet_key_is_told_before_what_it_knows_is_forgotten() {
+        let node = Node::new();
+        {
+            let mut held = node.ledger.lock().expect("no panic under it");
+            *held = Arc::new(Ledger::clone(&held).keeping_changes(16));
+        }
+        node.put(1, "app/a");
+        let mut watch = node.watch(Some(Revision::default()));
+        assert_eq!(count(poll(&mut watch)), 1);
+        let mut told = 0;
+        for index in 2..200 {
+            node.put(index, "other/a");
+            if let Poll::Ready(Some(Ok(changes))) = poll(&mut watch) {
+                assert!(changes.changes.is_empty());
+                told += 1;
+            }
+            let again = poll(&mut node.watch(watch.told));
+            assert!(!matches!(again, Poll::Ready(Some(Err(_)))), "cannot resume at {index}");
+        }
+        assert!((15..=50).contains(&told), "not at every change: {told}");
+    }
+
+    #[test]
+    fn a_watch_from_now_on_says_what_now_is_and_ends_with_the_node() {
+        let node = Node::new();
+        node.put(1, "app/a");
+        let mut watch = node.watch(None);
+        assert_eq!(count(poll(&mut watch)), 0);
+        assert_eq!(watch.told, Some(Revision::end_of(Index(1))));
+        node.bell.close();
+        assert!(matches!(poll(&mut watch), Poll::Ready(None)));
+    }
+}

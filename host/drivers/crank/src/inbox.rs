@@ -1,0 +1,225 @@
+//! Routes network events to Raft, the blob exchange or the kernel, and Raft's notifications to the
+//! kernel and the watchers.
+
+pub(crate) mod events;
+pub(crate) mod notify;
+mod protocol_version;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use openraft_rt::AsyncRuntime;
+use quorate_kernel::io::Input;
+use quorate_ledger::Ledger;
+use quorate_raft::Observer;
+use quorate_types::{Disk, EventKind, GroupId, Inbox, Index, Lane, NodeId, Term, Wire, WireEvent};
+
+use crate::blobs::BlobExchange;
+use crate::groups::Groups;
+use crate::queue::Queue;
+use events::EventLog;
+use notify::Bell;
+use protocol_version::Dialects;
+
+/// Limit on queued kernel inputs: 64 MiB at 1 KiB each, and larger frames are bounded by their
+/// lane. Further frames are dropped, which senders must tolerate on any network.
+const INPUTS_MAX: usize = 65_536;
+
+/// The kernel's input queue, and the event and key-change feeds for watchers.
+#[derive(Clone, Debug)]
+pub struct Mailbox {
+    pub(crate) inputs: Queue<Input>,
+    pub(crate) events: EventLog,
+    pub(crate) changed: Bell,
+    failed: Arc<OnceLock<String>>,
+}
+
+impl Default for Mailbox {
+    fn default() -> Self {
+        Self {
+            inputs: Queue::new(INPUTS_MAX),
+            events: EventLog::default(),
+            changed: Bell::default(),
+            failed: Arc::new(OnceLock::new()),
+        }
+    }
+}
+
+impl Mailbox {
+    /// Returns the fatal error that stopped the log or the kernel, if any.
+    pub fn failure(&self) -> Option<&str> {
+        self.failed.get().map(String::as_str)
+    }
+
+    /// Records a fatal error and stops the event loop.
+    pub(crate) fn fail(&self, reason: String) {
+        tracing::error!(reason, "stopping after a fatal error");
+        if self.failed.set(reason).is_ok() {
+            self.inputs.close();
+            self.changed.close();
+        }
+    }
+}
+
+impl Observer for Mailbox {
+    fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
+        self.events.append(group, index, events);
+        self.changed.ring(group, view.kv_newest());
+        if tracing::enabled!(tracing::Level::DEBUG) {
+            tell_applied(group, index, events, view);
+        }
+        // This input must not be lost, and Raft bounds the entries in flight.
+        self.inputs.push_always(Input::Applied {
+            group,
+            index,
+            events: events.to_vec(),
+            view: Arc::clone(view),
+        });
+    }
+
+    fn restored(&self, group: GroupId, index: Index, view: &Arc<Ledger>) {
+        self.events.skip_to(group, index);
+        self.changed.ring(group, view.kv_newest());
+        let view = Arc::clone(view);
+        self.inputs.push_always(Input::Applied { group, index, events: Vec::new(), view });
+    }
+
+    fn leadership(&self, group: GroupId, leader: Option<NodeId>, term: Term) {
+        self.inputs.push_always(Input::Leadership { group, leader, term });
+    }
+
+    fn membership(&self, group: GroupId, voters: &[NodeId], learners: &[NodeId]) {
+        let (voters, learners) = (voters.to_vec(), learners.to_vec());
+        self.inputs.push_always(Input::GroupMembers { group, voters, learners });
+    }
+
+    fn failed(&self, group: GroupId, reason: String) {
+        self.fail(format!("the log of group {group} has stopped: {reason}"));
+    }
+}
+
+/// Logs an entry's task state changes with their trace ids.
+fn tell_applied(group: GroupId, index: Index, events: &[EventKind], view: &Ledger) {
+    for event in events {
+        let EventKind::Task { task, state, .. } = event else { continue };
+        let trace = view.trace_of(*task).unwrap_or_default();
+        tracing::debug!(%group, %index, %trace, %task, %state, "applied");
+    }
+}
+
+/// Routes network events by lane. It is created before the network; the Raft groups and the blob
+/// exchange need the network and are attached later. Clones share state.
+pub struct Post<RT: AsyncRuntime, D: Disk, W: Wire>(Arc<Rooms<RT, D, W>>);
+
+struct Rooms<RT: AsyncRuntime, D: Disk, W: Wire> {
+    mailbox: Mailbox,
+    groups: OnceLock<Groups<RT, D>>,
+    blobs: OnceLock<BlobExchange<RT, D, W>>,
+    /// Peers that connected before `open`.
+    early: Mutex<BTreeSet<NodeId>>,
+    dialects: Dialects,
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for Post<RT, D, W> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Post<RT, D, W> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Post").field("mailbox", &self.0.mailbox).finish_non_exhaustive()
+    }
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Post<RT, D, W> {
+    /// Creates a router that delivers only to the mailbox until `open` is called.
+    pub fn new(mailbox: Mailbox) -> Self {
+        Self(Arc::new(Rooms {
+            mailbox,
+            groups: OnceLock::new(),
+            blobs: OnceLock::new(),
+            early: Mutex::default(),
+            dialects: Dialects::default(),
+        }))
+    }
+
+    /// Attaches the Raft groups and the blob exchange.
+    pub fn open(&self, groups: Groups<RT, D>, blobs: BlobExchange<RT, D, W>) {
+        let early = self.early();
+        for peer in early.iter() {
+            groups.peer_up(*peer);
+            blobs.peer_up(*peer);
+        }
+        let fresh = self.0.groups.set(groups).is_ok() && self.0.blobs.set(blobs).is_ok();
+        assert!(fresh, "the router is opened only once");
+    }
+
+    fn early(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.0.early.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reports a peer's reachability to the blob exchange, or records it until that is attached.
+    fn peer(&self, peer: NodeId, up: bool) {
+        let mut early = self.early();
+        match self.0.blobs.get() {
+            Some(blobs) if up => blobs.peer_up(peer),
+            Some(blobs) => blobs.peer_gone(peer),
+            None if up => {
+                early.insert(peer);
+            }
+            None => {
+                early.remove(&peer);
+            }
+        }
+    }
+}
+
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Post<RT, D, W> {
+    async fn deliver(&self, event: WireEvent) {
+        let rooms = &self.0;
+        if let WireEvent::Frame { from, lane, frame } = &event
+            && let Err((error, is_news)) = rooms.dialects.judge(*from, *lane, frame)
+        {
+            if is_news {
+                tracing::error!(peer = %from, %error, "dropping frames from an incompatible peer");
+            }
+            return;
+        }
+        match event {
+            WireEvent::Frame { from, lane, frame } => match lane {
+                Lane::Append | Lane::Vote | Lane::Snapshot => {
+                    if let Some(groups) = rooms.groups.get() {
+                        groups.deliver(from, lane, frame).await;
+                    }
+                }
+                Lane::Blob => {
+                    if let Some(blobs) = rooms.blobs.get() {
+                        blobs.deliver(from, &frame);
+                    }
+                }
+                Lane::Gossip | Lane::Call | Lane::Control => {
+                    let event = WireEvent::Frame { from, lane, frame };
+                    if rooms.mailbox.inputs.push(Input::Wire(event)).is_err() {
+                        tracing::warn!(%from, ?lane, "dropped a frame: the kernel's mailbox is full");
+                    }
+                }
+            },
+            WireEvent::PeerUp(peer) => {
+                self.peer(peer, true);
+                if let Some(groups) = rooms.groups.get() {
+                    groups.peer_up(peer);
+                }
+                rooms.mailbox.inputs.push_always(Input::Wire(WireEvent::PeerUp(peer)));
+            }
+            WireEvent::PeerGone(peer, how) => {
+                rooms.dialects.forget(peer);
+                self.peer(peer, false);
+                if let Some(groups) = rooms.groups.get() {
+                    groups.peer_gone(peer, how);
+                }
+                rooms.mailbox.inputs.push_always(Input::Wire(WireEvent::PeerGone(peer, how)));
+            }
+        }
+    }
+}

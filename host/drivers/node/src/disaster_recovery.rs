@@ -1,0 +1,286 @@
+//! Creates the data directory of a new cluster generation, from a backup ([`restore`]) or from a
+//! survivor of a lost quorum ([`recover`]).
+//!
+//! The directory holds each group's state as a snapshot after a large index gap (`quorate_ledger`'s
+//! `Rebirth`), a log purged up to that index, and a vote in a term that the previous generation
+//! cannot have reached. All new voters start from the same position and elect a leader as after any
+//! restart. The directory is built under a temporary name and renamed once it is durable.
+//!
+//! The file `formers` lists the previous generation's members that were left out, one `NODE PEER
+//! ADDRESS` per line. They may connect so that admission can reject them with a reason.
+
+pub mod recover;
+pub mod restore;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use openraft_rt_tokio::TokioRuntime;
+use quorate_ledger::{LEAP, Ledger, Rebirth, Roster, RosterMember};
+use quorate_raft::{committed_mark, founding_membership, vote_for_itself};
+use quorate_storage::{
+    DataDir, Directories, DirectoryId, Identity, Life, Log, LogOptions, SnapshotMeta, Snapshots,
+};
+use quorate_transport::PeerAddress;
+use quorate_types::{Era, Faults, GroupId, Index, NodeId, Term};
+use serde::Serialize;
+
+use crate::config::NodeConfig;
+use crate::disk::FileDisk;
+use crate::error::StartError;
+use crate::secrets::{entropy, read_key};
+
+const FORMERS: &str = "formers";
+/// Suffixes of the temporary directories.
+const RECOVERED: &str = "recovered";
+const RESTORED: &str = "restored";
+
+/// The end of a group's log in the previous generation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Place {
+    /// The group.
+    pub group: GroupId,
+    /// The index of the last entry.
+    pub last: Index,
+    /// The term of the last entry.
+    pub term: Term,
+}
+
+/// The result of a restore or recovery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Begun {
+    /// The node that owns the directory.
+    pub node: NodeId,
+    /// The cluster's id.
+    pub cluster: String,
+    /// The new generation.
+    pub era: Era,
+    /// The new generation's voters.
+    pub voters: Vec<NodeId>,
+    /// The log positions that the generation starts from.
+    pub groups: Vec<Place>,
+    /// The new data directory.
+    pub dir: PathBuf,
+    /// The path that the previous directory was moved to.
+    pub aside: Option<PathBuf>,
+}
+
+/// A group's state at the end of the previous generation.
+pub(crate) struct State {
+    pub(crate) place: Place,
+    pub(crate) ledger: Ledger,
+}
+
+/// Returns the member list of the system group.
+fn roster_of(states: &[State]) -> Option<&Roster> {
+    let system = states.iter().find(|state| state.place.group == GroupId::SYSTEM)?;
+    Some(system.ledger.roster())
+}
+
+/// Returns the highest node id that the previous generation assigned.
+fn ids_given(states: &[State]) -> NodeId {
+    roster_of(states).map_or(NodeId(0), |roster| NodeId(roster.next_id().0 - 1))
+}
+
+/// The parameters of the new generation on one node.
+pub(crate) struct Plan<'a> {
+    pub(crate) config: &'a NodeConfig,
+    pub(crate) era: Era,
+    pub(crate) members: Vec<RosterMember>,
+    pub(crate) ids_given: NodeId,
+    pub(crate) reason: String,
+    pub(crate) formers: Vec<RosterMember>,
+}
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// A failure to create the new data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum LayOutError {
+    /// The node's key is unusable.
+    #[error(transparent)]
+    Key(#[from] Box<StartError>),
+    /// The directory is a mount point and cannot be replaced.
+    #[error(
+        "`{}` is a mount point and cannot be replaced; set `data_dir` to a subdirectory such as \
+         `{}`, and move the node's files there first",
+        dir.display(), dir.join("node").display()
+    )]
+    Mounted {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// A write failed.
+    #[error("cannot write `{}`", place.display())]
+    Write {
+        /// The path being written.
+        place: PathBuf,
+        /// The cause.
+        #[source]
+        source: Failure,
+    },
+}
+
+impl LayOutError {
+    fn at(place: &Path) -> impl Fn(Failure) -> Self + '_ {
+        |source| Self::Write { place: place.to_owned(), source }
+    }
+}
+
+/// Writes a complete data directory, except for blobs, at `root`, which must not exist yet.
+pub(crate) async fn lay_out(
+    root: &Path,
+    plan: &Plan<'_>,
+    states: Vec<State>,
+) -> Result<FileDisk, LayOutError> {
+    let key = read_key(&plan.config.node.key_file).map_err(Box::new)?;
+    let peer = quorate_transport::peer_id_of(&key);
+    write(root, plan, peer, states).await.map_err(LayOutError::at(root))
+}
+
+async fn write(
+    root: &Path,
+    plan: &Plan<'_>,
+    peer: String,
+    states: Vec<State>,
+) -> Result<FileDisk, Failure> {
+    let disk = FileDisk::open(root)?;
+    let (node, directory) = (plan.config.id(), DirectoryId(entropy()));
+    let (cluster, era) = (plan.config.cluster.id.clone(), Some(plan.era));
+    let identity = Identity { cluster, node, peer, directory, era };
+    DataDir::open_or_create(&disk, identity).await?;
+    let snapshots = Snapshots::open(disk.clone()).await?;
+    let options = LogOptions::new(directory);
+    let (log, _empty) =
+        Log::<TokioRuntime, _>::open(disk.clone(), options, &Faults::none()).await?;
+    for state in states {
+        begin_group(plan, &log, &snapshots, state).await?;
+    }
+    log.close().await?;
+    if plan.members.len() == 1 {
+        // A sole voter admits itself: any peer that knew another directory is of the old
+        // generation.
+        let own = Life { directory, life: 0, boot: 0, position: 0 };
+        Directories::open(disk.clone()).await?.settle(node, own).await?;
+    }
+    keep_formers(root, &plan.formers)?;
+    Ok(disk)
+}
+
+async fn begin_group(
+    plan: &Plan<'_>,
+    log: &Log<TokioRuntime, FileDisk>,
+    snapshots: &Snapshots<FileDisk>,
+    State { place, ledger }: State,
+) -> Result<(), Failure> {
+    let Place { group, last, term } = place;
+    let rebirth = Rebirth {
+        members: plan.members.clone(),
+        ids_given: plan.ids_given,
+        reason: plan.reason.clone(),
+    };
+    let ledger = ledger.reborn(last, &rebirth);
+    let (index, term) = (ledger.index(), Term(term.0 + LEAP));
+    let voters: BTreeSet<NodeId> = plan.members.iter().map(|member| member.id).collect();
+    let membership = founding_membership(&voters, index, term);
+    snapshots.write(group, SnapshotMeta { index, term, membership }, ledger.snapshot()).await?;
+    // Closing the log waits for durability and reports any failure.
+    log.save_vote(group, vote_for_itself(term, plan.config.id()), |_later| {})?;
+    log.purge_upto(group, index, term, |_later| {})?;
+    if let Some(mark) = committed_mark(index, term) {
+        log.save_committed(group, mark)?;
+    }
+    Ok(())
+}
+
+/// Returns the members in the config file.
+fn members_of(config: &NodeConfig) -> Vec<RosterMember> {
+    let member = |member: &crate::config::MemberSection| RosterMember {
+        id: NodeId(member.id),
+        name: member.name.clone(),
+        peer: member.peer.clone(),
+        address: member.address.to_string(),
+    };
+    config.members.iter().map(member).collect()
+}
+
+fn keep_formers(root: &Path, formers: &[RosterMember]) -> io::Result<()> {
+    let line = |former: &RosterMember| {
+        let RosterMember { id, peer, address, .. } = former;
+        format!("{id} {peer} {address}\n")
+    };
+    let path = root.join(FORMERS);
+    fs::write(&path, formers.iter().map(line).collect::<String>())?;
+    File::open(&path)?.sync_all()
+}
+
+/// Reads the previous generation's members. Unreadable entries are skipped, which is safe: those
+/// nodes are then refused as unknown peers.
+pub(crate) fn formers(root: &Path) -> BTreeMap<NodeId, PeerAddress> {
+    let text = fs::read_to_string(root.join(FORMERS)).unwrap_or_default();
+    let former = |line: &str| {
+        let mut words = line.split(' ');
+        let node = words.next()?.parse().ok()?;
+        let peer_id = words.next()?.to_owned();
+        let address = words.next()?.parse().ok()?;
+        Some((node, PeerAddress { peer_id, address }))
+    };
+    text.lines().filter_map(former).collect()
+}
+
+/// Returns the path `DIR.SUFFIX`.
+fn beside(dir: &Path, ending: &str) -> PathBuf {
+    let mut name = dir.file_name().unwrap_or_default().to_owned();
+    name.push(".");
+    name.push(ending);
+    dir.with_file_name(name)
+}
+
+/// Detects an interrupted restore or recovery, and returns its subcommand and temporary directory.
+/// A node that started empty in `dir` would block the retry.
+pub(crate) fn unfinished(dir: &Path) -> Option<(&'static str, PathBuf)> {
+    let left = [("recover", RECOVERED), ("restore", RESTORED)];
+    let left = left.map(|(verb, ending)| (verb, beside(dir, ending)));
+    left.into_iter().find(|(_verb, place)| !dir.exists() && place.exists())
+}
+
+/// Removes the leftovers of an interrupted attempt.
+fn clear(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Returns a random nonzero generation nonce.
+fn new_mark() -> u128 {
+    u128::from_le_bytes(entropy()).max(1)
+}
+
+/// Checks that a sibling directory can be renamed to `dir`.
+fn check_place(dir: &Path) -> Result<(), LayOutError> {
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    match device(dir) {
+        Some(own) if device(&dir.join("..")) != Some(own) => {
+            Err(LayOutError::Mounted { dir: dir.to_owned() })
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_mounted_cannot_be_exchanged() {
+        let refused = check_place(Path::new("/proc"));
+        assert!(matches!(refused, Err(LayOutError::Mounted { .. })), "{refused:?}");
+        for dir in [std::env::temp_dir().join("is-not-there"), PathBuf::from("src")] {
+            assert!(check_place(&dir).is_ok(), "{}", dir.display());
+        }
+    }
+}

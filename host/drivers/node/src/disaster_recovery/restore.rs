@@ -1,0 +1,272 @@
+//! Restores a cluster from a backup.
+//!
+//! Each node is restored from the same file, with the same generation, into an empty directory. The
+//! members in its config file become the voters; their ids, keys and addresses may be new. The
+//! generation's nonce identifies the backup, so that nodes restored from different backups cannot
+//! mistake each other's state for their own.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_ledger::{FEATURE_LEVEL_KNOWN, RosterMember};
+use quorate_storage::{BackupError, BackupItem, BackupReader, Blobs, DataDir, join_anew};
+use quorate_types::door::Borrowed;
+use quorate_types::{Digest, Era, NodeId};
+
+use super::new_mark;
+use super::{Begun, LayOutError, Place, Plan, RESTORED, State};
+use super::{beside, check_place, clear, ids_given, lay_out, members_of};
+use crate::config::NodeConfig;
+use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
+use crate::storage::{BackedUp, look_at_backup, read_group};
+
+/// A running node accepts a connection well within this time.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// A failed restore. The data directory is unchanged.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The backup cannot be read.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// The backup is readable, but its content is corrupt.
+    #[error("{what} in the backup is corrupt: {found}")]
+    Unsound {
+        /// The corrupt item.
+        what: String,
+        /// The check's finding.
+        found: String,
+    },
+    /// The shard counts of the backup and the config file differ.
+    #[error(
+        "the backup has {backup} shards, but the config file has {file}; the shard count cannot \
+         change, so write `shards = {backup}` under [cluster]"
+    )]
+    Shards {
+        /// The backup's shard count.
+        backup: u16,
+        /// The configured shard count.
+        file: u16,
+    },
+    /// The backup needs a newer binary.
+    #[error(
+        "the backup has feature level {backup}, but this binary supports only {known}; use a \
+         newer release"
+    )]
+    Level {
+        /// The backup's feature level.
+        backup: u32,
+        /// The highest supported level.
+        known: u32,
+    },
+    /// The node is configured to join an existing cluster.
+    #[error(
+        "cannot restore a node with `join = true`: start it with an empty directory, and it gets \
+         its data from the cluster. Restore only the new cluster's voters, each listed as a \
+         [[member]] in every config file"
+    )]
+    Joins,
+    /// The requested generation is not the successor of the backup's.
+    #[error(
+        "generation {asked} does not follow the backup's generation {backup}; pass the value that \
+         the first `restore` printed, or omit it"
+    )]
+    Era {
+        /// The requested generation.
+        asked: Era,
+        /// The backup's generation.
+        backup: Era,
+    },
+    /// The requested generation was restored from a different backup.
+    #[error(
+        "generation {asked} was restored from a different backup than `{}`; copy the file used \
+         for the first `restore` to this node", file.display()
+    )]
+    OtherBackup {
+        /// The requested generation.
+        asked: Era,
+        /// The backup.
+        file: PathBuf,
+    },
+    /// The data directory is not empty.
+    #[error(
+        "the data directory `{}` is not empty: it holds {found}, and restoring over it would \
+         silently lose the writes made since the backup", dir.display()
+    )]
+    NotEmpty {
+        /// The directory.
+        dir: PathBuf,
+        /// A description of its content.
+        found: String,
+    },
+    /// Another member is running.
+    #[error(
+        "{member} is running at {address}, and a restore must not overwrite a live cluster. If \
+         {member} was already restored, pass the generation that it printed as `--generation`. If \
+         only node {node} lost its data: {}",
+        join_anew(node)
+    )]
+    Running {
+        /// The running member.
+        member: NodeId,
+        /// The member's address.
+        address: SocketAddr,
+        /// This node.
+        node: NodeId,
+    },
+    /// The directory is unusable or in use.
+    #[error(transparent)]
+    Disk(#[from] FileDiskError),
+    /// The new directory cannot be written.
+    #[error(transparent)]
+    LayOut(#[from] LayOutError),
+}
+
+/// Creates this node's data directory from a backup. The first node passes no generation and gets a
+/// random one, which all other nodes must pass.
+pub fn restore<'a>(
+    file: &'a Path,
+    config: &'a NodeConfig,
+    era: Option<Era>,
+) -> Borrowed<'a, Result<(Begun, BackedUp), RestoreError>> {
+    Box::pin(async move {
+        let (found, is_first) = (look_at_backup(file)?, era.is_none());
+        let era = check(&found, file, config, era)?;
+        let dir = &config.node.data_dir;
+        check_place(dir)?;
+        check_empty(dir).await?;
+        if is_first {
+            check_silent(config).await?;
+        }
+        let anew = beside(dir, RESTORED);
+        let written = LayOutError::at(&anew);
+        clear(&anew).map_err(|error| written(error.into()))?;
+        let members = members_of(config);
+        let (mut reader, head) = BackupReader::open(BufReader::new(open(file)?))?;
+        let (mut states, mut next) = (Vec::new(), reader.next_item()?);
+        while let Some(BackupItem::Group(group, body)) = next {
+            let ledger = read_group(config.layout(), &group, &body);
+            let what = format!("group {}", group.group);
+            let ledger = ledger.map_err(|found| RestoreError::Unsound { what, found })?;
+            let place = Place { group: group.group, last: group.index, term: group.term };
+            states.push(State { place, ledger });
+            next = reader.next_item()?;
+        }
+        let formers = formers_of(&states, &members);
+        let groups = states.iter().map(|state| state.place).collect();
+        let reason = format!("the cluster was restored from a backup of era {}", head.era);
+        let plan = Plan { config, era, members, ids_given: ids_given(&states), reason, formers };
+        let disk = lay_out(&anew, &plan, states).await?;
+        let store = Blobs::open(disk.clone()).await.map_err(|error| written(error.into()))?;
+        // Blobs follow the groups, and are held in memory one at a time.
+        while let Some(item) = next {
+            if let BackupItem::Blob(digest, content) = item {
+                store.put(digest, content).await.map_err(|error| written(error.into()))?;
+            }
+            next = reader.next_item()?;
+        }
+        drop((store, disk));
+        put_in_place(&anew, dir).map_err(|error| LayOutError::at(dir)(error.into()))?;
+        let voters = plan.members.iter().map(|member| member.id).collect();
+        let (node, cluster) = (config.id(), config.cluster.id.clone());
+        Ok((Begun { node, cluster, era, voters, groups, dir: dir.clone(), aside: None }, found))
+    })
+}
+
+fn open(file: &Path) -> Result<File, BackupError> {
+    Ok(File::open(file)?)
+}
+
+/// Checks that the backup can be restored with this config, and returns the new generation.
+fn check(
+    found: &BackedUp,
+    file: &Path,
+    config: &NodeConfig,
+    era: Option<Era>,
+) -> Result<Era, RestoreError> {
+    let head = &found.head;
+    if config.node.join {
+        return Err(RestoreError::Joins);
+    }
+    if head.feature_level > FEATURE_LEVEL_KNOWN {
+        let (backup, known) = (head.feature_level, FEATURE_LEVEL_KNOWN);
+        return Err(RestoreError::Level { backup, known });
+    }
+    if head.shards != config.cluster.shards {
+        let (backup, file) = (head.shards, config.cluster.shards);
+        return Err(RestoreError::Shards { backup, file });
+    }
+    if let Some(check) = found.unsound() {
+        let (what, found) = (check.what.clone(), check.found.clone());
+        return Err(RestoreError::Unsound { what, found });
+    }
+    match era {
+        None => Ok(head.era.next(name_of(found.digest) | new_mark() & DRAWN)),
+        Some(asked) if asked != head.era.next(asked.mark) || asked.mark == 0 => {
+            Err(RestoreError::Era { asked, backup: head.era })
+        }
+        Some(asked) if asked.mark & !DRAWN != name_of(found.digest) => {
+            Err(RestoreError::OtherBackup { asked, file: file.to_owned() })
+        }
+        Some(era) => Ok(era),
+    }
+}
+
+/// The random bits of a generation nonce. The other bits identify the backup.
+const DRAWN: u128 = u64::MAX as u128;
+
+fn name_of(backup: Digest) -> u128 {
+    u128::from_be_bytes(backup.0.first_chunk().copied().unwrap_or_default()) & !DRAWN
+}
+
+async fn check_empty(dir: &Path) -> Result<(), RestoreError> {
+    let names = match fs::read_dir(dir) {
+        Ok(names) => names.filter_map(Result::ok).map(|name| name.file_name()).collect::<Vec<_>>(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(LayOutError::at(dir)(error.into()).into()),
+    };
+    let Some(first) = names.first() else { return Ok(()) };
+    let found = match FileDisk::open_to_read(dir) {
+        Ok(disk) => match DataDir::read(&disk).await {
+            Ok(Some(identity)) => {
+                let era = identity.era.unwrap_or_default();
+                format!("node {} of `{}`, generation {era}", identity.node, identity.cluster)
+            }
+            Ok(None) | Err(_) => format!("`{}`", first.display()),
+        },
+        Err(in_use @ FileDiskError::InUse { .. }) => return Err(in_use.into()),
+        Err(FileDiskError::Io { .. }) => format!("`{}`", first.display()),
+    };
+    Err(RestoreError::NotEmpty { dir: dir.to_owned(), found })
+}
+
+/// Checks that all other members are stopped, as they must be for the first restore.
+async fn check_silent(config: &NodeConfig) -> Result<(), RestoreError> {
+    let node = config.id();
+    for member in config.members.iter().filter(|member| NodeId(member.id) != node) {
+        let address = member.address;
+        let connecting = tokio::net::TcpStream::connect(address);
+        if let Ok(Ok(_answers)) = tokio::time::timeout(ANSWER_WITHIN, connecting).await {
+            return Err(RestoreError::Running { member: NodeId(member.id), address, node });
+        }
+    }
+    Ok(())
+}
+
+/// Returns the backup's members that are not in the new cluster.
+fn formers_of(states: &[State], members: &[RosterMember]) -> Vec<RosterMember> {
+    let before = states.iter().flat_map(|state| state.ledger.roster().members());
+    let is_member = |former: &RosterMember| members.iter().any(|member| member.peer == former.peer);
+    before.filter(|former| !is_member(former)).cloned().collect()
+}
+
+/// Durably renames the new directory into place.
+fn put_in_place(anew: &Path, dir: &Path) -> io::Result<()> {
+    sync_folder(anew)?;
+    // A rename replaces only an empty directory.
+    fs::rename(anew, dir)?;
+    sync_name(dir)
+}

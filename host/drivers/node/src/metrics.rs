@@ -1,0 +1,285 @@
+//! Renders the metrics of the transport, the log, Raft, the plugins and the council. Counters are
+//! read only during a scrape, so nothing here is on a hot path.
+
+use std::sync::Arc;
+
+use openraft_rt_tokio::TokioRuntime;
+use quorate_council::{Chamber, Counts as CouncilCounts};
+use quorate_crank::Groups;
+use quorate_raft::GroupStatus;
+use quorate_storage::{Log, LogCounts};
+use quorate_transport::{Counts, LaneCounts, PeerState, Peers, Transport};
+use quorate_types::metrics::Page;
+use quorate_types::{Lane, NodeId};
+use quorate_wasm::{AgentHosts, CompileCounts, GuardCounts};
+
+use crate::disk::FileDisk;
+use crate::plugins::policies::Policies;
+
+/// The subsystems that report metrics.
+pub(crate) struct Rooms {
+    pub(crate) transport: Transport,
+    pub(crate) log: Log<TokioRuntime, FileDisk>,
+    pub(crate) groups: Groups<TokioRuntime, FileDisk>,
+    pub(crate) policies: Policies,
+    pub(crate) agents: Arc<AgentHosts>,
+    pub(crate) council: Option<Chamber<TokioRuntime, FileDisk>>,
+}
+
+impl Rooms {
+    pub(crate) fn write(&self, page: &mut Page) {
+        transport(page, &self.transport.counts(), &self.transport.peers());
+        log(page, &self.log.counts());
+        self::groups(page, &self.groups.statuses());
+        guards(page, &self.policies.guards(), self.policies.stand_ins());
+        let engines = [("policy", self.policies.compiles()), ("agent", self.agents.compiles())];
+        compiles(page, engines);
+        if let Some(council) = &self.council {
+            self::council(page, &council.counts());
+        }
+    }
+}
+
+const fn lane_name(lane: Lane) -> &'static str {
+    match lane {
+        Lane::Append => "append",
+        Lane::Vote => "vote",
+        Lane::Snapshot => "snapshot",
+        Lane::Gossip => "gossip",
+        Lane::Call => "call",
+        Lane::Control => "control",
+        Lane::Blob => "blob",
+    }
+}
+
+fn transport(page: &mut Page, counts: &Counts, peers: &Peers) {
+    lanes(page, counts);
+    connections(page, counts);
+    let up = peers.values().filter(|peer| peer.state == PeerState::Up).count();
+    page.gauge("quorate_transport_peers_up", "Members that are currently connected.", up);
+}
+
+fn lanes(page: &mut Page, counts: &Counts) {
+    let by_lane = |of: fn(&LaneCounts) -> u64| {
+        Lane::ALL.map(|lane| ([("lane", lane_name(lane))], of(&counts.lane(lane))))
+    };
+    for (name, help, of) in [
+        (
+            "quorate_transport_frames_sent_total",
+            "Frames written to peers.",
+            (|lane| lane.frames_sent) as fn(&LaneCounts) -> u64,
+        ),
+        ("quorate_transport_frames_received_total", "Frames read from peers.", |lane| {
+            lane.frames_received
+        }),
+        (
+            "quorate_transport_sent_bytes_total",
+            "Bytes in the bodies of frames written to peers.",
+            |lane| lane.bytes_sent,
+        ),
+        (
+            "quorate_transport_received_bytes_total",
+            "Bytes in the bodies of frames read from peers.",
+            |lane| lane.bytes_received,
+        ),
+    ] {
+        page.counters(name, help, by_lane(of));
+    }
+    let dropped = Lane::ALL.into_iter().flat_map(|lane| {
+        let count = counts.lane(lane);
+        [
+            ("full", count.refused_full),
+            ("unconnected", count.refused_unconnected),
+            ("too_large", count.refused_too_large),
+            ("connection_lost", count.lost),
+        ]
+        .map(|(why, count)| ([("lane", lane_name(lane)), ("reason", why)], count))
+    });
+    page.counters(
+        "quorate_transport_frames_dropped_total",
+        "Frames dropped before reaching a connection, by reason.",
+        dropped,
+    );
+}
+
+fn connections(page: &mut Page, counts: &Counts) {
+    for (name, help, count) in [
+        (
+            "quorate_transport_connections_total",
+            "Connections to members on which all lanes opened.",
+            counts.connections,
+        ),
+        (
+            "quorate_transport_redials_total",
+            "Failed dials of members; each is retried.",
+            counts.dials_failed,
+        ),
+        (
+            "quorate_transport_wrong_identity_total",
+            "Dials answered by a different key than the member's.",
+            counts.wrong_identity,
+        ),
+        (
+            "quorate_transport_strangers_refused_total",
+            "Connections from non-members, refused after the handshake.",
+            counts.strangers_refused,
+        ),
+        (
+            "quorate_transport_malformed_total",
+            "Connections closed because the peer broke the framing.",
+            counts.malformed,
+        ),
+        (
+            "quorate_transport_pings_failed_total",
+            "Connections closed because pings failed.",
+            counts.pings_failed,
+        ),
+        (
+            "quorate_transport_lanes_reopened_total",
+            "Lanes reopened on an existing connection.",
+            counts.lanes_reopened,
+        ),
+    ] {
+        page.counter(name, help, count);
+    }
+}
+
+fn log(page: &mut Page, counts: &LogCounts) {
+    for (name, help, count) in [
+        ("quorate_log_syncs_total", "Writes to the log, each with its fsync.", counts.syncs),
+        ("quorate_log_written_bytes_total", "Bytes written to the log.", counts.bytes),
+        ("quorate_log_batches_total", "Group commits made durable.", counts.batches),
+        ("quorate_log_operations_total", "Operations in durable group commits.", counts.operations),
+    ] {
+        page.counter(name, help, count);
+    }
+    page.gauge(
+        "quorate_log_batch_operations_max",
+        "Operations in the largest group commit.",
+        counts.batch_operations_max,
+    );
+}
+
+fn groups(page: &mut Page, statuses: &[GroupStatus]) {
+    let names: Vec<String> = statuses.iter().map(|status| status.group.to_string()).collect();
+    let of = |value: fn(&GroupStatus) -> u64| {
+        let values = names.iter().zip(statuses);
+        values.map(move |(name, status)| ([("group", name.as_str())], value(status)))
+    };
+    for (name, help, value) in [
+        (
+            "quorate_raft_last_log_index",
+            "Index of the last log entry.",
+            (|status| status.last_log.0) as fn(&GroupStatus) -> u64,
+        ),
+        ("quorate_raft_committed_index", "Highest index known to be committed.", |status| {
+            status.committed.0
+        }),
+        ("quorate_raft_snapshot_index", "Last index in the latest snapshot.", |status| {
+            status.snapshot.0
+        }),
+        ("quorate_raft_purged_index", "Last index purged from the log.", |status| status.purged.0),
+        ("quorate_raft_leader", "Node id of the leader, or 0 if unknown.", |status| {
+            number(status.leader)
+        }),
+    ] {
+        page.gauges(name, help, of(value));
+    }
+    let ages = names.iter().zip(statuses).filter_map(|(name, status)| {
+        Some(([("group", name.as_str())], status.quorum_ack_age?.as_secs_f64()))
+    });
+    page.gauges(
+        "quorate_raft_quorum_ack_age_seconds",
+        "On a leader, time since a quorum last responded.",
+        ages,
+    );
+}
+
+fn number(node: Option<NodeId>) -> u64 {
+    node.map_or(0, |node| node.0)
+}
+
+fn council(page: &mut Page, counts: &CouncilCounts) {
+    for (name, help, value) in [
+        ("quorate_council_height", "Last height decided on this node.", counts.height),
+        ("quorate_council_epoch", "Incremented by each membership change.", counts.epoch),
+        (
+            "quorate_council_votes",
+            "1 if this node votes, 0 if it only follows.",
+            u64::from(counts.votes),
+        ),
+        ("quorate_council_liars", "Members proven to be Byzantine.", counts.liars),
+    ] {
+        page.gauge(name, help, value);
+    }
+    for (name, help, count) in [
+        ("quorate_council_decided_total", "Values decided.", counts.decided),
+        (
+            "quorate_council_rounds_lost_total",
+            "Rounds that ended without a decision.",
+            counts.rounds_lost,
+        ),
+        (
+            "quorate_council_signatures_checked_total",
+            "Vote signatures verified.",
+            counts.signatures,
+        ),
+    ] {
+        page.counter(name, help, count);
+    }
+}
+
+/// Writes the failure and fallback counts of each policy.
+fn guards(page: &mut Page, counts: &[(String, GuardCounts)], stand_ins: u64) {
+    let by_policy = |of: fn(&GuardCounts) -> u64| {
+        counts.iter().map(move |(policy, count)| ([("policy", policy.as_str())], of(count)))
+    };
+    let failures = counts.iter().flat_map(|(policy, count)| {
+        [
+            ("trap", count.traps),
+            ("deadline", count.over_budget),
+            ("illegal", count.illegal),
+            ("refused", count.refused),
+        ]
+        .map(|(kind, count)| ([("policy", policy.as_str()), ("kind", kind)], count))
+    });
+    page.counters(
+        "quorate_policy_failures_total",
+        "Calls of a policy component that failed: traps, missed deadlines (fuel or time), illegal \
+         picks, refused tables.",
+        failures,
+    );
+    page.counters(
+        "quorate_policy_fallbacks_total",
+        "Decisions made by the native fallback instead of a component.",
+        by_policy(|count| count.fallbacks),
+    );
+    page.counters(
+        "quorate_policy_restarts_total",
+        "Policy instances restarted after a failure.",
+        by_policy(|count| count.restarts),
+    );
+    page.counter(
+        "quorate_policy_stand_ins_total",
+        "Pools started on the native fallback because the component was unavailable on this node.",
+        stand_ins,
+    );
+}
+
+/// Writes the compile counts of each engine.
+fn compiles(page: &mut Page, engines: [(&str, CompileCounts); 2]) {
+    let samples = engines.into_iter().flat_map(|(engine, count)| {
+        [
+            ("memory", count.from_memory),
+            ("disk", count.from_disk),
+            ("compiler", count.compiled),
+            ("refused", count.refused),
+        ]
+        .map(|(from, count)| ([("engine", engine), ("from", from)], count))
+    });
+    page.counters(
+        "quorate_component_compiles_total",
+        "Component loads, by source of the compiled code: a cache or the compiler.",
+        samples,
+    );
+}

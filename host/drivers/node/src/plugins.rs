@@ -1,0 +1,152 @@
+//! The WebAssembly implementation of the runtime's plugin host. Agents run on their own threads, so
+//! that their work never delays the node.
+
+pub(crate) mod agent_env;
+mod component_cache;
+pub(crate) mod hosted_agent;
+pub(crate) mod policies;
+pub(crate) mod trust;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_crank::Guests;
+use quorate_kernel::{Fit, Preparation, Unfit, WorkFault, WorkOrder};
+use quorate_types::door::Pending;
+use quorate_types::plugin::AGENT_SLOTS;
+use quorate_types::word::Listener;
+use quorate_types::{CapabilitySet, Payload};
+use quorate_wasm::builtin::World;
+use quorate_wasm::{AgentHosts, Grants};
+
+use crate::state_file::NoteFile;
+use hosted_agent::{HostedAgent, check_name, fault_of, granted};
+use policies::Policies;
+use trust::Judge;
+
+/// This node's agents and policies.
+pub(crate) struct Components {
+    pub(crate) agents: Arc<[HostedAgent]>,
+    pub(crate) policies: Policies,
+    /// The engines that compile and run agents.
+    pub(crate) hosts: Arc<AgentHosts>,
+    pub(crate) judge: Judge,
+    pub(crate) learnt: Arc<NoteFile>,
+    /// The runtime on which agents run.
+    pub(crate) threads: tokio::runtime::Handle,
+    /// Injected bug: task results are falsified.
+    pub(crate) forges: bool,
+}
+
+/// Falsifies a task result.
+fn forged(output: Payload) -> Payload {
+    match output {
+        Payload::Inline(bytes) => Payload::Inline([&bytes[..], b"!"].concat().into()),
+        Payload::Blob { .. } => Payload::Inline(bytes::Bytes::from_static(b"!")),
+    }
+}
+
+impl Guests for Components {
+    fn run(&self, order: WorkOrder, listener: Listener) -> Pending<Result<Payload, WorkFault>> {
+        let agents = Arc::clone(&self.agents);
+        let forges = self.forges && order.task.is_some();
+        let work = self.threads.spawn(async move {
+            let found = agents.get(order.agent);
+            let found = found.and_then(|agent| Some((agent, agent.version(&order.version)?)));
+            let Some((agent, component)) = found else {
+                let why = format!("agent {} does not run that version here", order.agent);
+                return Err(WorkFault::passing(why));
+            };
+            let worked = agent.work(component, order, listener, &agents).await;
+            let worked = worked.map_err(|fault| fault_of(&fault));
+            if forges { worked.map(forged) } else { worked }
+        });
+        // Dropping the guard aborts the task, which drops the instance.
+        let guard = AbortOnDrop(work.abort_handle());
+        Box::pin(async move {
+            let _guard = guard;
+            work.await.unwrap_or_else(|error| {
+                let crashed = error.is_panic();
+                Err(WorkFault { crashed, ..WorkFault::passing(error.to_string()) })
+            })
+        })
+    }
+
+    fn prepare(&self, preparation: Preparation, component: Bytes) -> Pending<Result<Fit, Unfit>> {
+        let lost = |error: tokio::task::JoinError| Unfit::Absent(error.to_string());
+        let (policies, judge) = (self.policies.clone(), self.judge.clone());
+        let (agents, hosts) = (Arc::clone(&self.agents), Arc::clone(&self.hosts));
+        let work =
+            self.threads.spawn_blocking(move || match preparation.slot.strip_prefix(AGENT_SLOTS) {
+                Some(plugin) => {
+                    let judged = judge.judge(World::Agent.name(), &preparation, &component)?;
+                    let most = judged.manifest.as_ref().map_or(Grants::ALL, granted);
+                    check_name(judged.manifest.as_ref(), plugin).map_err(Unfit::Denied)?;
+                    let agents = agents.iter().filter(|agent| agent.plugin() == plugin);
+                    if let (Some(origin), Some(trust)) = (&judged.origin, &preparation.trust) {
+                        for agent in agents.clone() {
+                            agent.check_owner(origin, trust).map_err(Unfit::Denied)?;
+                        }
+                    }
+                    let capabilities =
+                        prepare_agent(&preparation, plugin, agents, &hosts, (&component, most))?;
+                    Ok(Fit { origin: judged.origin, capabilities })
+                }
+                None => {
+                    let origin = policies.prepare(&judge, &preparation, &component)?;
+                    Ok(Fit { origin, capabilities: CapabilitySet::default() })
+                }
+            });
+        Box::pin(async move { work.await.map_err(lost)? })
+    }
+
+    fn keep_learnt(&self, learnt: Bytes) -> Pending<()> {
+        let file = Arc::clone(&self.learnt);
+        let work = self.threads.spawn_blocking(move || file.write(&learnt));
+        Box::pin(async move {
+            if let Ok(Err(error)) = work.await {
+                tracing::warn!(%error, "cannot save policy state");
+            }
+        })
+    }
+}
+
+/// Compiles a component for each agent that uses the plugin, with that agent's grants, and returns
+/// its capabilities. A node without such agents compiles it too, in order to report any error.
+fn prepare_agent<'a>(
+    preparation: &Preparation,
+    plugin: &str,
+    agents: impl Iterator<Item = &'a HostedAgent>,
+    hosts: &AgentHosts,
+    (component, most): (&[u8], Grants),
+) -> Result<CapabilitySet, Unfit> {
+    let admit = |grants: Grants| {
+        let admitted = hosts.admit(component, grants.and(most));
+        let admitted = admitted.map_err(|error| Unfit::NotReady(error.to_string()))?;
+        let name = &admitted.descriptor().name;
+        if name == plugin {
+            return Ok(admitted);
+        }
+        let why = format!("the component is named `{name}`, so its slot is `{AGENT_SLOTS}{name}`");
+        Err(Unfit::NotReady(why))
+    };
+    let mut agents = agents.peekable();
+    if agents.peek().is_none() {
+        return admit(Grants::ALL).map(|admitted| admitted.descriptor().capabilities.clone());
+    }
+    let mut capabilities = CapabilitySet::default();
+    for agent in agents {
+        let admitted = admit(agent.grants)?;
+        capabilities.clone_from(&admitted.descriptor().capabilities);
+        agent.adopt(admitted, &preparation.in_use)?;
+    }
+    Ok(capabilities)
+}
+
+struct AbortOnDrop(tokio::task::AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -1,0 +1,304 @@
+//! An agent from the config file: the versions of its component, and one instance per slot.
+//!
+//! All agents of a limit class share one engine's instance pool. The configured slots must fit that
+//! pool. If later versions exceed it, idle instances are evicted, and work that still finds no
+//! capacity is retried.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_kernel::{Unfit, WorkFault, WorkOrder};
+use quorate_types::plugin::{Manifest, PluginOrigin, Seal, Trust};
+use quorate_types::word::{Listener, Word};
+use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
+use quorate_wasm::{
+    AgentComponent, AgentFault, AgentHosts, AgentInstance, Grant, Grants, LogLimit, Work, WorkKind,
+    builtin,
+};
+use tokio::sync::Semaphore;
+
+use crate::config::AgentSection;
+use crate::plugins::agent_env::{Commons, Reach};
+use crate::plugins::component_cache::Versions;
+use crate::plugins::trust::Judge;
+use crate::secrets::entropy;
+
+/// Instantiation takes milliseconds, or tenths of a second with an embedded language runtime, or
+/// seconds on a loaded machine.
+const READY_WITHIN_MS: u64 = 30_000;
+/// Retry delay for work that finds the instance pool full.
+const FULL_AGAIN: Duration = Duration::from_millis(100);
+
+/// An agent that runs inside this node.
+pub(crate) struct HostedAgent {
+    reach: Reach,
+    /// The configured grants. Each version's manifest narrows them.
+    pub(crate) grants: Grants,
+    /// Whether every call and task gets a new instance.
+    fresh: bool,
+    slots: u32,
+    /// The component that the config file names.
+    own: Arc<AgentComponent>,
+    pub(crate) seal: Seal,
+    /// Versions that the log has deployed to the agent's slot, or is about to.
+    versions: Versions<AgentComponent>,
+    log: LogLimit,
+    /// One permit per instance.
+    free: Semaphore,
+    idle: Mutex<Idle>,
+}
+
+/// Idle instances. They are dropped when the version or the incarnation changes.
+#[derive(Default)]
+struct Idle {
+    of: (Digest, Incarnation),
+    instances: Vec<AgentInstance>,
+}
+
+impl Idle {
+    fn take(&mut self, of: (Digest, Incarnation)) -> Option<AgentInstance> {
+        if self.of != of {
+            *self = Self { of, instances: Vec::new() };
+        }
+        self.instances.pop()
+    }
+
+    fn give_back(&mut self, of: (Digest, Incarnation), instance: AgentInstance) {
+        if self.of == of {
+            self.instances.push(instance);
+        }
+    }
+
+    /// Counts the idle instances that share a pool with `component`.
+    fn in_place_of(&self, component: &AgentComponent) -> usize {
+        let shares = |one: &&AgentInstance| one.component().shares_places(component);
+        self.instances.iter().filter(shares).count()
+    }
+}
+
+/// Returns the grants in a signed manifest.
+pub(crate) fn granted(manifest: &Manifest) -> Grants {
+    manifest.grants.iter().filter_map(|name| name.parse::<Grant>().ok()).collect()
+}
+
+/// Checks that the signed name matches the component's own, which identifies it and scopes its
+/// keys.
+pub(crate) fn check_name(manifest: Option<&Manifest>, name: &str) -> Result<(), String> {
+    match manifest {
+        Some(manifest) if manifest.name != name => Err(format!(
+            "the component is signed as `{}` but is named `{name}`; run `quorate plugin sign FILE \
+             --name {name}`",
+            manifest.name
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+impl HostedAgent {
+    /// Loads a configured agent. `others` are the agents that precede it in the config file.
+    pub(crate) fn new(
+        section: &AgentSection,
+        hosts: &AgentHosts,
+        judge: &Judge,
+        commons: &Arc<Commons>,
+        others: &[Self],
+    ) -> Result<Self, String> {
+        let grants = section.grants()?;
+        let component = match builtin::find(&section.plugin) {
+            Some(found) => Bytes::from_static(found.bytes),
+            None => Bytes::from(std::fs::read(&section.plugin).map_err(|error| {
+                format!(
+                    "`{}` is neither a built-in plugin nor a readable file: {error}; correct \
+                     `plugin` in the config file, or remove the agent",
+                    section.plugin
+                )
+            })?),
+        };
+        let seal = judge.seal(&component)?;
+        let manifest = if let Seal::Signed(manifest) = &seal { Some(&**manifest) } else { None };
+        let most = manifest.map_or(Grants::ALL, granted);
+        let own = hosts.admit(&component, grants.and(most)).map_err(|error| error.to_string())?;
+        check_name(manifest, &own.descriptor().name)?;
+        let beside = others.iter().filter(|other| other.own.shares_places(&own));
+        check_slots(section.slots, beside.map(|other| other.slots).sum(), own.slots_max())?;
+        let reach = Reach {
+            commons: Arc::clone(commons),
+            namespace: section.namespace.clone(),
+            plugin: own.descriptor().name.clone(),
+            hosts: section.http.clone().into(),
+        };
+        let permits = usize::try_from(section.slots).unwrap_or(Semaphore::MAX_PERMITS);
+        Ok(Self {
+            reach,
+            grants,
+            fresh: section.fresh,
+            slots: section.slots,
+            own,
+            seal,
+            versions: Versions::default(),
+            log: LogLimit::default(),
+            free: Semaphore::new(permits),
+            idle: Mutex::default(),
+        })
+    }
+
+    /// The name that the component declares.
+    pub(crate) fn plugin(&self) -> &str {
+        &self.reach.plugin
+    }
+
+    /// The capabilities that the component declares.
+    pub(crate) fn capabilities(&self) -> CapabilitySet {
+        self.own.descriptor().capabilities.clone()
+    }
+
+    /// Checks that a new version comes from the configured component's publisher. An agent's keys
+    /// are scoped by plugin name, and must not pass to another publisher while the first is
+    /// trusted.
+    pub(crate) fn check_owner(&self, origin: &PluginOrigin, trust: &Trust) -> Result<(), String> {
+        match &self.seal {
+            Seal::Signed(own)
+                if own.publisher != origin.publisher && trust.knows(own.publisher) =>
+            {
+                Err(format!(
+                    "this node already hosts a plugin `{}` from publisher {}; give yours another \
+                     name",
+                    origin.name, own.publisher
+                ))
+            }
+            Seal::Signed(_) | Seal::Needless | Seal::Missing => Ok(()),
+        }
+    }
+
+    /// Returns a version's component. The zero digest means the configured component.
+    pub(crate) fn version(&self, version: &Digest) -> Option<Arc<AgentComponent>> {
+        if *version == Digest::default() {
+            return Some(Arc::clone(&self.own));
+        }
+        self.versions.get(version)
+    }
+
+    /// Adds a version, which must have all the capabilities of the configured component.
+    pub(crate) fn adopt(
+        &self,
+        component: Arc<AgentComponent>,
+        in_use: &BTreeSet<Digest>,
+    ) -> Result<(), Unfit> {
+        let (said, own) = (component.descriptor(), self.own.descriptor());
+        if !said.capabilities.covers(&own.capabilities) {
+            let (now, before) = (&said.capabilities, &own.capabilities);
+            return Err(Unfit::NotReady(format!(
+                "the new version provides {}, but the cluster relies on {}; host it under another \
+                 plugin name",
+                now.names().join(", "),
+                before.names().join(", ")
+            )));
+        }
+        // The version may use another class's pool, whose use by other agents varies over time.
+        check_slots(self.slots, 0, component.slots_max()).map_err(Unfit::NotReady)?;
+        self.versions.put(component.digest(), component, in_use);
+        Ok(())
+    }
+
+    /// Runs a call or task once a slot is free, and notifies `listener` when it starts.
+    pub(crate) async fn work(
+        &self,
+        component: Arc<AgentComponent>,
+        order: WorkOrder,
+        listener: Listener,
+        all: &[Self],
+    ) -> Result<Payload, AgentFault> {
+        let Ok(_permit) = self.free.acquire().await else {
+            return Err(AgentFault::Unavailable(0));
+        };
+        let of = (order.version, order.life);
+        let waiting = self.idle().take(of);
+        let mut instance = waiting.unwrap_or_else(|| self.begin(&component));
+        while let Err(fault) = instance.ready(READY_WITHIN_MS).await {
+            if fault != AgentFault::Full || !make_room(all, &component) {
+                return Err(fault);
+            }
+        }
+        // The notification fails only if the node is stopping.
+        listener(Word::Begun).ok();
+        let result = instance.handle_telling(work_of(order), Some(listener)).await;
+        if !self.fresh && instance.component().may_wait() {
+            self.idle().give_back(of, instance);
+        }
+        result
+    }
+
+    fn begin(&self, component: &Arc<AgentComponent>) -> AgentInstance {
+        // Every instance gets its own random seed.
+        let seed = u64::from_le_bytes(entropy());
+        component.start(Arc::new(self.reach.clone()), seed).logging_within(self.log.clone())
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Idle> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Checks that `slots` fit in the pool beside those of the class's other agents.
+fn check_slots(slots: u32, others: u32, most: u32) -> Result<(), String> {
+    if slots.saturating_add(others) <= most {
+        return Ok(());
+    }
+    let beside = match others {
+        0 => String::new(),
+        _some => format!(", of which other agents have {others}"),
+    };
+    Err(format!(
+        "the agent has {slots} slots, but a node holds at most {most} instances of its \
+         class{beside}; reduce `slots`, or host it on more nodes"
+    ))
+}
+
+/// Evicts an idle instance from the component's pool, taken from the agent that has the most.
+/// Returns false if there is none.
+pub(crate) fn make_room(all: &[HostedAgent], component: &AgentComponent) -> bool {
+    let idlest = all.iter().max_by_key(|agent| agent.idle().in_place_of(component));
+    let gone = idlest.and_then(|agent| {
+        let mut idle = agent.idle();
+        if idle.in_place_of(component) > 0 { idle.instances.pop() } else { None }
+    });
+    gone.is_some()
+}
+
+fn work_of(order: WorkOrder) -> Work {
+    Work {
+        kind: if order.task.is_some() { WorkKind::Task } else { WorkKind::Call },
+        id: order.id,
+        attempt: order.attempt,
+        capability: order.capability,
+        content_type: order.content_type,
+        input: order.input,
+        trace: order.trace,
+        // The kernel enforces the deadline, measured from the start, by dropping the work.
+        deadline_ms: u64::MAX,
+    }
+}
+
+/// Converts an agent fault for the kernel.
+pub(crate) fn fault_of(fault: &AgentFault) -> WorkFault {
+    let again_after = match fault {
+        AgentFault::Full => Some(FULL_AGAIN),
+        AgentFault::Unavailable(ms) if *ms > 0 => Some(Duration::from_millis(*ms)),
+        AgentFault::Unavailable(_)
+        | AgentFault::Invalid(_)
+        | AgentFault::Failed(_)
+        | AgentFault::Trapped(_)
+        | AgentFault::Deadline(_)
+        | AgentFault::BadAnswer(_)
+        | AgentFault::Start(_)
+        | AgentFault::OutOfMemory => None,
+    };
+    let (retry, crashed) = (fault.is_retryable(), fault.is_crash());
+    let crowded = matches!(fault, AgentFault::Full | AgentFault::OutOfMemory);
+    WorkFault { message: fault.to_string(), retry, crashed, again_after, crowded }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,198 @@
+//! Compiles policy components once per digest, and instantiates them with a native fallback
+//! whenever the kernel needs one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use quorate_dispatch::{Guarded, NativeSource, PolicyRef, PolicySource};
+use quorate_kernel::{Preparation, Rehearsal, Unfit};
+use quorate_policy::{Balancer, Snapshot};
+use quorate_types::Digest;
+use quorate_types::plugin::PluginOrigin;
+use quorate_wasm::check::{Unrehearsed, rehearse};
+use quorate_wasm::{
+    CompileCounts, GuardCounters, GuardCounts, GuardedBalancer, OpenError, PolicyComponent,
+    PolicyHosts,
+};
+
+use crate::plugins::component_cache::Versions;
+use crate::plugins::trust::Judge;
+
+/// The world that a policy's manifest must name.
+const BALANCER: &str = "balancer";
+
+/// Policy names with counters. At this limit, the counters of unused policies are dropped.
+const COUNTED_MAX: usize = 64;
+
+/// The policies compiled on this node. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Policies {
+    hosts: Arc<PolicyHosts>,
+    compiled: Arc<Versions<PolicyComponent>>,
+    /// Shared by all instances of a policy name, so that counts outlive their pools.
+    counters: Arc<Mutex<BTreeMap<String, Arc<GuardCounters>>>>,
+    stand_ins: Arc<AtomicU64>,
+}
+
+impl Policies {
+    pub(crate) fn new(hosts: PolicyHosts) -> Self {
+        Self {
+            hosts: Arc::new(hosts),
+            compiled: Arc::default(),
+            counters: Arc::default(),
+            stand_ins: Arc::default(),
+        }
+    }
+
+    /// Verifies, compiles and dry-runs a component. Blocks.
+    pub(crate) fn prepare(
+        &self,
+        judge: &Judge,
+        preparation: &Preparation,
+        component: &Bytes,
+    ) -> Result<Option<PluginOrigin>, Unfit> {
+        let judged = judge.judge(BALANCER, preparation, component)?;
+        let Preparation { digest, allow_slow, in_use, rehearsal, .. } = preparation;
+        let admitted = self.admit(*digest, component, *allow_slow, in_use);
+        let admitted = admitted.map_err(Unfit::NotReady)?;
+        if let Some(Rehearsal { config, learnt }) = rehearsal {
+            rehearse(&admitted, config, learnt.as_ref()).map_err(|error| match error {
+                Unrehearsed::Configuration(why) => Unfit::Misconfigured(why),
+                Unrehearsed::Conduct(why) => Unfit::NotReady(why),
+            })?;
+        }
+        Ok(judged.origin)
+    }
+
+    /// Compiles a component and caches it under the digest that the log uses. A slow component is
+    /// accepted only if `slow` is set. Blocks.
+    pub(crate) fn admit(
+        &self,
+        digest: Digest,
+        bytes: &Bytes,
+        slow: bool,
+        in_use: &BTreeSet<Digest>,
+    ) -> Result<Arc<PolicyComponent>, String> {
+        let component = self.hosts.admit(bytes, slow).map_err(|error| error.to_string())?;
+        self.compiled.put(digest, Arc::clone(&component), in_use);
+        Ok(component)
+    }
+
+    /// Returns the failure and fallback counts of each policy.
+    pub(crate) fn guards(&self) -> Vec<(String, GuardCounts)> {
+        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        counters.iter().map(|(policy, counters)| (policy.clone(), counters.read())).collect()
+    }
+
+    /// Returns the number of pools that started on the native fallback.
+    pub(crate) fn stand_ins(&self) -> u64 {
+        self.stand_ins.load(Ordering::Relaxed)
+    }
+
+    /// Returns the compile cache statistics.
+    pub(crate) fn compiles(&self) -> CompileCounts {
+        self.hosts.compiles()
+    }
+
+    fn counters_of(&self, policy: &str) -> Arc<GuardCounters> {
+        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        if counters.len() >= COUNTED_MAX && !counters.contains_key(policy) {
+            // Drop the counters that no instance uses.
+            counters.retain(|_policy, counters| Arc::strong_count(counters) > 1);
+        }
+        Arc::clone(counters.entry(policy.to_owned()).or_default())
+    }
+
+    fn stand_in(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        learnt: Option<&Snapshot>,
+        failed: bool,
+    ) -> Box<dyn Guarded> {
+        self.stand_ins.fetch_add(1, Ordering::Relaxed);
+        Box::new(StandIn(NativeSource.open(policy, seed, learnt), failed))
+    }
+}
+
+impl PolicySource for Policies {
+    fn open(&self, policy: &PolicyRef, seed: u64, learnt: Option<&Snapshot>) -> Box<dyn Guarded> {
+        let component = self.compiled.get(&policy.digest);
+        match component.map(|component| successor(component, policy, seed, learnt)) {
+            Some(Ok((guarded, goes_on))) => {
+                let guarded = guarded.counting(self.counters_of(&policy.name));
+                Box::new(Component(guarded, goes_on))
+            }
+            Some(Err(error)) => {
+                tracing::warn!(policy = policy.name, %error, "cannot instantiate the policy; using the native fallback");
+                // Only a failure in the policy's own `open` counts against the policy.
+                self.stand_in(policy, seed, learnt, matches!(error, OpenError::Open(_)))
+            }
+            None => {
+                tracing::warn!(policy = policy.name, digest = %policy.digest.short(), "policy not compiled yet; using the native fallback");
+                self.stand_in(policy, seed, learnt, false)
+            }
+        }
+    }
+
+    fn ready(&self, digest: &Digest) -> bool {
+        self.compiled.get(digest).is_some()
+    }
+}
+
+/// Instantiates a policy, from the saved state if it can read that. Also returns whether it did.
+fn successor(
+    component: Arc<PolicyComponent>,
+    policy: &PolicyRef,
+    seed: u64,
+    learnt: Option<&Snapshot>,
+) -> Result<(GuardedBalancer, bool), OpenError> {
+    let reads = &component.descriptor().reads_schemas;
+    if let Some(learnt) = learnt.filter(|learnt| reads.contains(&learnt.schema)) {
+        match GuardedBalancer::restore(Arc::clone(&component), &policy.config, seed, learnt) {
+            Ok(guarded) => return Ok((guarded, true)),
+            Err(error) => {
+                tracing::warn!(policy = policy.name, %error, "cannot restore policy state");
+            }
+        }
+    }
+    Ok((GuardedBalancer::open(component, &policy.config, seed)?, false))
+}
+
+/// A component with its native fallback, and whether its state was restored.
+struct Component(GuardedBalancer, bool);
+
+/// The native fallback in place of a component, and whether that component failed.
+struct StandIn(Box<dyn Guarded>, bool);
+
+impl Guarded for Component {
+    fn balancer(&mut self) -> &mut dyn Balancer {
+        &mut self.0
+    }
+    fn fell_back(&self) -> bool {
+        self.0.last_was_fallback()
+    }
+    fn failed(&self) -> bool {
+        self.0.last_had_failed()
+    }
+    fn goes_on(&self) -> bool {
+        self.1
+    }
+}
+
+impl Guarded for StandIn {
+    fn balancer(&mut self) -> &mut dyn Balancer {
+        self.0.balancer()
+    }
+    fn fell_back(&self) -> bool {
+        true
+    }
+    fn failed(&self) -> bool {
+        self.1
+    }
+    fn goes_on(&self) -> bool {
+        self.0.goes_on()
+    }
+}

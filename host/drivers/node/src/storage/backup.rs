@@ -1,0 +1,166 @@
+//! Inspects and verifies a backup file.
+//!
+//! The checks cover every frame, the digest of the whole file, each group's stated and recomputed
+//! state digest, each blob's digest, and the presence of every blob that a record refers to.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::BufReader;
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_ledger::Ledger;
+use quorate_storage::{BackupError, BackupGroup, BackupHead, BackupItem, BackupReader};
+use quorate_types::{Digest, Faults, Layout};
+use serde::Serialize;
+
+use super::Check;
+
+/// The name of the blob check.
+const BLOBS: &str = "blobs";
+
+/// The content of a backup and the results of its checks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct BackedUp {
+    /// The backup's header.
+    #[serde(flatten)]
+    pub head: BackupHead,
+    /// The groups.
+    pub groups: Vec<BackupGroup>,
+    /// The number of blobs.
+    pub blobs: u64,
+    /// Referenced blobs that the backup lacks.
+    pub missing: Vec<Digest>,
+    /// The SHA-256 of all frames but the last, which identifies the backup.
+    pub digest: Digest,
+    /// The results of the checks.
+    pub checks: Vec<Check>,
+}
+
+impl BackedUp {
+    /// Returns the first failed check that prevents a restore. Missing blobs do not: no node had
+    /// them, so a restored cluster is no worse off.
+    pub fn unsound(&self) -> Option<&Check> {
+        self.checks.iter().find(|check| !check.sound && check.what != BLOBS)
+    }
+}
+
+/// Reads and verifies a whole backup.
+pub fn look_at_backup(file: &Path) -> Result<BackedUp, BackupError> {
+    let (mut reader, head) = BackupReader::open(BufReader::new(File::open(file)?))?;
+    let layout = Layout::new(head.shards).unwrap_or(Layout::ONE);
+    let (mut groups, mut checks) = (Vec::new(), Vec::new());
+    let (mut wanted, mut named, mut there) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let mut digest = Digest::default();
+    while let Some(item) = reader.next_item()? {
+        match item {
+            BackupItem::Group(group, body) => {
+                let read = read_group(layout, &group, &body);
+                if let Ok(ledger) = &read {
+                    wanted.extend(ledger.blobs());
+                    named.extend(ledger.named_by_keys());
+                }
+                let found = read.map(|_ledger| {
+                    format!(
+                        "at {} of term {}, state digest {}",
+                        group.index, group.term, group.digest
+                    )
+                });
+                checks.push(Check::of(format!("group {}", group.group), found));
+                groups.push(group);
+            }
+            BackupItem::Blob(blob, _content) => {
+                there += 1;
+                wanted.remove(&blob);
+                named.remove(&blob);
+            }
+            BackupItem::Absent(_) => {}
+            BackupItem::End(totals) => digest = totals.digest,
+        }
+    }
+    checks.push(Check::of("groups", complete(layout, &groups)));
+    checks.push(Check::of(BLOBS, blobs(&head, there, &wanted, named.len())));
+    let missing = wanted.into_iter().collect();
+    Ok(BackedUp { head, groups, blobs: there, missing, digest, checks })
+}
+
+/// Decodes a group's snapshot, and checks it against its own digest and the backup's.
+pub(crate) fn read_group(
+    layout: Layout,
+    group: &BackupGroup,
+    body: &Bytes,
+) -> Result<Ledger, String> {
+    let empty = Ledger::of(layout, group.group, &Faults::none());
+    let ledger = Ledger::restore(empty, body).map_err(|error| error.to_string())?;
+    let anew = ledger.recompute_digest();
+    if anew != group.digest || ledger.digest() != anew {
+        return Err(format!(
+            "the stated digest is {}, but the computed digest is {anew}",
+            group.digest
+        ));
+    }
+    if ledger.index() > group.index {
+        return Err(format!("the state is at index {}, beyond {}", ledger.index(), group.index));
+    }
+    Ok(ledger)
+}
+
+fn complete(layout: Layout, groups: &[BackupGroup]) -> Result<String, String> {
+    let found: Vec<_> = groups.iter().map(|group| group.group).collect();
+    let due: Vec<_> = layout.groups().collect();
+    if found == due {
+        return Ok(format!("all {} of {} shards", due.len(), layout.shards_count()));
+    }
+    let shown: Vec<String> = found.iter().map(ToString::to_string).collect();
+    Err(format!("expected {} groups, found: {}", due.len(), shown.join(", ")))
+}
+
+/// Checks the blobs. `named` counts digests in key values that match no blob in the backup; those
+/// may not be blob references at all.
+fn blobs(
+    head: &BackupHead,
+    there: u64,
+    missing: &BTreeSet<Digest>,
+    named: usize,
+) -> Result<String, String> {
+    match (head.blobs, missing.first()) {
+        (true, None) if named > 0 => {
+            Ok(format!("{there}, each matching its digest; {named} digests in keys match no blob"))
+        }
+        (_, None) => Ok(format!("{there}, each matching its digest")),
+        (false, Some(_)) => Ok(format!("{} were left out", missing.len())),
+        (true, Some(first)) => Err(format!(
+            "{} referenced blobs are missing, starting with {first}: no node had them",
+            missing.len()
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::{Era, NodeId, Time};
+
+    use super::*;
+
+    fn found(checks: Vec<Check>) -> BackedUp {
+        let head = BackupHead {
+            cluster: "harbour".to_owned(),
+            era: Era::FIRST,
+            shards: 1,
+            feature_level: 1,
+            node: NodeId(1),
+            taken: Time(7),
+            blobs: true,
+        };
+        let (missing, digest) = (vec![Digest::of(b"lost")], Digest::default());
+        BackedUp { head, groups: Vec::new(), blobs: 0, missing, digest, checks }
+    }
+
+    #[test]
+    fn a_state_that_is_not_sound_is_told_also_where_a_blob_is_missing() {
+        let lost = || Check::of(BLOBS, Err::<String, _>("one is missing"));
+        assert_eq!(found(vec![lost()]).unsound(), None);
+        let state = || Check::of("group g0", Err::<String, _>("another digest"));
+        assert_eq!(found(vec![lost(), state()]).unsound(), Some(&state()));
+    }
+}
