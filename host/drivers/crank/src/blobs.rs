@@ -26,11 +26,11 @@ use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES, FRAME_BYTES_MAX};
 use quorate_types::{Digest, Disk, Lane, NodeId, Refusal, Wire, cbor};
 use serde::{Deserialize, Serialize};
 
-use gc::Suspects;
-use replication::Keepers;
+use gc::Candidates;
+use replication::Holders;
 
 /// A peer that does not answer a chunk request or an offer within this time is skipped.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Copies of an acknowledged blob, if the cluster is large enough.
 const COPIES: usize = 2;
 
@@ -47,15 +47,19 @@ enum Frame {
     /// The offered blob is durable.
     Stored { id: u64 },
     /// The offered blob was not stored.
-    Refused { id: u64, why: String },
+    Refused {
+        id: u64,
+        #[serde(rename = "why")]
+        reason: String,
+    },
 }
 
 /// The version at the start of every blob frame.
 pub(crate) const FRAME_VERSION: u16 = 1;
 
-enum Answer {
+enum Outcome {
     /// The request timed out, or the peer disconnected.
-    Silent,
+    TimedOut,
     Part {
         total: u64,
         bytes: Bytes,
@@ -65,36 +69,36 @@ enum Answer {
     Refused(String),
 }
 
-struct Asked {
+struct ChunkRequest {
     from: NodeId,
     id: u64,
     digest: Digest,
     offset: u64,
 }
 
-type AnswerSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Answer>;
+type OutcomeSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Outcome>;
 
-struct Shared<RT: AsyncRuntime, D: Disk, W: Wire> {
+struct ExchangeShared<RT: AsyncRuntime, D: Disk, W: Wire> {
     node: NodeId,
     members: AtomicUsize,
     store: Blobs<D>,
-    wire: W,
-    state: Mutex<State<RT>>,
+    network: W,
+    state: Mutex<ExchangeState<RT>>,
 }
 
-struct State<RT: AsyncRuntime> {
+struct ExchangeState<RT: AsyncRuntime> {
     up: BTreeSet<NodeId>,
-    asked: BTreeMap<u64, (NodeId, AnswerSender<RT>)>,
+    pending: BTreeMap<u64, (NodeId, OutcomeSender<RT>)>,
     next: u64,
     serving: usize,
-    waiting: VecDeque<Asked>,
+    queued: VecDeque<ChunkRequest>,
     accepting: usize,
-    suspects: Suspects<RT::Instant>,
-    keepers: Keepers,
+    candidates: Candidates<RT::Instant>,
+    holders: Holders,
 }
 
 /// One node's access to the cluster's blobs. Clones share state.
-pub struct BlobExchange<RT: AsyncRuntime, D: Disk, W: Wire>(Arc<Shared<RT, D, W>>);
+pub struct BlobExchange<RT: AsyncRuntime, D: Disk, W: Wire>(Arc<ExchangeShared<RT, D, W>>);
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for BlobExchange<RT, D, W> {
     fn clone(&self) -> Self {
@@ -110,19 +114,19 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for BlobExchange<RT, D,
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     /// Creates the exchange for a node in a cluster of `members` nodes.
-    pub fn new(node: NodeId, members: usize, store: Blobs<D>, wire: W) -> Self {
-        let state = State {
+    pub fn new(node: NodeId, members: usize, store: Blobs<D>, network: W) -> Self {
+        let state = ExchangeState {
             up: BTreeSet::new(),
-            asked: BTreeMap::new(),
+            pending: BTreeMap::new(),
             next: 0,
             serving: 0,
-            waiting: VecDeque::new(),
+            queued: VecDeque::new(),
             accepting: 0,
-            suspects: Suspects::default(),
-            keepers: Keepers::default(),
+            candidates: Candidates::default(),
+            holders: Holders::default(),
         };
         let members = AtomicUsize::new(members);
-        Self(Arc::new(Shared { node, members, store, wire, state: Mutex::new(state) }))
+        Self(Arc::new(ExchangeShared { node, members, store, network, state: Mutex::new(state) }))
     }
 
     /// Updates the cluster size.
@@ -132,16 +136,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
 
     /// The number of copies needed before a blob is acknowledged.
     fn copies_wanted(&self) -> usize {
-        match self.lock().keepers.nodes.len() {
+        match self.lock().holders.nodes.len() {
             0 => COPIES.min(self.0.members.load(Ordering::Relaxed)),
-            keepers => COPIES.min(keepers),
+            holders => COPIES.min(holders),
         }
     }
 
     /// Whether a copy on `node` counts towards the required number.
-    fn keeps(&self, node: NodeId) -> bool {
-        let keepers = &self.lock().keepers.nodes;
-        keepers.is_empty() || keepers.contains(&node)
+    fn is_holder(&self, node: NodeId) -> bool {
+        let holders = &self.lock().holders.nodes;
+        holders.is_empty() || holders.contains(&node)
     }
 
     /// Marks a peer as reachable.
@@ -154,13 +158,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         let lost = {
             let mut state = self.lock();
             state.up.remove(&peer);
-            let (lost, kept): (BTreeMap<_, _>, BTreeMap<_, _>) =
-                std::mem::take(&mut state.asked).into_iter().partition(|(_, (to, _))| *to == peer);
-            state.asked = kept;
+            let (lost, stored): (BTreeMap<_, _>, BTreeMap<_, _>) =
+                std::mem::take(&mut state.pending)
+                    .into_iter()
+                    .partition(|(_, (to, _))| *to == peer);
+            state.pending = stored;
             lost
         };
         for (_id, (_to, sender)) in lost {
-            tell::<RT>(sender, Answer::Silent);
+            respond::<RT>(sender, Outcome::TimedOut);
         }
     }
 
@@ -172,18 +178,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
             return Err(Refusal::TooLarge { what, got: size, limit: BLOB_BYTES_MAX });
         }
         let digest = Digest::in_turns(&content).await;
-        self.keep(digest, content.clone()).await?;
-        let mut copies = usize::from(self.keeps(self.0.node));
-        for peer in self.keepers_for(digest) {
+        self.store_local(digest, content.clone()).await?;
+        let mut copies = usize::from(self.is_holder(self.0.node));
+        for peer in self.holders_for(digest) {
             if copies >= self.copies_wanted() {
                 break;
             }
             match self.offer(peer, digest, &content).await {
-                Answer::Stored => copies += 1,
-                Answer::Refused(why) => {
-                    tracing::warn!(%peer, %digest, why, "a peer rejected a blob")
+                Outcome::Stored => copies += 1,
+                Outcome::Refused(reason) => {
+                    tracing::warn!(%peer, %digest, reason, "a peer rejected a blob")
                 }
-                Answer::Silent | Answer::Absent | Answer::Part { .. } => {
+                Outcome::TimedOut | Outcome::Absent | Outcome::Part { .. } => {
                     tracing::debug!(%peer, %digest, "a peer did not answer an offer");
                 }
             }
@@ -199,23 +205,25 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     }
 
     /// Like `put`, but fails before the disk is full, so that agents cannot exhaust it.
-    pub async fn put_of_agent(&self, content: Bytes) -> Result<Digest, Refusal> {
-        let room = self.0.store.check_room_for_agents(size_of(&content)).await;
-        room.map_err(|error| self.unkept("this", &error))?;
+    pub async fn put_for_agent(&self, content: Bytes) -> Result<Digest, Refusal> {
+        let available = self.0.store.check_room_for_agents(size_of(&content)).await;
+        available.map_err(|error| self.write_error("this", &error))?;
         self.put(content).await
     }
 
     /// Returns a blob's size in bytes without fetching it. A size reported by a peer is not
     /// verified.
     pub async fn bytes(&self, digest: Digest) -> Result<u64, Refusal> {
-        let here = self.0.store.part(digest, 0, 0).await;
-        if let Some((total, _nothing)) = here.map_err(|error| unread(&digest.short(), &error))? {
+        let read_local = self.0.store.part(digest, 0, 0).await;
+        if let Some((total, _nothing)) =
+            read_local.map_err(|error| read_error(&digest.short(), &error))?
+        {
             return Ok(total);
         }
         for peer in self.peers_for(digest) {
-            let ask = |id| Frame::Get { id, digest, offset: replication::BEYOND };
-            let asked = self.ask(peer, ANSWER_WITHIN, ask);
-            if let Answer::Part { total, .. } = asked.await {
+            let request = |id| Frame::Get { id, digest, offset: replication::SIZE_ONLY };
+            let pending = self.request(peer, REQUEST_TIMEOUT, request);
+            if let Outcome::Part { total, .. } = pending.await {
                 return Ok(total);
             }
         }
@@ -225,32 +233,32 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
 
     /// Returns a blob, fetching it from a peer and storing it locally if needed.
     pub async fn get(&self, digest: Digest) -> Result<Bytes, Refusal> {
-        if let Some(content) = self.here(digest).await? {
+        if let Some(content) = self.read_local(digest).await? {
             return Ok(content);
         }
-        let content = self.elsewhere(digest).await?;
-        self.keep(digest, content.clone()).await?;
+        let content = self.fetch(digest).await?;
+        self.store_local(digest, content.clone()).await?;
         Ok(content)
     }
 
     /// Like `get`, but succeeds on a full disk, so that a component can still run. The component is
     /// then fetched again after a restart.
-    pub async fn get_to_run(&self, digest: Digest) -> Result<Bytes, Refusal> {
-        if let Some(content) = self.here(digest).await? {
+    pub async fn get_component(&self, digest: Digest) -> Result<Bytes, Refusal> {
+        if let Some(content) = self.read_local(digest).await? {
             return Ok(content);
         }
-        let content = self.elsewhere(digest).await?;
-        match self.keep(digest, content.clone()).await {
+        let content = self.fetch(digest).await?;
+        match self.store_local(digest, content.clone()).await {
             Ok(()) | Err(Refusal::Busy { .. }) => Ok(content),
-            Err(refusal) => Err(refusal),
+            Err(error) => Err(error),
         }
     }
 
     /// Like `get`, but does not store a fetched blob.
     pub async fn read(&self, digest: Digest) -> Result<Bytes, Refusal> {
-        match self.here(digest).await? {
+        match self.read_local(digest).await? {
             Some(content) => Ok(content),
-            None => self.elsewhere(digest).await,
+            None => self.fetch(digest).await,
         }
     }
 
@@ -274,87 +282,87 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         };
         match frame {
             Frame::Part { id, total, bytes } => {
-                self.answered(from, id, Answer::Part { total, bytes })
+                self.complete(from, id, Outcome::Part { total, bytes })
             }
-            Frame::Absent { id } => self.answered(from, id, Answer::Absent),
-            Frame::Stored { id } => self.answered(from, id, Answer::Stored),
-            Frame::Refused { id, why } => self.answered(from, id, Answer::Refused(why)),
+            Frame::Absent { id } => self.complete(from, id, Outcome::Absent),
+            Frame::Stored { id } => self.complete(from, id, Outcome::Stored),
+            Frame::Refused { id, reason } => self.complete(from, id, Outcome::Refused(reason)),
             Frame::Get { id, digest, offset } => {
-                self.serve(Asked { from, id, digest, offset });
+                self.serve(ChunkRequest { from, id, digest, offset });
             }
             Frame::Offer { id, digest, total, inline } => {
-                self.take_in(from, id, digest, total, inline);
+                self.handle_offer(from, id, digest, total, inline);
             }
         }
     }
 
-    async fn offer(&self, peer: NodeId, digest: Digest, content: &Bytes) -> Answer {
+    async fn offer(&self, peer: NodeId, digest: Digest, content: &Bytes) -> Outcome {
         let total = size_of(content);
         let inline = (content.len() <= BLOB_CHUNK_BYTES).then(|| content.clone());
         // The peer's pull takes longer for large blobs; the peer times out each chunk itself.
-        let within = ANSWER_WITHIN * (1 + u32::try_from(total >> 22).unwrap_or(u32::MAX));
-        self.ask(peer, within, |id| Frame::Offer { id, digest, total, inline }).await
+        let timeout = REQUEST_TIMEOUT * (1 + u32::try_from(total >> 22).unwrap_or(u32::MAX));
+        self.request(peer, timeout, |id| Frame::Offer { id, digest, total, inline }).await
     }
 
-    async fn ask(
+    async fn request(
         &self,
         peer: NodeId,
-        within: Duration,
+        timeout: Duration,
         frame: impl FnOnce(u64) -> Frame,
-    ) -> Answer {
+    ) -> Outcome {
         let (sender, receiver) = <RT::Oneshot as Oneshot>::channel();
         let id = {
             let mut state = self.lock();
             state.next += 1;
             let id = state.next;
-            state.asked.insert(id, (peer, sender));
+            state.pending.insert(id, (peer, sender));
             id
         };
         self.send(peer, &frame(id));
-        let answer = RT::timeout(within, receiver).await;
-        self.lock().asked.remove(&id);
-        match answer {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) | Err(_) => Answer::Silent,
+        let response = RT::timeout(timeout, receiver).await;
+        self.lock().pending.remove(&id);
+        match response {
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) | Err(_) => Outcome::TimedOut,
         }
     }
 
-    fn answered(&self, from: NodeId, id: u64, answer: Answer) {
-        let asked = {
+    fn complete(&self, from: NodeId, id: u64, response: Outcome) {
+        let pending = {
             let mut state = self.lock();
-            match state.asked.get(&id) {
-                Some((to, _sender)) if *to == from => state.asked.remove(&id),
+            match state.pending.get(&id) {
+                Some((to, _sender)) if *to == from => state.pending.remove(&id),
                 Some(_) | None => None,
             }
         };
-        if let Some((_to, sender)) = asked {
-            tell::<RT>(sender, answer);
+        if let Some((_to, sender)) = pending {
+            respond::<RT>(sender, response);
         }
     }
 
     fn send(&self, to: NodeId, frame: &Frame) {
         let bytes = cbor::encode(&(FRAME_VERSION, frame));
-        if let Err(error) = self.0.wire.send(to, Lane::Blob, bytes.into()) {
+        if let Err(error) = self.0.network.send(to, Lane::Blob, bytes.into()) {
             tracing::debug!(%to, %error, "cannot send a blob frame");
         }
     }
 
-    async fn here(&self, digest: Digest) -> Result<Option<Bytes>, Refusal> {
-        self.0.store.get(digest).await.map_err(|error| unread(&digest.short(), &error))
+    async fn read_local(&self, digest: Digest) -> Result<Option<Bytes>, Refusal> {
+        self.0.store.get(digest).await.map_err(|error| read_error(&digest.short(), &error))
     }
 
-    async fn keep(&self, digest: Digest, content: Bytes) -> Result<(), Refusal> {
+    async fn store_local(&self, digest: Digest, content: Bytes) -> Result<(), Refusal> {
         self.clear(digest).await;
-        let kept = self.0.store.put(digest, content).await;
-        kept.map_err(|error| self.unkept(&digest.short(), &error))
+        let stored = self.0.store.put(digest, content).await;
+        stored.map_err(|error| self.write_error(&digest.short(), &error))
     }
 
-    fn unkept(&self, blob: &str, error: &BlobError) -> Refusal {
+    fn write_error(&self, blob: &str, error: &BlobError) -> Refusal {
         if error.is_full() {
             let what = format!("the disk of {}", self.0.node);
             return Refusal::Busy { what, retry_after_ms: 1_000 };
         }
-        unread(blob, error)
+        read_error(blob, error)
     }
 
     /// Returns the reachable peers, in an order that spreads blobs across them.
@@ -368,24 +376,24 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     }
 
     /// Like `peers_for`, but only the peers whose copies count.
-    fn keepers_for(&self, digest: Digest) -> Vec<NodeId> {
+    fn holders_for(&self, digest: Digest) -> Vec<NodeId> {
         let mut peers = self.peers_for(digest);
-        peers.retain(|peer| self.keeps(*peer));
+        peers.retain(|peer| self.is_holder(*peer));
         peers
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<RT>> {
+    fn lock(&self) -> MutexGuard<'_, ExchangeState<RT>> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn unread(blob: &str, error: &BlobError) -> Refusal {
+fn read_error(blob: &str, error: &BlobError) -> Refusal {
     Refusal::Unavailable(format!("blob {blob}: {error}"))
 }
 
-fn tell<RT: AsyncRuntime>(sender: AnswerSender<RT>, answer: Answer) {
+fn respond<RT: AsyncRuntime>(sender: OutcomeSender<RT>, response: Outcome) {
     // The receiver is gone if the request has timed out.
-    drop(sender.send(answer));
+    drop(sender.send(response));
 }
 
 fn size_of(content: &[u8]) -> u64 {

@@ -1,8 +1,8 @@
 //! The startup sequence that real and simulated nodes share.
 //!
-//! 1. [`Kept::open`] validates the data directory and repairs corruption from peers. Until then the
+//! 1. [`OpenedDir::open`] validates the directory and repairs corruption from peers. Until then the
 //!    node neither votes nor acknowledges anything.
-//! 2. [`Kept::admit`] presents the directory to the peers, which may reject it.
+//! 2. [`OpenedDir::admit`] presents the directory to the peers, which may reject it.
 //! 3. [`Admitted::start`] starts the Raft groups behind the admission fence.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,24 +17,30 @@ use quorate_storage::{
 use quorate_types::{Disk, Faults, Inbox, NodeId, Wire};
 
 use crate::blobs::BlobExchange;
-use crate::discovery::{Contact, Contacts, Dial, Listener, Usher};
-use crate::generation::OwnEra;
+use crate::discovery::{Contact, Dial, Discovery, DiscoveryFilter, Listener};
+use crate::generation::LocalGeneration;
 use crate::groups::Groups;
-use crate::inbox::{Mailbox, Post};
-use crate::recovery::admission::{AdmissionError, Desk, Fence, Porch, Presence};
-use crate::recovery::repair::{Counter, Ear, Patient, Pharmacy, RepairError, Side};
+use crate::inbox::{Mailbox, Router};
+use crate::recovery::admission::{AdmissionError, AdmissionFilter, Desk, Fence, LocalNode};
+use crate::recovery::repair::{
+    ClusterIdentity, Ear, RepairClient, RepairError, RepairFilter, RepairServer,
+};
 
 /// Receives the peers that belonged to an earlier generation and are no longer members.
+// RENAME: OnFormerMembers
 pub type NoteFormers = Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync>;
 
 /// Opens a node's network connections: temporary ones for each repair, then the permanent one.
+// RENAME: Connector
 pub trait Network: Sync {
     /// The connected network.
+    // RENAME: Network
     type Wire: Wire;
     /// A failure to connect.
     type Error: std::error::Error + Send + 'static;
 
     /// Returns the members in the config file, including this node.
+    // RENAME: configured_members
     fn file(&self) -> BTreeMap<NodeId, Contact>;
 
     /// Connects to the configured members and delivers their events to `inbox`. Also returns the
@@ -42,16 +48,16 @@ pub trait Network: Sync {
     fn connect(
         &self,
         inbox: impl Inbox,
-        formers: NoteFormers,
+        former_members: NoteFormers,
     ) -> impl Future<Output = Result<(Self::Wire, Dial), Self::Error>> + Send;
 
     /// Shuts a network down so that another can be opened.
-    fn disconnect(&self, wire: Self::Wire) -> impl Future<Output = ()> + Send;
+    fn disconnect(&self, network: Self::Wire) -> impl Future<Output = ()> + Send;
 }
 
 /// A failure to open a data directory. `E` is the connector's error.
 #[derive(Debug, thiserror::Error)]
-pub enum KeptError<E> {
+pub enum OpenDirError<E> {
     /// The directory belongs to another node or cluster.
     #[error(transparent)]
     Identity(#[from] DataDirError),
@@ -90,12 +96,13 @@ pub enum AdmitError<E> {
 }
 
 /// An open, validated data directory.
+// RENAME: OpenedDir
 pub struct Kept<RT: AsyncRuntime, D: Disk> {
     /// The write-ahead log.
     pub log: Log<RT, D>,
     disk: D,
     identity: Identity,
-    life: u64,
+    boot_count: u64,
     directories: Directories<D>,
     snapshots: Snapshots<D>,
     blobs: Blobs<D>,
@@ -103,117 +110,133 @@ pub struct Kept<RT: AsyncRuntime, D: Disk> {
 
 impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
     /// Opens or creates the directory of `identity`, with log segments of `segment_bytes`.
-    /// Corruption is reported to `damaged` and then repaired, which waits indefinitely for the
-    /// peers.
+    /// Corruption is reported to `on_corruption` and then repaired, which waits indefinitely for
+    /// the peers.
     pub async fn open<N: Network>(
         (disk, identity): (D, Identity),
         segment_bytes: u32,
         faults: &Faults,
-        network: &N,
-        damaged: impl Fn(&dyn std::error::Error),
-    ) -> Result<Self, KeptError<N::Error>> {
+        connector: &N,
+        on_corruption: impl Fn(&dyn std::error::Error),
+    ) -> Result<Self, OpenDirError<N::Error>> {
         let data_dir = DataDir::open_or_create(&disk, identity).await?;
         let identity = data_dir.identity().clone();
         let directories = Directories::open(disk.clone()).await?.planted(faults);
-        let life = begin_life(&disk).await?;
+        let boot_count = begin_life(&disk).await?;
         let options = LogOptions { directory: identity.directory, segment_bytes };
         let snapshots = Snapshots::open(disk.clone()).await?;
-        let ask = || Asking::<RT, D, N>::begin(network, &identity, (&disk, &options, &snapshots));
+        let connect = || {
+            RepairSession::<RT, D, N>::start(connector, &identity, (&disk, &options, &snapshots))
+        };
         let (log, recovered) = match Log::open(disk.clone(), options.clone(), faults).await {
             Ok(opened) => opened,
-            Err(damage) => {
+            Err(corruption) => {
                 let salvage =
-                    Salvage::of(&disk, &options, damage).await.map_err(RepairError::from)??;
-                damaged(&salvage.damage);
-                let asking = ask().await?;
-                let repaired = asking.patient.repair(salvage, || asking.contacts.listed()).await;
-                network.disconnect(asking.wire).await;
+                    Salvage::of(&disk, &options, corruption).await.map_err(RepairError::from)??;
+                on_corruption(&salvage.damage);
+                let session = connect().await?;
+                let repaired = session.client.repair(salvage, || session.discovery.listed()).await;
+                connector.disconnect(session.network).await;
                 repaired?;
                 Log::open(disk.clone(), options.clone(), faults).await?
             }
         };
         for lost in snapshots.damaged().await? {
-            damaged(&lost.damage);
-            let asking = ask().await?;
-            let replaced = asking.patient.replace(lost, &log, || asking.contacts.listed()).await;
-            network.disconnect(asking.wire).await;
+            on_corruption(&lost.damage);
+            let session = connect().await?;
+            let replaced = session.client.replace(lost, &log, || session.discovery.listed()).await;
+            connector.disconnect(session.network).await;
             replaced?;
         }
         tracing::info!(
             directory = %identity.directory,
-            era = identity.era.map(|era| era.to_string()),
-            life,
+            generation = identity.era.map(|generation| generation.to_string()),
+            boot_count,
             created = data_dir.created(),
             closed_in_order = recovered.sealed,
             torn_bytes = recovered.torn_bytes,
             "data directory opened"
         );
         let blobs = Blobs::open(disk.clone()).await?;
-        Ok(Self { log, disk, identity, life, directories, snapshots, blobs })
+        Ok(Self { log, disk, identity, boot_count, directories, snapshots, blobs })
     }
 
-    /// Connects and waits until this node may vote. `boot` is a random id for this process. `hall`
+    /// Connects and waits until this node may vote. `boot` is a random id for this process. `wrap`
     /// wraps the frame router, so that callers can intercept frames of their own protocols.
     pub async fn admit<N: Network, I: Inbox>(
         self,
-        network: &N,
+        connector: &N,
         boot: u64,
-        hall: impl FnOnce(Post<RT, D, N::Wire>) -> I,
+        wrap: impl FnOnce(Router<RT, D, N::Wire>) -> I,
     ) -> Result<Admitted<RT, D, N::Wire>, AdmitError<N::Error>> {
-        let Self { log, disk, identity, life, directories, snapshots, blobs } = self;
-        let Identity { cluster, node, peer, directory, era } = identity;
-        let era = OwnEra::from(era);
-        let contacts = Contacts::new(node, era.clone(), network.file());
-        let file = contacts.listed();
-        let pharmacy =
-            Pharmacy::new((cluster.clone(), era.clone()), log.clone(), snapshots.clone());
-        let (ends, listed) = (log.clone(), contacts.clone());
-        let position = Box::new(move || ends.counts().position);
+        let Self { log, disk, identity, boot_count, directories, snapshots, blobs } = self;
+        let Identity { cluster, node, peer, directory, era: generation } = identity;
+        let generation = LocalGeneration::from(generation);
+        let discovery = Discovery::new(node, generation.clone(), connector.file());
+        let file = discovery.listed();
+        let server = RepairServer::new(
+            (cluster.clone(), generation.clone()),
+            log.clone(),
+            snapshots.clone(),
+        );
+        let (wal, listed) = (log.clone(), discovery.clone());
+        let position = Box::new(move || wal.counts().position);
         let voters = Box::new(move || listed.voters());
-        let presence = Presence { node, cluster, directory, life, boot, era, position, voters };
-        let desk = Desk::new(presence, directories);
+        let local_node =
+            LocalNode { node, cluster, directory, boot_count, boot, generation, position, voters };
+        let admission = Desk::new(local_node, directories);
         let mailbox = Mailbox::default();
-        let post = Post::new(mailbox.clone());
-        let inside = Counter { pharmacy: pharmacy.clone(), inside: hall(post.clone()) };
-        let inside = Porch { desk: desk.clone(), inside };
-        let usher = Usher { contacts: contacts.clone(), inside };
-        let connected = network.connect(usher, desk.note_formers()).await;
-        let (wire, dial) = connected.map_err(AdmitError::Network)?;
-        desk.open(wire.clone());
-        contacts.open::<RT, _>(wire.clone(), dial, disk).await;
-        if let Err(refusal) = desk.admit(&file, || contacts.listing(&peer)).await {
-            network.disconnect(wire).await;
-            return Err(AdmitError::Refused(refusal));
+        let router = Router::new(mailbox.clone());
+        let inner = RepairFilter { server: server.clone(), inner: wrap(router.clone()) };
+        let inner = AdmissionFilter { admission: admission.clone(), inner };
+        let filter = DiscoveryFilter { discovery: discovery.clone(), inner };
+        let connected = connector.connect(filter, admission.former_members_callback()).await;
+        let (network, dial) = connected.map_err(AdmitError::Network)?;
+        admission.open(network.clone());
+        discovery.open::<RT, _>(network.clone(), dial, disk).await;
+        if let Err(error) = admission.admit(&file, || discovery.listing(&peer)).await {
+            connector.disconnect(network).await;
+            return Err(AdmitError::Refused(error));
         }
-        let blobs = BlobExchange::new(node, file.len(), blobs, wire.clone());
-        Ok(Admitted { log, desk, wire, mailbox, blobs, snapshots, contacts, pharmacy, post })
+        let blobs = BlobExchange::new(node, file.len(), blobs, network.clone());
+        Ok(Admitted {
+            log,
+            desk: admission,
+            wire: network,
+            mailbox,
+            blobs,
+            snapshots,
+            discovery,
+            server,
+            router,
+        })
     }
 }
 
 /// A temporary connection for a repair. The config file may be outdated, so member discovery runs
 /// as on a started node.
-struct Asking<RT, D, N: Network> {
-    patient: Patient<RT, D, N::Wire>,
-    contacts: Contacts<N::Wire>,
-    wire: N::Wire,
+struct RepairSession<RT, D, N: Network> {
+    client: RepairClient<RT, D, N::Wire>,
+    discovery: Discovery<N::Wire>,
+    network: N::Wire,
 }
 
-impl<RT: AsyncRuntime, D: Disk, N: Network> Asking<RT, D, N> {
-    async fn begin(
-        network: &N,
+impl<RT: AsyncRuntime, D: Disk, N: Network> RepairSession<RT, D, N> {
+    async fn start(
+        connector: &N,
         own: &Identity,
         (disk, options, snapshots): (&D, &LogOptions, &Snapshots<D>),
-    ) -> Result<Self, KeptError<N::Error>> {
-        let contacts = Contacts::new(own.node, own.era.into(), network.file());
-        let ear = Ear::default();
-        let usher = Usher { contacts: contacts.clone(), inside: ear.clone() };
-        let connected = network.connect(usher, Box::new(drop)).await;
-        let (wire, dial) = connected.map_err(KeptError::Network)?;
-        contacts.open::<RT, _>(wire.clone(), dial, disk.clone()).await;
-        let side = Side { cluster: own.cluster.clone(), era: own.era };
-        let kept = (disk.clone(), options.clone(), snapshots.clone());
-        let patient = Patient::new((own.node, side), kept, (wire.clone(), ear));
-        Ok(Self { patient, contacts, wire })
+    ) -> Result<Self, OpenDirError<N::Error>> {
+        let discovery = Discovery::new(own.node, own.era.into(), connector.file());
+        let inbox = Ear::default();
+        let filter = DiscoveryFilter { discovery: discovery.clone(), inner: inbox.clone() };
+        let connected = connector.connect(filter, Box::new(drop)).await;
+        let (network, dial) = connected.map_err(OpenDirError::Network)?;
+        discovery.open::<RT, _>(network.clone(), dial, disk.clone()).await;
+        let origin = ClusterIdentity { cluster: own.cluster.clone(), generation: own.era };
+        let storage = (disk.clone(), options.clone(), snapshots.clone());
+        let client = RepairClient::new((own.node, origin), storage, (network.clone(), inbox));
+        Ok(Self { client, discovery, network })
     }
 }
 
@@ -222,17 +245,19 @@ pub struct Admitted<RT: AsyncRuntime, D: Disk, W: Wire> {
     /// The write-ahead log.
     pub log: Log<RT, D>,
     /// The admission state, which reports later rejections.
+    // RENAME: admission
     pub desk: Desk<RT, D, W>,
     /// The connection to the peers.
+    // RENAME: network
     pub wire: W,
     /// The kernel's input queue.
     pub mailbox: Mailbox,
     /// The blob exchange.
     pub blobs: BlobExchange<RT, D, W>,
     snapshots: Snapshots<D>,
-    contacts: Contacts<W>,
-    pharmacy: Pharmacy<RT, D, W>,
-    post: Post<RT, D, W>,
+    discovery: Discovery<W>,
+    server: RepairServer<RT, D, W>,
+    router: Router<RT, D, W>,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Admitted<RT, D, W> {
@@ -243,7 +268,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Admitted<RT, D, W> {
         options: RaftOptions,
         observe: impl FnOnce(Listener<W>) -> O,
     ) -> Result<Groups<RT, D>, quorate_raft::StartError> {
-        let listener = Listener { contacts: self.contacts.clone(), inside: self.mailbox.clone() };
+        let listener = Listener { discovery: self.discovery.clone(), inner: self.mailbox.clone() };
         let observer: Arc<dyn Observer> = Arc::new(observe(listener));
         let mut rafts = Vec::new();
         for group in options.layout.groups() {
@@ -254,9 +279,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Admitted<RT, D, W> {
         }
         let groups = Groups::new(options.layout, rafts);
         let counted = self.blobs.clone();
-        self.contacts.count_for(move |members| counted.set_members(members));
-        self.post.open(groups.clone(), self.blobs.clone());
-        self.pharmacy.open(self.wire.clone(), groups.clone());
+        self.discovery.on_member_count(move |members| counted.set_members(members));
+        self.router.open(groups.clone(), self.blobs.clone());
+        self.server.open(self.wire.clone(), groups.clone());
         Ok(groups)
     }
 }

@@ -34,31 +34,31 @@ use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Disk, Era, Index, Lane, NodeId, Wire, cbor};
 use serde::{Deserialize, Serialize};
 
-use crate::generation::OwnEra;
-pub use filter::Usher;
+use crate::generation::LocalGeneration;
+pub use filter::DiscoveryFilter;
 pub use observer::Listener;
 
 /// Request interval. Messages can be lost, and members can start at any time.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Multiplies the interval once the log has a member list.
-const RESTING: u32 = 4;
+const IDLE_FACTOR: u32 = 4;
 /// A node without a leader for this long, which exceeds any election, is isolated.
-const LOST_AFTER: Duration = Duration::from_secs(4);
+const ISOLATED_AFTER: Duration = Duration::from_secs(4);
 /// After this long with a leader, connections to peers that only the config file names have closed.
-const FOUND_AFTER: Duration = Duration::from_secs(2);
+const RECONNECTED_AFTER: Duration = Duration::from_secs(2);
 
 /// Magic prefix and version.
-const HEAD: [u8; 4] = *b"mem2";
+const MAGIC: [u8; 4] = *b"mem2";
 /// Requests a list newer than an index, of the sender's generation (any, for a joining node).
-const ASK: u8 = b'?';
-/// Carries a [`List`].
+const REQUEST: u8 = b'?';
+/// Carries a [`PeerList`].
 const LIST: u8 = b'!';
 /// Carries the sender's cluster id. Admission, the next filter, handles this kind.
 pub(crate) const CLUSTER: u8 = b'#';
 
 /// Returns the prefix of a frame of this kind.
-pub(crate) const fn head_of(kind: u8) -> [u8; 5] {
-    let [one, two, three, four] = HEAD;
+pub(crate) const fn frame_prefix(kind: u8) -> [u8; 5] {
+    let [one, two, three, four] = MAGIC;
     [one, two, three, four, kind]
 }
 
@@ -73,12 +73,13 @@ pub struct Contact {
 
 /// Replaces the set of peers that the network connects to.
 pub type Dial = Box<dyn Fn(BTreeMap<NodeId, Contact>) + Send + Sync>;
-type Copies = Box<dyn Fn(usize) + Send + Sync>;
+type OnMemberCount = Box<dyn Fn(usize) + Send + Sync>;
 
 /// A member list as sent and persisted, with the generation and log index that it reflects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct List {
-    era: Option<Era>,
+struct PeerList {
+    #[serde(rename = "era")]
+    generation: Option<Era>,
     at: Index,
     members: Vec<RosterMember>,
 }
@@ -95,111 +96,130 @@ pub enum Listing {
 }
 
 /// This node's view of the member list. Clones share state.
-pub struct Contacts<W>(Arc<Inner<W>>);
+pub struct Discovery<W>(Arc<DiscoveryShared<W>>);
 
-struct Inner<W> {
+struct DiscoveryShared<W> {
     node: NodeId,
-    era: OwnEra,
+    generation: LocalGeneration,
     /// The members in the config file.
     file: BTreeMap<NodeId, Contact>,
-    state: Mutex<State>,
-    wire: OnceLock<(W, Dial)>,
+    state: Mutex<DiscoveryState>,
+    network: OnceLock<(W, Dial)>,
     /// Receives the member count when it changes.
-    count: OnceLock<Copies>,
+    count: OnceLock<OnMemberCount>,
     /// Whether any connected peer is unlisted.
-    has_strangers: AtomicBool,
+    has_unlisted: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
+struct DiscoveryState {
     /// The list in the locally applied log, as of index `at`.
     seen: Arc<Roster>,
     at: Index,
     /// The last list received from a member or loaded from disk.
-    heard: List,
+    received: PeerList,
     /// The list in use, if it has not been persisted yet.
-    unkept: Option<List>,
+    unsaved: Option<PeerList>,
     /// The members of the list in use.
     listed: BTreeMap<NodeId, Contact>,
     /// The last known leader of the system group.
     leader: Option<NodeId>,
     /// Whether the members in the config file are dialled too.
-    is_lost: bool,
-    /// Whether this node has had a leader for `FOUND_AFTER`.
-    is_found: bool,
+    is_isolated: bool,
+    /// Whether this node has had a leader for `RECONNECTED_AFTER`.
+    is_reconnected: bool,
     up: BTreeSet<NodeId>,
     /// Connected peers that are hidden from the rest of the node.
-    strangers: BTreeSet<NodeId>,
+    unlisted: BTreeSet<NodeId>,
     /// The system group's voters.
     voters: BTreeSet<NodeId>,
 }
 
-impl State {
+impl DiscoveryState {
     /// Whether the last known leader is this node or is still connected.
-    fn is_led(&self, own: NodeId) -> bool {
+    fn has_leader(&self, own: NodeId) -> bool {
         let is_there = |leader| leader == own || self.up.contains(&leader);
         self.leader.is_some_and(is_there)
     }
 
     /// The index of the newest known list. A joining node may have received a foreign list before
     /// it learned its generation.
-    fn newest(&self, own: &OwnEra) -> Index {
-        if own.is_apart(self.heard.era) { self.at } else { self.at.max(self.heard.at) }
+    fn newest(&self, own: &LocalGeneration) -> Index {
+        if own.is_foreign(self.received.generation) {
+            self.at
+        } else {
+            self.at.max(self.received.at)
+        }
     }
 
     /// The newest list that is known to belong to this node's generation.
-    fn newest_list(&self, own: &OwnEra) -> Option<List> {
-        let (era, at) = (own.get(), self.at);
-        if era.is_some() && self.heard.era == era && self.heard.at > at {
-            return Some(self.heard.clone());
+    fn newest_list(&self, own: &LocalGeneration) -> Option<PeerList> {
+        let (generation, at) = (own.get(), self.at);
+        if generation.is_some() && self.received.generation == generation && self.received.at > at {
+            return Some(self.received.clone());
         }
-        self.seen.begun().then(|| List { era, at, members: self.seen.members().cloned().collect() })
+        self.seen.begun().then(|| PeerList {
+            generation,
+            at,
+            members: self.seen.members().cloned().collect(),
+        })
     }
 }
 
-impl<W> Clone for Contacts<W> {
+impl<W> Clone for Discovery<W> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<W> std::fmt::Debug for Contacts<W> {
+impl<W> std::fmt::Debug for Discovery<W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Contacts").field("node", &self.0.node).finish_non_exhaustive()
+        f.debug_struct("Discovery").field("node", &self.0.node).finish_non_exhaustive()
     }
 }
 
-impl<W: Wire> Contacts<W> {
+impl<W: Wire> Discovery<W> {
     /// Starts from the members in the config file.
-    pub fn new(node: NodeId, era: OwnEra, file: BTreeMap<NodeId, Contact>) -> Self {
-        let state = State { listed: file.clone(), ..State::default() };
-        let (state, wire, count) = (Mutex::new(state), OnceLock::new(), OnceLock::new());
-        let has_strangers = AtomicBool::new(false);
-        Self(Arc::new(Inner { node, era, file, state, wire, count, has_strangers }))
+    pub fn new(node: NodeId, generation: LocalGeneration, file: BTreeMap<NodeId, Contact>) -> Self {
+        let state = DiscoveryState { listed: file.clone(), ..DiscoveryState::default() };
+        let (state, network, count) = (Mutex::new(state), OnceLock::new(), OnceLock::new());
+        let has_unlisted = AtomicBool::new(false);
+        Self(Arc::new(DiscoveryShared {
+            node,
+            generation,
+            file,
+            state,
+            network,
+            count,
+            has_unlisted,
+        }))
     }
 
     /// Attaches the network, applies the list saved on `disk` if there is one, and spawns the
     /// refresh task, which ends with the last clone.
-    pub async fn open<RT: AsyncRuntime, D: Disk>(&self, wire: W, dial: Dial, disk: D) {
-        assert!(self.0.wire.set((wire, dial)).is_ok(), "the network is attached only once");
+    pub async fn open<RT: AsyncRuntime, D: Disk>(&self, network: W, dial: Dial, disk: D) {
+        assert!(self.0.network.set((network, dial)).is_ok(), "the network is attached only once");
         match kept_members(&disk).await {
-            Ok(Some(kept)) => match cbor::decode::<List>(&kept, kept.len()) {
-                Ok(list) => self.0.dial_by(&list),
+            Ok(Some(saved)) => match cbor::decode::<PeerList>(&saved, saved.len()) {
+                Ok(list) => self.0.apply_list(&list),
                 Err(error) => tracing::warn!(%error, "cannot decode the saved member list"),
             },
             Ok(None) => {}
             Err(error) => tracing::warn!(%error, "cannot read the saved member list"),
         }
-        drop(RT::spawn(look_after::<RT, W, D>(Arc::downgrade(&self.0), disk)));
+        drop(RT::spawn(refresh::<RT, W, D>(Arc::downgrade(&self.0), disk)));
     }
 
     /// Registers the callback that receives the member count.
-    pub fn count_for(&self, told: impl Fn(usize) + Send + Sync + 'static) {
+    pub fn on_member_count(&self, callback: impl Fn(usize) + Send + Sync + 'static) {
         let seen = Arc::clone(&self.0.state().seen);
         if seen.begun() {
-            told(seen.members().count());
+            callback(seen.members().count());
         }
-        assert!(self.0.count.set(Box::new(told)).is_ok(), "the callback is registered only once");
+        assert!(
+            self.0.count.set(Box::new(callback)).is_ok(),
+            "the callback is registered only once"
+        );
     }
 
     /// Returns the known members, which may include this node.
@@ -209,7 +229,8 @@ impl<W: Wire> Contacts<W> {
 
     /// Looks up this node's key, `peer`, in the newest list.
     pub(crate) fn listing(&self, peer: &str) -> Listing {
-        let List { members, .. } = self.0.state().newest_list(&self.0.era).unwrap_or_default();
+        let PeerList { members, .. } =
+            self.0.state().newest_list(&self.0.generation).unwrap_or_default();
         match members.iter().find(|member| member.peer == peer) {
             Some(own) if own.id == self.0.node => {
                 Listing::Among(members.iter().map(|one| one.id).collect())
@@ -226,31 +247,31 @@ impl<W: Wire> Contacts<W> {
 
     /// Updates the list from a newly applied state.
     fn follow(&self, view: &Ledger) {
-        let roster = view.roster();
+        let applied = view.roster();
         let passed = {
             let mut state = self.0.state();
-            if !roster.begun() || Arc::ptr_eq(&state.seen, roster) {
+            if !applied.begun() || Arc::ptr_eq(&state.seen, applied) {
                 state.at = state.at.max(view.index());
                 return;
             }
-            (state.seen, state.at) = (Arc::clone(roster), view.index());
-            let passed = state.at >= state.newest(&self.0.era);
+            (state.seen, state.at) = (Arc::clone(applied), view.index());
+            let passed = state.at >= state.newest(&self.0.generation);
             if passed {
-                state.unkept = state.newest_list(&self.0.era);
+                state.unsaved = state.newest_list(&self.0.generation);
             }
             passed
         };
         if passed {
-            self.0.connect(roster.members(), BTreeMap::new());
+            self.0.connect(applied.members(), BTreeMap::new());
         }
         if let Some(count) = self.0.count.get() {
-            count(roster.members().count());
+            count(applied.members().count());
         }
     }
 }
 
-impl<W: Wire> Inner<W> {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl<W: Wire> DiscoveryShared<W> {
+    fn state(&self) -> MutexGuard<'_, DiscoveryState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -271,25 +292,25 @@ impl<W: Wire> Inner<W> {
     fn dial(&self) {
         let list = {
             let state = self.state();
-            let mut list = if state.is_lost { self.file.clone() } else { BTreeMap::new() };
+            let mut list = if state.is_isolated { self.file.clone() } else { BTreeMap::new() };
             list.extend(state.listed.clone());
             list
         };
-        if let Some((_wire, dial)) = self.wire.get() {
+        if let Some((_wire, dial)) = self.network.get() {
             dial(list);
         }
     }
 
     /// Starts or stops dialling the members in the config file.
-    fn set_lost(&self, is_lost: bool, is_found: bool) {
+    fn set_isolated(&self, is_isolated: bool, is_reconnected: bool) {
         let changes_something = {
             let mut state = self.state();
-            state.is_found = is_found;
+            state.is_reconnected = is_reconnected;
             let others = self.file.keys().any(|id| !state.listed.contains_key(id));
-            std::mem::replace(&mut state.is_lost, is_lost) != is_lost && others
+            std::mem::replace(&mut state.is_isolated, is_isolated) != is_isolated && others
         };
         if changes_something {
-            if is_lost {
+            if is_isolated {
                 tracing::info!(node = %self.node, "no leader reachable; also dialling the configured members");
             }
             self.dial();
@@ -297,100 +318,106 @@ impl<W: Wire> Inner<W> {
     }
 
     /// Applies a received or saved list, unless it belongs to another generation.
-    fn dial_by(&self, list: &List) {
-        if self.era.is_apart(list.era) {
+    fn apply_list(&self, list: &PeerList) {
+        if self.generation.is_foreign(list.generation) {
             return;
         }
-        self.state().heard = list.clone();
+        self.state().received = list.clone();
         // A joining node may see a foreign list first, so it retains the configured members.
-        let joins = self.era.get().is_none();
-        self.connect(list.members.iter(), if joins { self.file.clone() } else { BTreeMap::new() });
+        let is_joining = self.generation.get().is_none();
+        self.connect(
+            list.members.iter(),
+            if is_joining { self.file.clone() } else { BTreeMap::new() },
+        );
     }
 
     /// Records a connection. Returns whether the peer is unlisted and was dialled only as a
     /// fallback.
-    fn meet(&self, peer: NodeId) -> bool {
+    fn peer_up(&self, peer: NodeId) -> bool {
         let mut state = self.state();
         state.up.insert(peer);
-        let is_stranger = state.is_lost && !state.listed.contains_key(&peer);
-        if is_stranger {
-            state.strangers.insert(peer);
-            self.has_strangers.store(true, Ordering::Release);
+        let is_unlisted = state.is_isolated && !state.listed.contains_key(&peer);
+        if is_unlisted {
+            state.unlisted.insert(peer);
+            self.has_unlisted.store(true, Ordering::Release);
         }
-        is_stranger
+        is_unlisted
     }
 
     /// Records a disconnect. Returns whether the peer was unlisted.
-    fn part(&self, peer: NodeId) -> bool {
+    fn peer_down(&self, peer: NodeId) -> bool {
         let mut state = self.state();
         state.up.remove(&peer);
-        self.forget_stranger(&mut state, peer)
+        self.forget_unlisted(&mut state, peer)
     }
 
     /// Stops hiding a peer that is now listed, or that stayed connected after the isolation ended
     /// (a former member that admission must notify). Returns whether it did.
-    fn is_introduced(&self, peer: NodeId) -> bool {
-        if !self.has_strangers.load(Ordering::Acquire) {
+    fn reveal(&self, peer: NodeId) -> bool {
+        if !self.has_unlisted.load(Ordering::Acquire) {
             return false;
         }
         let mut state = self.state();
-        (state.listed.contains_key(&peer) || state.is_found)
-            && self.forget_stranger(&mut state, peer)
+        (state.listed.contains_key(&peer) || state.is_reconnected)
+            && self.forget_unlisted(&mut state, peer)
     }
 
-    fn forget_stranger(&self, state: &mut State, peer: NodeId) -> bool {
-        let was_stranger = state.strangers.remove(&peer);
-        self.has_strangers.store(!state.strangers.is_empty(), Ordering::Release);
-        was_stranger
+    fn forget_unlisted(&self, state: &mut DiscoveryState, peer: NodeId) -> bool {
+        let was_unlisted = state.unlisted.remove(&peer);
+        self.has_unlisted.store(!state.unlisted.is_empty(), Ordering::Release);
+        was_unlisted
     }
 
     /// Called for every frame, so the common case avoids the lock.
-    fn is_stranger(&self, peer: NodeId) -> bool {
-        self.has_strangers.load(Ordering::Acquire) && self.state().strangers.contains(&peer)
+    fn is_unlisted(&self, peer: NodeId) -> bool {
+        self.has_unlisted.load(Ordering::Acquire) && self.state().unlisted.contains(&peer)
     }
 
     /// Requests a list that is newer than this node's.
-    fn ask(&self, peer: NodeId) {
-        let newest = self.state().newest(&self.era);
-        self.say(peer, ASK, &(self.era.get(), newest));
+    fn request(&self, peer: NodeId) {
+        let newest = self.state().newest(&self.generation);
+        self.send(peer, REQUEST, &(self.generation.get(), newest));
     }
 
-    fn hear(&self, from: NodeId, kind: u8, body: &[u8]) {
-        let heard = match kind {
-            ASK => cbor::decode(body, body.len()).map(|(era, than)| self.answer(from, era, than)),
+    fn handle_message(&self, from: NodeId, kind: u8, body: &[u8]) {
+        let received = match kind {
+            REQUEST => cbor::decode(body, body.len())
+                .map(|(generation, than)| self.respond(from, generation, than)),
             LIST => cbor::decode(body, FRAME_BYTES_MAX).map(|list| self.take(list)),
             _unknown => return,
         };
-        if let Err(error) = heard {
+        if let Err(error) = received {
             tracing::warn!(%from, %error, "cannot decode a discovery message");
         }
     }
 
-    fn answer(&self, from: NodeId, era: Option<Era>, than: Index) {
-        if self.era.is_apart(era) || self.state().newest(&self.era) <= than {
+    fn respond(&self, from: NodeId, generation: Option<Era>, than: Index) {
+        if self.generation.is_foreign(generation) || self.state().newest(&self.generation) <= than {
             return;
         }
-        let Some(list) = self.state().newest_list(&self.era) else { return };
-        self.say(from, LIST, &list);
+        let Some(list) = self.state().newest_list(&self.generation) else { return };
+        self.send(from, LIST, &list);
     }
 
     /// Adopts a member's list until the log passes it.
-    fn take(&self, list: List) {
-        if self.era.is_apart(list.era) || list.at <= self.state().newest(&self.era) {
+    fn take(&self, list: PeerList) {
+        if self.generation.is_foreign(list.generation)
+            || list.at <= self.state().newest(&self.generation)
+        {
             return;
         }
-        let before = self.state().newest_list(&self.era);
-        self.dial_by(&list);
+        let before = self.state().newest_list(&self.generation);
+        self.apply_list(&list);
         // A node that lags by an entry receives the same members again, which is not worth a sync.
         if before.is_none_or(|before| before.members != list.members) {
-            self.state().unkept = Some(list);
+            self.state().unsaved = Some(list);
         }
     }
 
-    fn say<T: Serialize>(&self, to: NodeId, kind: u8, body: &T) {
-        let word = [&head_of(kind)[..], &cbor::encode(body)].concat();
-        if let Some((wire, _dial)) = self.wire.get()
-            && let Err(error) = wire.send(to, Lane::Control, Bytes::from(word))
+    fn send<T: Serialize>(&self, to: NodeId, kind: u8, body: &T) {
+        let frame = [&frame_prefix(kind)[..], &cbor::encode(body)].concat();
+        if let Some((network, _dial)) = self.network.get()
+            && let Err(error) = network.send(to, Lane::Control, Bytes::from(frame))
         {
             tracing::debug!(%to, %error, "cannot send a discovery message");
         }
@@ -398,42 +425,42 @@ impl<W: Wire> Inner<W> {
 }
 
 /// Periodically requests newer lists and persists changes, until the node stops.
-async fn look_after<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<Inner<W>>, disk: D) {
-    let began = <RT::Instant as Instant>::now();
-    let (mut led_at, mut lost_at) = (began, began);
+async fn refresh<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<DiscoveryShared<W>>, disk: D) {
+    let started = <RT::Instant as Instant>::now();
+    let (mut led_at, mut lost_at) = (started, started);
     for round in 0_usize.. {
-        let (begun, unkept) = {
+        let (has_list, unsaved) = {
             let Some(node) = node.upgrade() else { return };
-            let (begun, is_led, up, unkept) = {
+            let (has_list, has_leader, up, unsaved) = {
                 let mut state = node.state();
-                let is_led = state.is_led(node.node);
-                (state.seen.begun(), is_led, state.up.clone(), state.unkept.take())
+                let has_leader = state.has_leader(node.node);
+                (state.seen.begun(), has_leader, state.up.clone(), state.unsaved.take())
             };
             let now = <RT::Instant as Instant>::now();
-            *(if is_led { &mut led_at } else { &mut lost_at }) = now;
-            node.set_lost(now - led_at >= LOST_AFTER, now - lost_at >= FOUND_AFTER);
+            *(if has_leader { &mut led_at } else { &mut lost_at }) = now;
+            node.set_isolated(now - led_at >= ISOLATED_AFTER, now - lost_at >= RECONNECTED_AFTER);
             // With a leader, the log delivers the list. That leader may be stale, so ask one peer
             // per round.
-            let asked = if begun && is_led { 1 } else { up.len() };
+            let count = if has_list && has_leader { 1 } else { up.len() };
             let in_turn = up.iter().cycle().skip(round % up.len().max(1));
-            in_turn.take(asked).for_each(|peer| node.ask(*peer));
-            (begun, unkept)
+            in_turn.take(count).for_each(|peer| node.request(*peer));
+            (has_list, unsaved)
         };
-        if let Some(list) = unkept
+        if let Some(list) = unsaved
             && let Err(error) = keep_members(&disk, cbor::encode(&list).into()).await
         {
             tracing::warn!(%error, "cannot save the member list");
             let Some(node) = node.upgrade() else { return };
-            node.state().unkept.get_or_insert(list);
+            node.state().unsaved.get_or_insert(list);
         }
-        RT::sleep(if begun { ASK_EVERY * RESTING } else { ASK_EVERY }).await;
+        RT::sleep(if has_list { RETRY_INTERVAL * IDLE_FACTOR } else { RETRY_INTERVAL }).await;
     }
 }
 
 /// Encodes the frame in which a member sends the list in its log.
 #[cfg(test)]
-pub(crate) fn list_word(era: Era, log: &Ledger) -> Bytes {
+pub(crate) fn list_frame(generation: Era, log: &Ledger) -> Bytes {
     let members = log.roster().members().cloned().collect();
-    let list = List { era: Some(era), at: log.index(), members };
-    [&head_of(LIST)[..], &cbor::encode(&list)].concat().into()
+    let list = PeerList { generation: Some(generation), at: log.index(), members };
+    [&frame_prefix(LIST)[..], &cbor::encode(&list)].concat().into()
 }

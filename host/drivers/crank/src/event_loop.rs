@@ -21,7 +21,7 @@ use quorate_types::word::Word;
 use quorate_types::{Disk, GroupId, Lane, Payload, Refusal, Time, Wire};
 
 use crate::blobs::BlobExchange;
-use crate::handle::{Handle, Waiting};
+use crate::handle::{Handle, Waiters};
 use crate::inbox::Mailbox;
 use crate::parts::Parts;
 use crate::queue::step_aside;
@@ -32,27 +32,28 @@ const STEP_INPUTS: usize = 256;
 /// Interval between scans of one of the 256 blob folders; a pass takes 17 minutes.
 const GC_SCAN_INTERVAL: Duration = Duration::from_secs(4);
 /// Minimum pause between two timer-only steps, which lets other tasks run.
-const TIMER_REST: Duration = Duration::from_millis(1);
+const TIMER_PAUSE: Duration = Duration::from_millis(1);
 
 type CancelSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<()>;
 
 /// The event loop, which owns the kernel.
+// RENAME: EventLoop
 pub struct Crank<RT: AsyncRuntime, D: Disk, W: Wire> {
     kernel: Kernel,
     parts: Parts<RT, D, W>,
-    waiting: Arc<Mutex<Waiting<RT>>>,
-    works: BTreeMap<WorkId, CancelSender<RT>>,
+    waiters: Arc<Mutex<Waiters<RT>>>,
+    running_work: BTreeMap<WorkId, CancelSender<RT>>,
     origin: RT::Instant,
     backlog: Backlog,
     /// The sleep and its deadline, reused because most steps leave the deadline unchanged.
     timer: Option<(Time, Pin<Box<RT::Sleep>>)>,
     /// Dropped with the loop, which ends blob garbage collection.
-    _turning: CancelSender<RT>,
+    _running: CancelSender<RT>,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Crank<RT, D, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Crank").field("kernel", &self.kernel).finish_non_exhaustive()
+        f.debug_struct("EventLoop").field("kernel", &self.kernel).finish_non_exhaustive()
     }
 }
 
@@ -62,47 +63,55 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
     pub fn start(parts: Parts<RT, D, W>, make: impl FnOnce(Now) -> Kernel) -> Handle<RT, D, W> {
         let origin = <RT::Instant as Instant>::now();
         let kernel = make(Now { mono: Time::ZERO, wall: (parts.wall)() });
-        let waiting = Arc::new(Mutex::new(Waiting::default()));
-        let handle = Handle::new(parts.clone(), Arc::clone(&waiting));
-        let (turning, ended) = <RT::Oneshot as Oneshot>::channel();
+        let waiters = Arc::new(Mutex::new(Waiters::default()));
+        let handle = Handle::new(parts.clone(), Arc::clone(&waiters));
+        let (running, ended) = <RT::Oneshot as Oneshot>::channel();
         drop(RT::spawn(scan_blobs(parts.clone(), ended)));
-        let works = BTreeMap::new();
+        let running_work = BTreeMap::new();
         let backlog = Backlog::default();
-        let crank =
-            Self { kernel, parts, waiting, works, origin, backlog, timer: None, _turning: turning };
-        drop(RT::spawn(crank.turn()));
+        let event_loop = Self {
+            kernel,
+            parts,
+            waiters,
+            running_work,
+            origin,
+            backlog,
+            timer: None,
+            _running: running,
+        };
+        drop(RT::spawn(event_loop.run()));
         handle
     }
 
     fn now(&self) -> Now {
-        let span = <RT::Instant as Instant>::now() - self.origin;
-        Now { mono: Time::ZERO + span, wall: (self.parts.wall)() }
+        let duration = <RT::Instant as Instant>::now() - self.origin;
+        Now { mono: Time::ZERO + duration, wall: (self.parts.wall)() }
     }
 
-    async fn turn(mut self) {
+    async fn run(mut self) {
         // The runtime swallows task panics. Without its kernel a node would keep leading and look
         // healthy while answering nothing, so a panic must stop it.
-        let _fall = Fall(self.parts.mailbox.clone());
-        let mut rest = Duration::ZERO;
+        let _guard = PanicGuard(self.parts.mailbox.clone());
+        let mut pause = Duration::ZERO;
         loop {
-            let first = match self.next_input(rest).await {
+            let first = match self.next_input(pause).await {
                 Next::Input(input) => Some(input),
                 Next::Timer => None,
                 Next::Closed => break,
             };
             // A timer that stays due is waiting for another task to make progress.
-            rest = if first.is_none() { TIMER_REST } else { Duration::ZERO };
+            pause = if first.is_none() { TIMER_PAUSE } else { Duration::ZERO };
             let now = self.now();
             if let Some(input) = first {
-                self.take(now, input);
+                self.feed(now, input);
             }
             for _ in 1..STEP_INPUTS {
                 let Some(input) = self.parts.mailbox.inputs.try_pop() else { break };
-                self.take(now, input);
+                self.feed(now, input);
             }
             self.kernel.settle(now);
             while let Some(effect) = self.kernel.poll_effect() {
-                self.carry_out(effect);
+                self.execute(effect);
             }
             self.backlog.flush(&self.parts.wire);
             self.publish();
@@ -113,18 +122,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         self.end();
     }
 
-    async fn next_input(&mut self, rest: Duration) -> Next {
+    async fn next_input(&mut self, pause: Duration) -> Next {
         let inputs = self.parts.mailbox.inputs.clone();
         if inputs.is_closed() {
             return Next::Closed;
         }
         // The network does not signal free capacity, so a backlog is polled.
-        let room = (!self.backlog.is_empty()).then(|| self.now().mono + TIMER_REST);
-        let Some(due) = self.kernel.poll_timeout().into_iter().chain(room).min() else {
+        let retry_at = (!self.backlog.is_empty()).then(|| self.now().mono + TIMER_PAUSE);
+        let Some(due) = self.kernel.poll_timeout().into_iter().chain(retry_at).min() else {
             return inputs.pop().await.map_or(Next::Closed, Next::Input);
         };
         let now = self.now().mono;
-        let due = due.max(now + rest);
+        let due = due.max(now + pause);
         if due <= now {
             return inputs.try_pop().map_or(Next::Timer, Next::Input);
         }
@@ -137,27 +146,27 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         }
     }
 
-    fn take(&mut self, now: Now, input: Input) {
+    fn feed(&mut self, now: Now, input: Input) {
         if let Input::WorkEnded(work, _result) = &input {
-            self.works.remove(work);
+            self.running_work.remove(work);
         }
         if let Input::GroupMembers { group: GroupId::SYSTEM, voters, .. } = &input {
-            self.parts.blobs.set_keepers(voters.iter().copied().collect());
+            self.parts.blobs.set_holders(voters.iter().copied().collect());
         }
         self.kernel.handle(now, input);
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: Effect) {
         match effect {
             Effect::Answer(id, result) => {
                 // Sent outside the lock, because the woken task takes it next.
-                if let Some(asker) = self.with_waiting(|waiting| waiting.asker(id)) {
+                if let Some(requester) = self.with_waiters(|waiters| waiters.requester(id)) {
                     // The requester may have just gone away.
-                    drop(asker.send(result));
+                    drop(requester.send(result));
                 }
             }
             Effect::Tell(id, event) => {
-                if !self.with_waiting(|waiting| waiting.tell(id, event)) {
+                if !self.with_waiters(|waiters| waiters.send_event(id, event)) {
                     self.parts.mailbox.inputs.push_always(Input::CancelCall(id));
                 }
             }
@@ -182,25 +191,25 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
             }
             Effect::StartWork(work, order) => self.start_work(work, *order),
             Effect::CancelWork(work) => {
-                if let Some(cancel) = self.works.remove(&work) {
+                if let Some(cancel) = self.running_work.remove(&work) {
                     // The send fails if the work has just finished.
                     cancel.send(()).ok();
                 }
             }
             Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
-            Effect::Stop(why) => self.parts.mailbox.fail(why),
-            Effect::KeepLearnt(learnt) => {
-                drop(RT::spawn(self.parts.guests.keep_learnt(learnt)));
+            Effect::Stop(reason) => self.parts.mailbox.fail(reason),
+            Effect::KeepLearnt(state) => {
+                drop(RT::spawn(self.parts.guests.keep_learnt(state)));
             }
             Effect::DropBlobs(unused) => {
                 let blobs = self.parts.blobs.clone();
-                drop(RT::spawn(async move { blobs.drop_unused(unused).await }));
+                drop(RT::spawn(async move { blobs.delete_expired(unused).await }));
             }
         }
     }
 
-    fn with_waiting<T>(&self, act: impl FnOnce(&mut Waiting<RT>) -> T) -> T {
-        act(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_waiters<T>(&self, apply: impl FnOnce(&mut Waiters<RT>) -> T) -> T {
+        apply(&mut self.waiters.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn raft(&self, group: GroupId) -> Raft<RT, D> {
@@ -238,17 +247,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
 
     fn start_work(&mut self, work: WorkId, order: WorkOrder) {
         let (sender, cancelled) = <RT::Oneshot as Oneshot>::channel();
-        self.works.insert(work, sender);
+        self.running_work.insert(work, sender);
         let inputs = self.parts.mailbox.inputs.clone();
         let is_task = order.task.is_some();
-        let said = inputs.clone();
-        let listener = Arc::new(move |word| {
-            if word == Word::Begun {
+        let updates = inputs.clone();
+        let listener = Arc::new(move |update| {
+            if update == Word::Begun {
                 // Sent only once, and the work's deadlines depend on it.
-                said.push_always(Input::WorkSaid(work, word));
+                updates.push_always(Input::WorkSaid(work, update));
                 return Ok(());
             }
-            said.push(Input::WorkSaid(work, word)).map_err(|_full| {
+            updates.push(Input::WorkSaid(work, update)).map_err(|_full| {
                 let what = "the node's mailbox".to_owned();
                 Refusal::Busy { what, retry_after_ms: 50 }
             })
@@ -258,7 +267,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         drop(RT::spawn(async move {
             let run = async move {
                 let output = running.await?;
-                fit(&blobs, output, is_task).await
+                convert_output(&blobs, output, is_task).await
             };
             if let Select2::First(result) = RT::select2(Box::pin(run), cancelled).await {
                 inputs.push_always(Input::WorkEnded(work, result));
@@ -268,12 +277,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
 
     fn prepare(&self, ticket: Ticket, preparation: Preparation) {
         let digest = preparation.digest;
-        let (blobs, guests) = (self.parts.blobs.clone(), Arc::clone(&self.parts.guests));
+        let (blobs, plugins) = (self.parts.blobs.clone(), Arc::clone(&self.parts.guests));
         let inputs = self.parts.mailbox.inputs.clone();
         drop(RT::spawn(async move {
-            let result = match blobs.get_to_run(digest).await {
-                Ok(component) => guests.prepare(preparation, component).await,
-                Err(refusal) => Err(Unfit::Absent(refusal.to_string())),
+            let result = match blobs.get_component(digest).await {
+                Ok(component) => plugins.prepare(preparation, component).await,
+                Err(error) => Err(Unfit::Absent(error.to_string())),
             };
             inputs.push_always(Input::Prepared(ticket, digest, result));
         }));
@@ -282,20 +291,20 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
     fn publish(&self) {
         let ready = self.kernel.ready();
         let counts = self.kernel.counts();
-        self.with_waiting(|waiting| waiting.publish(ready, counts));
+        self.with_waiters(|waiters| waiters.publish(ready, counts));
     }
 
     fn end(&mut self) {
-        self.works.clear();
-        self.parts.blobs.end_walks();
-        self.with_waiting(Waiting::end);
+        self.running_work.clear();
+        self.parts.blobs.stop_replication();
+        self.with_waiters(Waiters::end);
     }
 }
 
 /// Fails the node if the loop panics.
-struct Fall(Mailbox);
+struct PanicGuard(Mailbox);
 
-impl Drop for Fall {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.fail("the kernel has panicked".to_owned());
@@ -311,24 +320,24 @@ enum Next {
 
 /// Converts output to the form that its consumer needs: large task results become blobs, and call
 /// replies are inline.
-async fn fit<RT: AsyncRuntime, D: Disk, W: Wire>(
+async fn convert_output<RT: AsyncRuntime, D: Disk, W: Wire>(
     blobs: &BlobExchange<RT, D, W>,
     output: Payload,
     is_task: bool,
 ) -> Result<Payload, WorkFault> {
-    let again =
-        |refusal: Refusal| WorkFault::passing(format!("its output could not be kept: {refusal}"));
+    let retryable =
+        |error: Refusal| WorkFault::passing(format!("its output could not be kept: {error}"));
     match output {
         Payload::Inline(bytes) if is_task && bytes.len() > INLINE_BYTES_MAX => {
             let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-            let digest = blobs.put_of_agent(bytes).await.map_err(again)?;
+            let digest = blobs.put_for_agent(bytes).await.map_err(retryable)?;
             Ok(Payload::Blob { digest, size })
         }
         Payload::Blob { digest, .. } if !is_task => {
-            blobs.get(digest).await.map(Payload::Inline).map_err(again)
+            blobs.get(digest).await.map(Payload::Inline).map_err(retryable)
         }
         // An agent may return a blob that has since been deleted.
-        Payload::Blob { digest, size } => match blobs.bytes(digest).await.map_err(again)? {
+        Payload::Blob { digest, size } => match blobs.bytes(digest).await.map_err(retryable)? {
             total if total == size => Ok(Payload::Blob { digest, size }),
             total => Err(WorkFault::passing(format!(
                 "its output is blob {} of {total} bytes, and it says {size}",
@@ -353,9 +362,9 @@ async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Wire>(
             break;
         }
         let view = parts.groups.views();
-        let ripe = parts.blobs.ripe(folder, |blob| view.refers_to(blob)).await;
+        let expired = parts.blobs.expired(folder, |blob| view.refers_to(blob)).await;
         folder = folder.wrapping_add(1);
-        if !ripe.is_empty() && inputs.push(Input::Unused(ripe)).is_err() {
+        if !expired.is_empty() && inputs.push(Input::Unused(expired)).is_err() {
             tracing::debug!("kernel mailbox full; unreferenced blobs stay until the next pass");
         }
     }

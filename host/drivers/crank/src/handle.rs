@@ -1,5 +1,5 @@
-//! The handle of a running node. It implements `Door` by sending inputs to the kernel's mailbox and
-//! matching the kernel's responses to the waiting callers.
+//! The handle of a running node. It implements `NodeService` by sending inputs to the kernel's
+//! mailbox and matching the kernel's responses to the waiting callers.
 
 mod backup;
 mod kv_watch;
@@ -28,10 +28,10 @@ use crate::parts::Parts;
 use crate::queue::Queue;
 use backup::Backup;
 pub use backup::Origin;
-use kv_watch::KvWatching;
+use kv_watch::KvWatchStream;
 
-type Answer = Result<Reply, Refusal>;
-type AnswerSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Answer>;
+type Response = Result<Reply, Refusal>;
+type ResponseSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Response>;
 type CallItem = Result<CallEvent, Refusal>;
 
 /// Reply chunks buffered for one slow caller. A reply is at most 64 MiB; the count is high enough
@@ -41,16 +41,16 @@ const CALL_EVENTS_MAX: usize = 4096;
 const UNREAD_BYTES_MAX: usize = 512 << 20;
 
 /// Time that a stopping node waits for its Raft groups to shut down.
-const STOP_WITHIN: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Writes additional metrics to a page.
-pub type Figures = Box<dyn Fn(&mut Page) + Send + Sync>;
+pub type MetricsFn = Box<dyn Fn(&mut Page) + Send + Sync>;
 
 /// Returns the source to record in a backup.
-pub type AskOrigin = Box<dyn Fn() -> Origin + Send + Sync>;
+pub type OriginFn = Box<dyn Fn() -> Origin + Send + Sync>;
 
 /// Sends a request to the node's council, with a deadline in milliseconds.
-pub type AskCouncil =
+pub type CouncilFn =
     Box<dyn Fn(CouncilRequest, u64) -> Pending<Result<CouncilReply, Refusal>> + Send + Sync>;
 
 /// The reply bytes that callers have not read yet. Clones share the count.
@@ -60,7 +60,7 @@ struct Unread(Arc<AtomicUsize>);
 impl Unread {
     /// Queues a reply chunk. Returns false if the caller's limit or the shared limit is reached.
     fn queue(&self, queue: &Queue<CallItem>, event: CallItem) -> bool {
-        let bytes = size_of_part(&event);
+        let bytes = chunk_bytes(&event);
         let fits = self.0.load(Ordering::Relaxed) + bytes <= UNREAD_BYTES_MAX;
         let taken = fits && queue.push(event).is_ok();
         if taken {
@@ -71,17 +71,17 @@ impl Unread {
     }
 
     fn read(&self, event: &CallItem) {
-        self.0.fetch_sub(size_of_part(event), Ordering::Relaxed);
+        self.0.fetch_sub(chunk_bytes(event), Ordering::Relaxed);
     }
 }
 
-fn size_of_part(event: &CallItem) -> usize {
+fn chunk_bytes(event: &CallItem) -> usize {
     if let Ok(CallEvent::Chunk(bytes)) = event { bytes.len() } else { 0 }
 }
 
 /// The requests and calls that wait for the kernel, and the status that the kernel last published.
-pub(crate) struct Waiting<RT: AsyncRuntime> {
-    asks: BTreeMap<AskId, AnswerSender<RT>>,
+pub(crate) struct Waiters<RT: AsyncRuntime> {
+    requests: BTreeMap<AskId, ResponseSender<RT>>,
     calls: BTreeMap<CallId, Queue<CallItem>>,
     unread: Unread,
     next: u64,
@@ -91,10 +91,10 @@ pub(crate) struct Waiting<RT: AsyncRuntime> {
     counts: Option<Counts>,
 }
 
-impl<RT: AsyncRuntime> Default for Waiting<RT> {
+impl<RT: AsyncRuntime> Default for Waiters<RT> {
     fn default() -> Self {
         Self {
-            asks: BTreeMap::new(),
+            requests: BTreeMap::new(),
             calls: BTreeMap::new(),
             unread: Unread::default(),
             next: 0,
@@ -105,14 +105,14 @@ impl<RT: AsyncRuntime> Default for Waiting<RT> {
     }
 }
 
-impl<RT: AsyncRuntime> Waiting<RT> {
+impl<RT: AsyncRuntime> Waiters<RT> {
     /// Removes and returns the sender for a request's response.
-    pub(crate) fn asker(&mut self, id: AskId) -> Option<AnswerSender<RT>> {
-        self.asks.remove(&id)
+    pub(crate) fn requester(&mut self, id: AskId) -> Option<ResponseSender<RT>> {
+        self.requests.remove(&id)
     }
 
     /// Forwards a call event. Returns false if the caller was cut off for reading too slowly.
-    pub(crate) fn tell(&mut self, id: CallId, event: CallItem) -> bool {
+    pub(crate) fn send_event(&mut self, id: CallId, event: CallItem) -> bool {
         let last = !matches!(event, Ok(CallEvent::Chunk(_)));
         let Some(queue) = self.calls.get(&id) else { return true };
         let taken = self.unread.queue(queue, event);
@@ -136,7 +136,7 @@ impl<RT: AsyncRuntime> Waiting<RT> {
         let stopped = || Refusal::Unavailable("this node is stopping".to_owned());
         self.ended = true;
         self.ready = Err("the node is stopping".to_owned());
-        for (_id, sender) in std::mem::take(&mut self.asks) {
+        for (_id, sender) in std::mem::take(&mut self.requests) {
             drop(sender.send(Err(stopped())));
         }
         for (_id, queue) in std::mem::take(&mut self.calls) {
@@ -145,7 +145,7 @@ impl<RT: AsyncRuntime> Waiting<RT> {
         }
     }
 
-    fn number(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
@@ -154,18 +154,18 @@ impl<RT: AsyncRuntime> Waiting<RT> {
 /// A handle to a running node. Clones share the node, and `stop` ends it.
 pub struct Handle<RT: AsyncRuntime, D: Disk, W: Wire> {
     parts: Parts<RT, D, W>,
-    waiting: Arc<Mutex<Waiting<RT>>>,
-    more_figures: Arc<OnceLock<Figures>>,
-    origin: Arc<OnceLock<AskOrigin>>,
-    council: Arc<OnceLock<AskCouncil>>,
+    waiters: Arc<Mutex<Waiters<RT>>>,
+    more_metrics: Arc<OnceLock<MetricsFn>>,
+    origin: Arc<OnceLock<OriginFn>>,
+    council: Arc<OnceLock<CouncilFn>>,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for Handle<RT, D, W> {
     fn clone(&self) -> Self {
         Self {
             parts: self.parts.clone(),
-            waiting: Arc::clone(&self.waiting),
-            more_figures: Arc::clone(&self.more_figures),
+            waiters: Arc::clone(&self.waiters),
+            more_metrics: Arc::clone(&self.more_metrics),
             origin: Arc::clone(&self.origin),
             council: Arc::clone(&self.council),
         }
@@ -179,28 +179,30 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Handle<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Handle<RT, D, W> {
-    pub(crate) fn new(parts: Parts<RT, D, W>, waiting: Arc<Mutex<Waiting<RT>>>) -> Self {
-        let (more_figures, origin, council) = <_>::default();
-        Self { parts, waiting, more_figures, origin, council }
+    pub(crate) fn new(parts: Parts<RT, D, W>, waiters: Arc<Mutex<Waiters<RT>>>) -> Self {
+        let (more_metrics, origin, council) = <_>::default();
+        Self { parts, waiters, more_metrics, origin, council }
     }
 
     /// Registers the driver's metrics, which `/metrics` reports after the kernel's.
-    pub fn add_figures(&self, figures: Figures) {
-        assert!(self.more_figures.set(figures).is_ok(), "metrics are registered only once");
+    // RENAME: add_metrics
+    pub fn add_figures(&self, metrics: MetricsFn) {
+        assert!(self.more_metrics.set(metrics).is_ok(), "metrics are registered only once");
     }
 
     /// Sets the source that backups record. Backups fail until it is set.
-    pub fn name_origin(&self, origin: AskOrigin) {
+    // RENAME: set_origin
+    pub fn name_origin(&self, origin: OriginFn) {
         assert!(self.origin.set(origin).is_ok(), "the origin is set only once");
     }
 
     /// Attaches the node's council. Without one, council requests fail.
-    pub fn join_council(&self, council: AskCouncil) {
+    pub fn join_council(&self, council: CouncilFn) {
         assert!(self.council.set(council).is_ok(), "the council is attached only once");
     }
 
     pub(crate) fn origin(&self) -> Option<Origin> {
-        self.origin.get().map(|ask| ask())
+        self.origin.get().map(|callback| callback())
     }
 
     pub(crate) fn parts(&self) -> &Parts<RT, D, W> {
@@ -231,55 +233,55 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Handle<RT, D, W> {
     pub async fn stop(&self) {
         self.parts.mailbox.inputs.close();
         self.parts.mailbox.changed.close();
-        if RT::timeout(STOP_WITHIN, self.parts.groups.shutdown()).await.is_err() {
+        if RT::timeout(STOP_TIMEOUT, self.parts.groups.shutdown()).await.is_err() {
             tracing::warn!("timed out shutting down the Raft groups");
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting<RT>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Waiters<RT>> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Cancels a request in the kernel if its future is dropped before the response.
-struct Asker<RT: AsyncRuntime, D: Disk, W: Wire> {
+struct RequestGuard<RT: AsyncRuntime, D: Disk, W: Wire> {
     handle: Handle<RT, D, W>,
     id: AskId,
     is_answered: bool,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Drop for Asker<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Drop for RequestGuard<RT, D, W> {
     fn drop(&mut self) {
-        if !self.is_answered && self.handle.lock().asks.remove(&self.id).is_some() {
+        if !self.is_answered && self.handle.lock().requests.remove(&self.id).is_some() {
             self.handle.parts.mailbox.inputs.push_always(Input::Forget(self.id));
         }
     }
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
-    fn ask(&self, request: Request, deadline_ms: u64) -> Pending<Answer> {
+    fn ask(&self, request: Request, deadline_ms: u64) -> Pending<Response> {
         let handle = self.clone();
         Box::pin(async move {
             let (sender, receiver) = <RT::Oneshot as Oneshot>::channel();
             let id = {
-                let mut waiting = handle.lock();
-                if waiting.ended {
+                let mut waiters = handle.lock();
+                if waiters.ended {
                     return Err(Refusal::Unavailable("this node is stopping".to_owned()));
                 }
-                let id = AskId(waiting.number());
-                waiting.asks.insert(id, sender);
+                let id = AskId(waiters.next_id());
+                waiters.requests.insert(id, sender);
                 id
             };
-            let mut asker = Asker { handle, id, is_answered: false };
-            let within = Duration::from_millis(deadline_ms);
-            let input = Input::Ask { id, request, within };
-            if asker.handle.parts.mailbox.inputs.push(input).is_err() {
+            let mut requester = RequestGuard { handle, id, is_answered: false };
+            let timeout = Duration::from_millis(deadline_ms);
+            let input = Input::Ask { id, request, within: timeout };
+            if requester.handle.parts.mailbox.inputs.push(input).is_err() {
                 let what = "the node's mailbox".to_owned();
                 return Err(Refusal::Busy { what, retry_after_ms: 50 });
             }
-            let answer = receiver.await;
-            asker.is_answered = true;
-            answer.unwrap_or_else(|_stopped| {
+            let response = receiver.await;
+            requester.is_answered = true;
+            response.unwrap_or_else(|_stopped| {
                 Err(Refusal::Unavailable("this node is stopping".to_owned()))
             })
         })
@@ -291,7 +293,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
         deadline_ms: u64,
     ) -> Pending<Result<CouncilReply, Refusal>> {
         match self.council.get() {
-            Some(ask) => ask(request, deadline_ms),
+            Some(callback) => callback(request, deadline_ms),
             None => Box::pin(std::future::ready(Err(no_council()))),
         }
     }
@@ -299,15 +301,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
     fn call(&self, call: CallSpec) -> Box<dyn Source<CallItem>> {
         let queue = Queue::new(CALL_EVENTS_MAX);
         let (id, unread) = {
-            let mut waiting = self.lock();
-            let id = CallId(waiting.number());
-            if waiting.ended {
+            let mut waiters = self.lock();
+            let id = CallId(waiters.next_id());
+            if waiters.ended {
                 queue.push_always(Err(Refusal::Unavailable("this node is stopping".to_owned())));
                 queue.close();
             } else {
-                waiting.calls.insert(id, queue.clone());
+                waiters.calls.insert(id, queue.clone());
             }
-            (id, waiting.unread.clone())
+            (id, waiters.unread.clone())
         };
         let input = Input::Call { id, spec: Box::new(call) };
         if self.parts.mailbox.inputs.push(input).is_err() {
@@ -316,7 +318,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
             queue.push_always(Err(Refusal::Busy { what, retry_after_ms: 50 }));
             queue.close();
         }
-        Box::new(Caller { handle: self.clone(), id, queue, unread })
+        Box::new(CallStream { handle: self.clone(), id, queue, unread })
     }
 
     fn put_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
@@ -326,7 +328,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
 
     fn put_agents_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
         let blobs = self.parts.blobs.clone();
-        Box::pin(async move { blobs.put_of_agent(content).await })
+        Box::pin(async move { blobs.put_for_agent(content).await })
     }
 
     fn check_agents_key(&self, namespace: &str, key: &str, bytes: usize) -> Result<(), Refusal> {
@@ -355,7 +357,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
     fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, Refusal>>> {
         let (groups, changed) = (self.parts.groups.clone(), self.parts.mailbox.changed.clone());
         let group = watch.group(self.layout());
-        Box::new(KvWatching::new(watch, changed, move || groups.view(group)))
+        Box::new(KvWatchStream::new(watch, changed, move || groups.view(group)))
     }
 
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, Refusal>>> {
@@ -364,7 +366,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
 
     fn ready(&self) -> Result<(), String> {
         match self.failure() {
-            Some(why) => Err(why),
+            Some(reason) => Err(reason),
             None => self.lock().ready.clone(),
         }
     }
@@ -373,8 +375,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
         let mut page = Page::default();
         // Cloned so that the lock is not held while the page is rendered.
         let counts = self.lock().counts.clone();
-        let figures = counts.map(|counts| counts.list()).unwrap_or_default();
-        for family in figures.chunk_by(|one, next| one.name == next.name) {
+        let metrics = counts.map(|counts| counts.list()).unwrap_or_default();
+        for family in metrics.chunk_by(|one, next| one.name == next.name) {
             let of_versions =
                 family.iter().filter_map(|figure| Some((figure.epoch?, figure.value)));
             let of_versions: Vec<_> =
@@ -392,7 +394,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
         }
         let inputs = self.parts.mailbox.inputs.len();
         page.gauge("quorate_kernel_inputs_waiting", "Inputs queued for the kernel.", inputs);
-        if let Some(more) = self.more_figures.get() {
+        if let Some(more) = self.more_metrics.get() {
             more(&mut page);
         }
         page.into_text()
@@ -400,14 +402,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
 }
 
 /// The caller's stream of call events. Dropping it cancels the call.
-struct Caller<RT: AsyncRuntime, D: Disk, W: Wire> {
+struct CallStream<RT: AsyncRuntime, D: Disk, W: Wire> {
     handle: Handle<RT, D, W>,
     id: CallId,
     queue: Queue<CallItem>,
     unread: Unread,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Source<CallItem> for Caller<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Source<CallItem> for CallStream<RT, D, W> {
     fn next(&mut self) -> Borrowed<'_, Option<CallItem>> {
         Box::pin(async {
             let event = self.queue.pop().await?;
@@ -417,7 +419,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Source<CallItem> for Caller<RT, D, W> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Drop for Caller<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Drop for CallStream<RT, D, W> {
     fn drop(&mut self) {
         if self.handle.lock().calls.remove(&self.id).is_some() {
             self.handle.parts.mailbox.inputs.push_always(Input::CancelCall(self.id));
@@ -436,26 +438,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn callers_that_do_not_read_have_a_bounded_part_of_memory_together() {
-        let mut waiting = Waiting::<SimRuntime>::default();
+    fn unread_reply_bytes_are_bounded_across_callers() {
+        let mut waiters = Waiters::<SimRuntime>::default();
         let part = Bytes::from(vec![7; 64 << 20]);
-        let mut tell = |caller| {
+        let mut send_event = |caller| {
             let queue = Queue::new(CALL_EVENTS_MAX);
-            waiting.calls.insert(CallId(caller), queue.clone());
-            (waiting.tell(CallId(caller), Ok(CallEvent::Chunk(part.clone()))), queue)
+            waiters.calls.insert(CallId(caller), queue.clone());
+            (waiters.send_event(CallId(caller), Ok(CallEvent::Chunk(part.clone()))), queue)
         };
-        let queues: Vec<_> = (0..8).map(&mut tell).collect();
+        let queues: Vec<_> = (0..8).map(&mut send_event).collect();
         assert!(queues.iter().all(|(taken, _queue)| *taken));
-        let (taken, queue) = tell(8);
+        let (taken, queue) = send_event(8);
         assert!(!taken);
         assert!(
             matches!(queue.try_pop(), Some(Err(Refusal::Timeout(_)))),
             "the caller gets an error"
         );
         let read = queues[0].1.try_pop().expect("a part");
-        waiting.unread.read(&read);
+        waiters.unread.read(&read);
         let queue = Queue::new(1);
-        waiting.calls.insert(CallId(9), queue);
-        assert!(waiting.tell(CallId(9), Ok(CallEvent::Chunk(part))), "reading frees capacity");
+        waiters.calls.insert(CallId(9), queue);
+        assert!(
+            waiters.send_event(CallId(9), Ok(CallEvent::Chunk(part))),
+            "reading frees capacity"
+        );
     }
 }

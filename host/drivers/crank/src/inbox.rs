@@ -1,7 +1,7 @@
 //! Routes network events to Raft, the blob exchange or the kernel, and Raft's notifications to the
 //! kernel and the watchers.
 
-pub(crate) mod events;
+pub mod events;
 pub(crate) mod notify;
 mod protocol_version;
 
@@ -18,8 +18,8 @@ use crate::blobs::BlobExchange;
 use crate::groups::Groups;
 use crate::queue::Queue;
 use events::EventLog;
-use notify::Bell;
-use protocol_version::Dialects;
+use notify::Notifier;
+use protocol_version::VersionFilter;
 
 /// Limit on queued kernel inputs: 64 MiB at 1 KiB each, and larger frames are bounded by their
 /// lane. Further frames are dropped, which senders must tolerate on any network.
@@ -30,7 +30,7 @@ const INPUTS_MAX: usize = 65_536;
 pub struct Mailbox {
     pub(crate) inputs: Queue<Input>,
     pub(crate) events: EventLog,
-    pub(crate) changed: Bell,
+    pub(crate) changed: Notifier,
     failed: Arc<OnceLock<String>>,
 }
 
@@ -39,7 +39,7 @@ impl Default for Mailbox {
         Self {
             inputs: Queue::new(INPUTS_MAX),
             events: EventLog::default(),
-            changed: Bell::default(),
+            changed: Notifier::default(),
             failed: Arc::new(OnceLock::new()),
         }
     }
@@ -64,9 +64,9 @@ impl Mailbox {
 impl Observer for Mailbox {
     fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
         self.events.append(group, index, events);
-        self.changed.ring(group, view.kv_newest());
+        self.changed.notify(group, view.kv_newest());
         if tracing::enabled!(tracing::Level::DEBUG) {
-            tell_applied(group, index, events, view);
+            log_applied(group, index, events, view);
         }
         // This input must not be lost, and Raft bounds the entries in flight.
         self.inputs.push_always(Input::Applied {
@@ -79,7 +79,7 @@ impl Observer for Mailbox {
 
     fn restored(&self, group: GroupId, index: Index, view: &Arc<Ledger>) {
         self.events.skip_to(group, index);
-        self.changed.ring(group, view.kv_newest());
+        self.changed.notify(group, view.kv_newest());
         let view = Arc::clone(view);
         self.inputs.push_always(Input::Applied { group, index, events: Vec::new(), view });
     }
@@ -99,7 +99,7 @@ impl Observer for Mailbox {
 }
 
 /// Logs an entry's task state changes with their trace ids.
-fn tell_applied(group: GroupId, index: Index, events: &[EventKind], view: &Ledger) {
+fn log_applied(group: GroupId, index: Index, events: &[EventKind], view: &Ledger) {
     for event in events {
         let EventKind::Task { task, state, .. } = event else { continue };
         let trace = view.trace_of(*task).unwrap_or_default();
@@ -109,38 +109,38 @@ fn tell_applied(group: GroupId, index: Index, events: &[EventKind], view: &Ledge
 
 /// Routes network events by lane. It is created before the network; the Raft groups and the blob
 /// exchange need the network and are attached later. Clones share state.
-pub struct Post<RT: AsyncRuntime, D: Disk, W: Wire>(Arc<Rooms<RT, D, W>>);
+pub struct Router<RT: AsyncRuntime, D: Disk, W: Wire>(Arc<RouterState<RT, D, W>>);
 
-struct Rooms<RT: AsyncRuntime, D: Disk, W: Wire> {
+struct RouterState<RT: AsyncRuntime, D: Disk, W: Wire> {
     mailbox: Mailbox,
     groups: OnceLock<Groups<RT, D>>,
     blobs: OnceLock<BlobExchange<RT, D, W>>,
     /// Peers that connected before `open`.
     early: Mutex<BTreeSet<NodeId>>,
-    dialects: Dialects,
+    version_filter: VersionFilter,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for Post<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for Router<RT, D, W> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Post<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Router<RT, D, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Post").field("mailbox", &self.0.mailbox).finish_non_exhaustive()
+        f.debug_struct("Router").field("mailbox", &self.0.mailbox).finish_non_exhaustive()
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Post<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Router<RT, D, W> {
     /// Creates a router that delivers only to the mailbox until `open` is called.
     pub fn new(mailbox: Mailbox) -> Self {
-        Self(Arc::new(Rooms {
+        Self(Arc::new(RouterState {
             mailbox,
             groups: OnceLock::new(),
             blobs: OnceLock::new(),
             early: Mutex::default(),
-            dialects: Dialects::default(),
+            version_filter: VersionFilter::default(),
         }))
     }
 
@@ -175,13 +175,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Post<RT, D, W> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Post<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Router<RT, D, W> {
     async fn deliver(&self, event: WireEvent) {
-        let rooms = &self.0;
+        let state = &self.0;
         if let WireEvent::Frame { from, lane, frame } = &event
-            && let Err((error, is_news)) = rooms.dialects.judge(*from, *lane, frame)
+            && let Err((error, is_new)) = state.version_filter.check(*from, *lane, frame)
         {
-            if is_news {
+            if is_new {
                 tracing::error!(peer = %from, %error, "dropping frames from an incompatible peer");
             }
             return;
@@ -189,36 +189,36 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Post<RT, D, W> {
         match event {
             WireEvent::Frame { from, lane, frame } => match lane {
                 Lane::Append | Lane::Vote | Lane::Snapshot => {
-                    if let Some(groups) = rooms.groups.get() {
+                    if let Some(groups) = state.groups.get() {
                         groups.deliver(from, lane, frame).await;
                     }
                 }
                 Lane::Blob => {
-                    if let Some(blobs) = rooms.blobs.get() {
+                    if let Some(blobs) = state.blobs.get() {
                         blobs.deliver(from, &frame);
                     }
                 }
                 Lane::Gossip | Lane::Call | Lane::Control => {
                     let event = WireEvent::Frame { from, lane, frame };
-                    if rooms.mailbox.inputs.push(Input::Wire(event)).is_err() {
+                    if state.mailbox.inputs.push(Input::Wire(event)).is_err() {
                         tracing::warn!(%from, ?lane, "dropped a frame: the kernel's mailbox is full");
                     }
                 }
             },
             WireEvent::PeerUp(peer) => {
                 self.peer(peer, true);
-                if let Some(groups) = rooms.groups.get() {
+                if let Some(groups) = state.groups.get() {
                     groups.peer_up(peer);
                 }
-                rooms.mailbox.inputs.push_always(Input::Wire(WireEvent::PeerUp(peer)));
+                state.mailbox.inputs.push_always(Input::Wire(WireEvent::PeerUp(peer)));
             }
             WireEvent::PeerGone(peer, how) => {
-                rooms.dialects.forget(peer);
+                state.version_filter.forget(peer);
                 self.peer(peer, false);
-                if let Some(groups) = rooms.groups.get() {
+                if let Some(groups) = state.groups.get() {
                     groups.peer_gone(peer, how);
                 }
-                rooms.mailbox.inputs.push_always(Input::Wire(WireEvent::PeerGone(peer, how)));
+                state.mailbox.inputs.push_always(Input::Wire(WireEvent::PeerGone(peer, how)));
             }
         }
     }

@@ -22,8 +22,10 @@ pub struct Parts<RT: AsyncRuntime, D: Disk, W: Wire> {
     /// The blob exchange.
     pub blobs: BlobExchange<RT, D, W>,
     /// The connection to the peers.
+    // RENAME: network
     pub wire: W,
     /// The host of agents and policies.
+    // RENAME: plugins
     pub guests: Arc<dyn Guests>,
     /// The wall clock.
     pub wall: WallClock,

@@ -8,6 +8,7 @@ use quorate_types::door::Pending;
 use quorate_types::word::Listener;
 
 /// Runs a node's agents and prepares its plugins.
+// RENAME: PluginHost
 pub trait Guests: Send + Sync + 'static {
     /// Runs a call or task, and reports its start and progress to `listener`. Dropping the future
     /// cancels the work.
@@ -17,5 +18,6 @@ pub trait Guests: Send + Sync + 'static {
     fn prepare(&self, preparation: Preparation, component: Bytes) -> Pending<Result<Fit, Unfit>>;
 
     /// Saves policy state for the node's next start, on a best-effort basis.
-    fn keep_learnt(&self, learnt: Bytes) -> Pending<()>;
+    // RENAME: save_policy_state
+    fn keep_learnt(&self, state: Bytes) -> Pending<()>;
 }

@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
-struct State<T> {
+struct QueueState<T> {
     items: VecDeque<T>,
     closed: bool,
     reader: Option<Waker>,
@@ -15,7 +15,7 @@ struct State<T> {
 
 /// Both ends of a queue. Clones share it.
 pub struct Queue<T> {
-    state: Arc<Mutex<State<T>>>,
+    state: Arc<Mutex<QueueState<T>>>,
     limit: usize,
 }
 
@@ -34,7 +34,7 @@ impl<T> std::fmt::Debug for Queue<T> {
 impl<T> Queue<T> {
     /// Creates an empty queue that holds at most `limit` items.
     pub fn new(limit: usize) -> Self {
-        let state = State { items: VecDeque::new(), closed: false, reader: None };
+        let state = QueueState { items: VecDeque::new(), closed: false, reader: None };
         Self { state: Arc::new(Mutex::new(state)), limit }
     }
 
@@ -75,7 +75,7 @@ impl<T> Queue<T> {
             wake(state);
             left
         };
-        drop(left); // Whoever is told of it may look at this queue.
+        drop(left); // Outside the lock: a destructor may use this queue.
     }
 
     /// Whether the queue is closed.
@@ -114,7 +114,7 @@ impl<T> Queue<T> {
         .await
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
+    fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
         // No code under this lock can panic and leave the queue inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -122,10 +122,11 @@ impl<T> Queue<T> {
 
 /// Yields once to the thread's other tasks, which the consumer of a queue that other threads keep
 /// filling would otherwise starve.
+// RENAME: yield_now
 pub async fn step_aside() {
-    let mut has_stepped = false;
+    let mut has_yielded = false;
     poll_fn(|context| {
-        if std::mem::replace(&mut has_stepped, true) {
+        if std::mem::replace(&mut has_yielded, true) {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();
@@ -134,7 +135,7 @@ pub async fn step_aside() {
     .await;
 }
 
-fn wake<T>(mut state: MutexGuard<'_, State<T>>) {
+fn wake<T>(mut state: MutexGuard<'_, QueueState<T>>) {
     let reader = state.reader.take();
     drop(state);
     if let Some(reader) = reader {

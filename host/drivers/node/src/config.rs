@@ -60,7 +60,7 @@ pub enum ConfigError {
          directory back under `data_dir`, finish an interrupted `quorate cluster recover`, or \
          give the node a new id with `quorate cluster member replace`", file.display()
     )]
-    Founders {
+    InitialVoters {
         /// The file.
         file: PathBuf,
         /// The problem with the number of voters.
@@ -69,7 +69,7 @@ pub enum ConfigError {
     },
     /// A value is out of range or conflicts with another.
     #[error("invalid config file `{}`: {reason}", file.display())]
-    Contradiction {
+    Invalid {
         /// The file.
         file: PathBuf,
         /// The violated rule.
@@ -340,11 +340,12 @@ impl NodeConfig {
 
     /// Checks that the members are a valid voter set, if starting this node would bootstrap a
     /// cluster. Afterwards the list only names peers to contact, and may include learners.
+    // RENAME: check_initial_voters
     pub fn check_founders(&self, file: &Path) -> Result<(), ConfigError> {
-        let founds = !self.node.join && !self.node.data_dir.join("identity").exists();
-        if founds {
+        let bootstraps = !self.node.join && !self.node.data_dir.join("identity").exists();
+        if bootstraps {
             check_voters(self.members.len())
-                .map_err(|source| ConfigError::Founders { file: file.to_owned(), source })?;
+                .map_err(|source| ConfigError::InitialVoters { file: file.to_owned(), source })?;
         }
         Ok(())
     }
@@ -360,57 +361,54 @@ impl NodeConfig {
     }
 
     fn check(&self, file: &Path) -> Result<(), ConfigError> {
-        let contradiction =
-            |reason: String| Err(ConfigError::Contradiction { file: file.to_owned(), reason });
+        let invalid = |reason: String| Err(ConfigError::Invalid { file: file.to_owned(), reason });
         let ids: BTreeMap<u64, &str> =
             self.members.iter().map(|member| (member.id, member.name.as_str())).collect();
         if ids.len() != self.members.len() {
-            return contradiction("two members have the same id".to_owned());
+            return invalid("two members have the same id".to_owned());
         }
         // The replicated member list enforces the same rules, and could otherwise never be seeded.
         if let Some(member) = self.members.iter().find(|member| member.id == 0) {
-            return contradiction(format!("member `{}` has id 0; ids start at 1", member.name));
+            return invalid(format!("member `{}` has id 0; ids start at 1", member.name));
         }
         let mut addresses = BTreeSet::new();
         if let Some(member) = self.members.iter().find(|member| !addresses.insert(member.address)) {
-            return contradiction(format!("two members have the address {}", member.address));
+            return invalid(format!("two members have the address {}", member.address));
         }
         if Layout::new(self.cluster.shards).is_none() {
             let got = self.cluster.shards;
-            return contradiction(format!(
-                "cluster.shards is {got}; it must be from 1 to {SHARDS_MAX}"
-            ));
+            return invalid(format!("cluster.shards is {got}; it must be from 1 to {SHARDS_MAX}"));
         }
         if !ids.contains_key(&self.node.id) {
-            return contradiction(format!("node {} is not among the members", self.node.id));
+            return invalid(format!("node {} is not among the members", self.node.id));
         }
         if self.node.join && self.members.len() < 2 {
-            return contradiction(
+            return invalid(
                 "`join = true` needs at least one other [[member]] to contact".to_owned(),
             );
         }
         if !self.api.listen.ip().is_loopback() {
-            return contradiction(format!(
+            return invalid(format!(
                 "api.listen is {}, which is not loopback; the API has no TLS, so use 127.0.0.1",
                 self.api.listen
             ));
         }
         if self.plugins.memory_mib < AGENT_MIB_MAX {
-            return contradiction(format!(
+            return invalid(format!(
                 "plugins.memory_mib is {}; it must be at least {AGENT_MIB_MAX}",
                 self.plugins.memory_mib
             ));
         }
         if let Some(agent) = self.agents.iter().find(|agent| agent.slots == 0) {
-            return contradiction(format!("agent `{}` needs at least 1 slot", agent.name));
+            return invalid(format!("agent `{}` needs at least 1 slot", agent.name));
         }
         if let Some(agent) = self.agents.iter().find(|agent| agent.weight > WEIGHT_MAX) {
             let AgentSection { name, weight, .. } = agent;
-            return contradiction(format!(
+            return invalid(format!(
                 "agent `{name}` has weight {weight}; it must be from 0 to {WEIGHT_MAX}"
             ));
         }
-        self.check_supervisors().or_else(contradiction)?;
+        self.check_supervisors().or_else(invalid)?;
         Ok(())
     }
 
@@ -431,9 +429,9 @@ impl NodeConfig {
 
     /// Returns the supervisors, with agent names resolved to indexes.
     pub(crate) fn supervisors(&self) -> Vec<Supervisor> {
-        let place = |name: &String| self.agents.iter().position(|agent| agent.name == *name);
+        let index_of = |name: &String| self.agents.iter().position(|agent| agent.name == *name);
         let one = |section: &SupervisorSection| Supervisor {
-            agents: section.agents.iter().filter_map(place).collect(),
+            agents: section.agents.iter().filter_map(index_of).collect(),
             rule: section.restart.into(),
             crashes_max: section.crashes.max(1),
             within: Duration::from_secs(section.within_s),
@@ -479,64 +477,65 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_is_named_with_the_nearest() {
+    fn unknown_key_suggests_closest_match() {
         let text = GOOD.replace("data_dir", "data_dri");
-        let said = refused(&text);
-        assert!(said.contains("`node.data_dri`; did you mean `node.data_dir`?"), "{said}");
-        let said = refused(&GOOD.replace("[api]", "[apis]"));
-        assert!(said.contains("`apis`; did you mean `api`?"), "{said}");
+        let message = refused(&text);
+        assert!(message.contains("`node.data_dri`; did you mean `node.data_dir`?"), "{message}");
+        let message = refused(&GOOD.replace("[api]", "[apis]"));
+        assert!(message.contains("`apis`; did you mean `api`?"), "{message}");
     }
 
     #[test]
-    fn contradictions_are_named() {
-        let said = refused(&GOOD.replace("id = 1\n        data_dir", "id = 7\n        data_dir"));
-        assert!(said.contains("node 7 is not among the members"), "{said}");
-        let said = refused(&GOOD.replace("id = \"c\"", "id = \"c\"\nshards = 65"));
-        assert!(said.contains("cluster.shards is 65; it must be from 1 to 64"), "{said}");
+    fn invalid_values_are_reported() {
+        let message =
+            refused(&GOOD.replace("id = 1\n        data_dir", "id = 7\n        data_dir"));
+        assert!(message.contains("node 7 is not among the members"), "{message}");
+        let message = refused(&GOOD.replace("id = \"c\"", "id = \"c\"\nshards = 65"));
+        assert!(message.contains("cluster.shards is 65; it must be from 1 to 64"), "{message}");
         let agent = "\n[[agent]]\nname = \"a\"\nplugin = \"echo\"\nweight = 1000001\n";
-        let said = refused(&format!("{GOOD}{agent}"));
-        assert!(said.contains("weight 1000001; it must be from 0 to 1000000"), "{said}");
-        let said = refused(&format!("{GOOD}\n[plugins]\nmemory_mib = 100"));
-        assert!(said.contains("memory_mib is 100; it must be at least 256"), "{said}");
-        let said = refused(&GOOD.replace("127.0.0.1:2", "0.0.0.0:2"));
-        assert!(said.contains("not loopback"), "{said}");
-        let said = refused(&GOOD.replace("id = 1", "id = 0"));
-        assert!(said.contains("`one` has id 0"), "{said}");
+        let message = refused(&format!("{GOOD}{agent}"));
+        assert!(message.contains("weight 1000001; it must be from 0 to 1000000"), "{message}");
+        let message = refused(&format!("{GOOD}\n[plugins]\nmemory_mib = 100"));
+        assert!(message.contains("memory_mib is 100; it must be at least 256"), "{message}");
+        let message = refused(&GOOD.replace("127.0.0.1:2", "0.0.0.0:2"));
+        assert!(message.contains("not loopback"), "{message}");
+        let message = refused(&GOOD.replace("id = 1", "id = 0"));
+        assert!(message.contains("`one` has id 0"), "{message}");
         let same =
             "\n[[member]]\nid = 2\nname = \"two\"\npeer = \"q\"\naddress = \"127.0.0.1:1\"\n";
-        let said = refused(&format!("{GOOD}{same}"));
-        assert!(said.contains("two members have the address 127.0.0.1:1"), "{said}");
+        let message = refused(&format!("{GOOD}{same}"));
+        assert!(message.contains("two members have the address 127.0.0.1:1"), "{message}");
     }
 
     #[test]
-    fn a_file_may_name_more_than_voters_unless_a_cluster_begins_with_it() {
+    fn voter_count_is_checked_only_at_bootstrap() {
         let dir = tempfile::tempdir().expect("a folder");
         let file = dir.path().join("node.toml");
         let another =
             "\n[[member]]\nid = 2\nname = \"two\"\npeer = \"q\"\naddress = \"127.0.0.1:3\"\n";
-        std::fs::write(&file, format!("{GOOD}{another}")).expect("ours");
+        std::fs::write(&file, format!("{GOOD}{another}")).expect("writable");
         // Reading must succeed without a data directory, because recovery reads the file too.
-        let config = NodeConfig::read(&file).expect("good");
-        let said = config.check_founders(&file).expect_err("two voters").to_string();
-        for words in ["cluster member add", "cluster recover", "cluster member replace"] {
-            assert!(said.contains(words), "no `{words}` in: {said}");
+        let config = NodeConfig::read(&file).expect("valid");
+        let message = config.check_founders(&file).expect_err("two voters").to_string();
+        for fragment in ["cluster member add", "cluster recover", "cluster member replace"] {
+            assert!(message.contains(fragment), "no `{fragment}` in: {message}");
         }
-        std::fs::create_dir(dir.path().join("data")).expect("ours");
-        std::fs::write(dir.path().join("data/identity"), "").expect("ours");
+        std::fs::create_dir(dir.path().join("data")).expect("writable");
+        std::fs::write(dir.path().join("data/identity"), "").expect("writable");
         config.check_founders(&file).expect("the cluster already exists");
     }
 
     #[test]
     fn join_and_its_alias_are_read() {
         for key in ["join", "joins"] {
-            let said = refused(&GOOD.replace("[node]", &format!("[node]\n{key} = true")));
-            assert!(said.contains("needs at least one other [[member]]"), "{said}");
+            let message = refused(&GOOD.replace("[node]", &format!("[node]\n{key} = true")));
+            assert!(message.contains("needs at least one other [[member]]"), "{message}");
         }
     }
 
     #[test]
-    fn a_good_file_is_taken() {
-        let config = NodeConfig::parse(Path::new("node.toml"), GOOD).expect("good");
+    fn valid_file_is_accepted() {
+        let config = NodeConfig::parse(Path::new("node.toml"), GOOD).expect("valid");
         assert_eq!((config.id(), config.members.len()), (NodeId(1), 1));
     }
 }

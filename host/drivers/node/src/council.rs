@@ -13,7 +13,7 @@ use quorate_types::{Faults, NodeId};
 use crate::config::CouncilSection;
 use crate::disk::FileDisk;
 use crate::error::StartError;
-use crate::runtime_thread::Home;
+use crate::runtime_thread::RuntimeThread;
 use crate::secrets::{entropy, read_key};
 
 /// The name of the genesis file, which is identical on all members.
@@ -33,10 +33,10 @@ pub fn read_genesis(file: &Path) -> Result<(Genesis, Members), String> {
 }
 
 /// A running council replica.
-pub(crate) struct Part {
-    pub(crate) chamber: Chamber<TokioRuntime, FileDisk>,
+pub(crate) struct CouncilReplica {
+    pub(crate) replica: Chamber<TokioRuntime, FileDisk>,
     /// A separate thread, so that signature checks do not delay Raft, gossip or the transport.
-    pub(crate) home: Home,
+    pub(crate) thread: RuntimeThread,
 }
 
 /// Starts the replica from the council directory.
@@ -45,8 +45,8 @@ pub(crate) async fn open(
     node: NodeId,
     faults: &Faults,
     (log, disk): (Log<TokioRuntime, FileDisk>, FileDisk),
-    (wire, ear): (Transport, Ear),
-) -> Result<Part, StartError> {
+    (wire, inbox): (Transport, Ear),
+) -> Result<CouncilReplica, StartError> {
     let file = section.dir.join(GENESIS);
     let (_genesis, members) =
         read_genesis(&file).map_err(|reason| StartError::File { file: file.clone(), reason })?;
@@ -58,9 +58,9 @@ pub(crate) async fn open(
     let safe = FileDisk::open(&section.dir).map_err(|error| bad(error.into()))?;
     let draw = Arc::new(entropy::<16>);
     let character = faults.character;
-    let parts = Parts { node, members, seed, log, disk, safe, wire, ear, draw, character };
+    let parts = Parts { node, members, seed, log, disk, safe, wire, ear: inbox, draw, character };
     // The replica's polls are long and its messages wait for the disk thread, so check every poll.
-    let home = Home::start("quorate-council", 1).map_err(StartError::Thread)?;
-    let opened = home.run(quorate_council::open(parts)).await.map_err(StartError::Thread)?;
-    Ok(Part { chamber: opened.map_err(|error| bad(error.into()))?, home })
+    let thread = RuntimeThread::start("quorate-council", 1).map_err(StartError::Thread)?;
+    let opened = thread.run(quorate_council::open(parts)).await.map_err(StartError::Thread)?;
+    Ok(CouncilReplica { replica: opened.map_err(|error| bad(error.into()))?, thread })
 }

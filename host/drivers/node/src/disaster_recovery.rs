@@ -2,11 +2,12 @@
 //! survivor of a lost quorum ([`recover`]).
 //!
 //! The directory holds each group's state as a snapshot after a large index gap (`quorate_ledger`'s
-//! `Rebirth`), a log purged up to that index, and a vote in a term that the previous generation
-//! cannot have reached. All new voters start from the same position and elect a leader as after any
-//! restart. The directory is built under a temporary name and renamed once it is durable.
+//! `GenerationReset`), a log purged up to that index, and a vote in a term that the previous
+//! generation cannot have reached. All new voters start from the same position and elect a leader
+//! as after any restart. The directory is built under a temporary name and renamed once it is
+//! durable.
 //!
-//! The file `formers` lists the previous generation's members that were left out, one `NODE PEER
+//! The file `former` lists the previous generation's members that were left out, one `NODE PEER
 //! ADDRESS` per line. They may connect so that admission can reject them with a reason.
 
 pub mod recover;
@@ -33,13 +34,14 @@ use crate::disk::FileDisk;
 use crate::error::StartError;
 use crate::secrets::{entropy, read_key};
 
-const FORMERS: &str = "formers";
+const FORMER_MEMBERS_FILE: &str = "formers";
 /// Suffixes of the temporary directories.
 const RECOVERED: &str = "recovered";
 const RESTORED: &str = "restored";
 
 /// The end of a group's log in the previous generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+// RENAME: LogPosition
 pub struct Place {
     /// The group.
     pub group: GroupId,
@@ -51,12 +53,15 @@ pub struct Place {
 
 /// The result of a restore or recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+// RENAME: NewGeneration
 pub struct Begun {
     /// The node that owns the directory.
     pub node: NodeId,
     /// The cluster's id.
     pub cluster: String,
     /// The new generation.
+    #[serde(rename = "era")]
+    // RENAME: generation
     pub era: Era,
     /// The new generation's voters.
     pub voters: Vec<NodeId>,
@@ -65,40 +70,43 @@ pub struct Begun {
     /// The new data directory.
     pub dir: PathBuf,
     /// The path that the previous directory was moved to.
+    #[serde(rename = "aside")]
+    // RENAME: old_dir
     pub aside: Option<PathBuf>,
 }
 
 /// A group's state at the end of the previous generation.
-pub(crate) struct State {
-    pub(crate) place: Place,
+pub(crate) struct GroupState {
+    pub(crate) position: Place,
     pub(crate) ledger: Ledger,
 }
 
 /// Returns the member list of the system group.
-fn roster_of(states: &[State]) -> Option<&Roster> {
-    let system = states.iter().find(|state| state.place.group == GroupId::SYSTEM)?;
+fn member_list_of(states: &[GroupState]) -> Option<&Roster> {
+    let system = states.iter().find(|state| state.position.group == GroupId::SYSTEM)?;
     Some(system.ledger.roster())
 }
 
 /// Returns the highest node id that the previous generation assigned.
-fn ids_given(states: &[State]) -> NodeId {
-    roster_of(states).map_or(NodeId(0), |roster| NodeId(roster.next_id().0 - 1))
+fn max_node_id(states: &[GroupState]) -> NodeId {
+    member_list_of(states).map_or(NodeId(0), |member_list| NodeId(member_list.next_id().0 - 1))
 }
 
 /// The parameters of the new generation on one node.
 pub(crate) struct Plan<'a> {
     pub(crate) config: &'a NodeConfig,
-    pub(crate) era: Era,
+    pub(crate) generation: Era,
     pub(crate) members: Vec<RosterMember>,
-    pub(crate) ids_given: NodeId,
+    pub(crate) max_node_id: NodeId,
     pub(crate) reason: String,
-    pub(crate) formers: Vec<RosterMember>,
+    pub(crate) former: Vec<RosterMember>,
 }
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A failure to create the new data directory.
 #[derive(Debug, thiserror::Error)]
+// RENAME: CreateDirError
 pub enum LayOutError {
     /// The node's key is unusable.
     #[error(transparent)]
@@ -114,27 +122,27 @@ pub enum LayOutError {
         dir: PathBuf,
     },
     /// A write failed.
-    #[error("cannot write `{}`", place.display())]
+    #[error("cannot write `{}`", path.display())]
     Write {
         /// The path being written.
-        place: PathBuf,
+        path: PathBuf,
         /// The cause.
         #[source]
-        source: Failure,
+        source: BoxError,
     },
 }
 
 impl LayOutError {
-    fn at(place: &Path) -> impl Fn(Failure) -> Self + '_ {
-        |source| Self::Write { place: place.to_owned(), source }
+    fn at(position: &Path) -> impl Fn(BoxError) -> Self + '_ {
+        |source| Self::Write { path: position.to_owned(), source }
     }
 }
 
 /// Writes a complete data directory, except for blobs, at `root`, which must not exist yet.
-pub(crate) async fn lay_out(
+pub(crate) async fn create_dir(
     root: &Path,
     plan: &Plan<'_>,
-    states: Vec<State>,
+    states: Vec<GroupState>,
 ) -> Result<FileDisk, LayOutError> {
     let key = read_key(&plan.config.node.key_file).map_err(Box::new)?;
     let peer = quorate_transport::peer_id_of(&key);
@@ -145,19 +153,19 @@ async fn write(
     root: &Path,
     plan: &Plan<'_>,
     peer: String,
-    states: Vec<State>,
-) -> Result<FileDisk, Failure> {
+    states: Vec<GroupState>,
+) -> Result<FileDisk, BoxError> {
     let disk = FileDisk::open(root)?;
     let (node, directory) = (plan.config.id(), DirectoryId(entropy()));
-    let (cluster, era) = (plan.config.cluster.id.clone(), Some(plan.era));
-    let identity = Identity { cluster, node, peer, directory, era };
+    let (cluster, generation) = (plan.config.cluster.id.clone(), Some(plan.generation));
+    let identity = Identity { cluster, node, peer, directory, era: generation };
     DataDir::open_or_create(&disk, identity).await?;
     let snapshots = Snapshots::open(disk.clone()).await?;
     let options = LogOptions::new(directory);
     let (log, _empty) =
         Log::<TokioRuntime, _>::open(disk.clone(), options, &Faults::none()).await?;
     for state in states {
-        begin_group(plan, &log, &snapshots, state).await?;
+        init_group(plan, &log, &snapshots, state).await?;
     }
     log.close().await?;
     if plan.members.len() == 1 {
@@ -166,23 +174,23 @@ async fn write(
         let own = Life { directory, life: 0, boot: 0, position: 0 };
         Directories::open(disk.clone()).await?.settle(node, own).await?;
     }
-    keep_formers(root, &plan.formers)?;
+    save_former_members(root, &plan.former)?;
     Ok(disk)
 }
 
-async fn begin_group(
+async fn init_group(
     plan: &Plan<'_>,
     log: &Log<TokioRuntime, FileDisk>,
     snapshots: &Snapshots<FileDisk>,
-    State { place, ledger }: State,
-) -> Result<(), Failure> {
-    let Place { group, last, term } = place;
-    let rebirth = Rebirth {
+    GroupState { position, ledger }: GroupState,
+) -> Result<(), BoxError> {
+    let Place { group, last, term } = position;
+    let reset = Rebirth {
         members: plan.members.clone(),
-        ids_given: plan.ids_given,
+        ids_given: plan.max_node_id,
         reason: plan.reason.clone(),
     };
-    let ledger = ledger.reborn(last, &rebirth);
+    let ledger = ledger.reborn(last, &reset);
     let (index, term) = (ledger.index(), Term(term.0 + LEAP));
     let voters: BTreeSet<NodeId> = plan.members.iter().map(|member| member.id).collect();
     let membership = founding_membership(&voters, index, term);
@@ -207,35 +215,35 @@ fn members_of(config: &NodeConfig) -> Vec<RosterMember> {
     config.members.iter().map(member).collect()
 }
 
-fn keep_formers(root: &Path, formers: &[RosterMember]) -> io::Result<()> {
+fn save_former_members(root: &Path, former: &[RosterMember]) -> io::Result<()> {
     let line = |former: &RosterMember| {
         let RosterMember { id, peer, address, .. } = former;
         format!("{id} {peer} {address}\n")
     };
-    let path = root.join(FORMERS);
-    fs::write(&path, formers.iter().map(line).collect::<String>())?;
+    let path = root.join(FORMER_MEMBERS_FILE);
+    fs::write(&path, former.iter().map(line).collect::<String>())?;
     File::open(&path)?.sync_all()
 }
 
 /// Reads the previous generation's members. Unreadable entries are skipped, which is safe: those
 /// nodes are then refused as unknown peers.
-pub(crate) fn formers(root: &Path) -> BTreeMap<NodeId, PeerAddress> {
-    let text = fs::read_to_string(root.join(FORMERS)).unwrap_or_default();
+pub(crate) fn former_members(root: &Path) -> BTreeMap<NodeId, PeerAddress> {
+    let text = fs::read_to_string(root.join(FORMER_MEMBERS_FILE)).unwrap_or_default();
     let former = |line: &str| {
-        let mut words = line.split(' ');
-        let node = words.next()?.parse().ok()?;
-        let peer_id = words.next()?.to_owned();
-        let address = words.next()?.parse().ok()?;
+        let mut fields = line.split(' ');
+        let node = fields.next()?.parse().ok()?;
+        let peer_id = fields.next()?.to_owned();
+        let address = fields.next()?.parse().ok()?;
         Some((node, PeerAddress { peer_id, address }))
     };
     text.lines().filter_map(former).collect()
 }
 
 /// Returns the path `DIR.SUFFIX`.
-fn beside(dir: &Path, ending: &str) -> PathBuf {
+fn sibling(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".");
-    name.push(ending);
+    name.push(suffix);
     dir.with_file_name(name)
 }
 
@@ -243,8 +251,8 @@ fn beside(dir: &Path, ending: &str) -> PathBuf {
 /// A node that started empty in `dir` would block the retry.
 pub(crate) fn unfinished(dir: &Path) -> Option<(&'static str, PathBuf)> {
     let left = [("recover", RECOVERED), ("restore", RESTORED)];
-    let left = left.map(|(verb, ending)| (verb, beside(dir, ending)));
-    left.into_iter().find(|(_verb, place)| !dir.exists() && place.exists())
+    let left = left.map(|(command, suffix)| (command, sibling(dir, suffix)));
+    left.into_iter().find(|(_command, position)| !dir.exists() && position.exists())
 }
 
 /// Removes the leftovers of an interrupted attempt.
@@ -256,12 +264,12 @@ fn clear(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns a random nonzero generation nonce.
-fn new_mark() -> u128 {
+fn new_nonce() -> u128 {
     u128::from_le_bytes(entropy()).max(1)
 }
 
 /// Checks that a sibling directory can be renamed to `dir`.
-fn check_place(dir: &Path) -> Result<(), LayOutError> {
+fn check_replaceable(dir: &Path) -> Result<(), LayOutError> {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     match device(dir) {
         Some(own) if device(&dir.join("..")) != Some(own) => {
@@ -276,11 +284,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_mounted_cannot_be_exchanged() {
-        let refused = check_place(Path::new("/proc"));
+    fn mount_point_cannot_be_replaced() {
+        let refused = check_replaceable(Path::new("/proc"));
         assert!(matches!(refused, Err(LayOutError::Mounted { .. })), "{refused:?}");
         for dir in [std::env::temp_dir().join("is-not-there"), PathBuf::from("src")] {
-            assert!(check_place(&dir).is_ok(), "{}", dir.display());
+            assert!(check_replaceable(&dir).is_ok(), "{}", dir.display());
         }
     }
 }

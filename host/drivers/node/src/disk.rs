@@ -43,10 +43,10 @@ const DIR_MODE: u32 = 0o700;
 #[derive(Debug, thiserror::Error)]
 pub enum FileDiskError {
     /// A file operation failed.
-    #[error("could not {act} `{}`", path.display())]
+    #[error("could not {operation} `{}`", path.display())]
     Io {
         /// The operation.
-        act: &'static str,
+        operation: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The cause.
@@ -69,20 +69,20 @@ struct Shared {
     root: PathBuf,
     threads: Threads,
     log: Threads,
-    broken: Arc<Broken>,
+    guard: Arc<WriteGuard>,
     /// Held by the I/O threads while any of them can still write.
     lock: Weak<File>,
 }
 
 /// The conditions that block writes.
 #[derive(Debug)]
-struct Broken {
+struct WriteGuard {
     /// The first failed sync.
     sync: OnceLock<String>,
     read_only: bool,
 }
 
-impl Broken {
+impl WriteGuard {
     fn check(&self) -> io::Result<()> {
         if self.read_only {
             let reason = "the data directory was opened for reading only";
@@ -126,10 +126,10 @@ impl FileDisk {
 
     /// Drops the disk and waits for the lock to be released, since the I/O threads and background
     /// work finish asynchronously.
-    pub(crate) async fn release(self, within: Duration) {
+    pub(crate) async fn release(self, timeout: Duration) {
         let (lock, root) = (self.0.lock.clone(), self.0.root.clone());
         drop(self);
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         while lock.strong_count() > 0 && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -159,28 +159,28 @@ impl FileDisk {
             Threads::start(name, count, &lock).map_err(failed("start threads for", root))
         };
         let (threads, log) = (start("disk", THREADS)?, start("disk-log", 1)?);
-        let broken = Arc::new(Broken { sync: OnceLock::new(), read_only });
+        let guard = Arc::new(WriteGuard { sync: OnceLock::new(), read_only });
         let (root, lock) = (root.to_owned(), Arc::downgrade(&lock));
-        Ok(Self(Arc::new(Shared { root, threads, log, broken, lock })))
+        Ok(Self(Arc::new(Shared { root, threads, log, guard, lock })))
     }
 
     /// Returns the sync failure that has blocked all writes, if any.
     pub fn failure(&self) -> Option<String> {
-        let first = self.0.broken.sync.get()?;
+        let first = self.0.guard.sync.get()?;
         Some(format!("a sync in `{}` failed: {first}", self.0.root.display()))
     }
 
     /// Resolves `path`, rejecting any component that could escape the directory.
     fn locate(&self, path: &str) -> io::Result<PathBuf> {
-        let mut place = self.0.root.clone();
+        let mut location = self.0.root.clone();
         for name in path.split('/').filter(|_| !path.is_empty()) {
             if name.is_empty() || name == "." || name == ".." || name.contains(['\0', '\\']) {
                 let reason = format!("`{path}` is not a path within the data directory");
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
             }
-            place.push(name);
+            location.push(name);
         }
-        Ok(place)
+        Ok(location)
     }
 
     async fn run<T: Send + 'static>(
@@ -195,9 +195,9 @@ impl Disk for FileDisk {
     type File = FileOnDisk;
 
     async fn open(&self, path: &str, how: Open) -> io::Result<FileOnDisk> {
-        let place = self.locate(path)?;
-        let read_only = self.0.broken.read_only;
-        let file = self.run(move || open_file(&place, how, read_only)).await?;
+        let location = self.locate(path)?;
+        let read_only = self.0.guard.read_only;
+        let file = self.run(move || open_file(&location, how, read_only)).await?;
         Ok(FileOnDisk { file: Arc::new(file), disk: self.clone() })
     }
 
@@ -211,52 +211,52 @@ impl Disk for FileDisk {
     }
 
     async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let place = self.locate(dir)?;
-        self.run(move || list_files(&place)).await
+        let location = self.locate(dir)?;
+        self.run(move || list_files(&location)).await
     }
 
     async fn create_dir(&self, dir: &str) -> io::Result<()> {
-        let place = self.locate(dir)?;
-        let broken = Arc::clone(&self.0.broken);
+        let location = self.locate(dir)?;
+        let guard = Arc::clone(&self.0.guard);
         self.run(move || {
-            broken.check()?;
-            DirBuilder::new().recursive(true).mode(DIR_MODE).create(place)
+            guard.check()?;
+            DirBuilder::new().recursive(true).mode(DIR_MODE).create(location)
         })
         .await
     }
 
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let (from, to) = (self.locate(from)?, self.locate(to)?);
-        let broken = Arc::clone(&self.0.broken);
+        let guard = Arc::clone(&self.0.guard);
         self.run(move || {
-            broken.check()?;
+            guard.check()?;
             std::fs::rename(from, to)
         })
         .await
     }
 
     async fn remove(&self, path: &str) -> io::Result<()> {
-        let place = self.locate(path)?;
-        let broken = Arc::clone(&self.0.broken);
+        let location = self.locate(path)?;
+        let guard = Arc::clone(&self.0.guard);
         self.run(move || {
-            broken.check()?;
-            std::fs::remove_file(place)
+            guard.check()?;
+            std::fs::remove_file(location)
         })
         .await
     }
 
     async fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        let place = self.locate(dir)?;
+        let location = self.locate(dir)?;
         // A directory opened read-only can be synced. std has no O_DIRECTORY, and none is needed: a
         // file at this path would be the caller's bug.
-        let broken = Arc::clone(&self.0.broken);
-        self.run(move || broken.sync(|| File::open(place)?.sync_all())).await
+        let guard = Arc::clone(&self.0.guard);
+        self.run(move || guard.sync(|| File::open(location)?.sync_all())).await
     }
 }
 
-fn failed(act: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileDiskError {
+fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileDiskError {
     let path = path.to_owned();
-    move |source| FileDiskError::Io { act, path, source }
+    move |source| FileDiskError::Io { operation, path, source }
 }
 
 /// Durably creates the data directory. One that vanished in a power loss would look wiped, and
@@ -286,10 +286,10 @@ pub fn sync_name(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_folder)
 }
 
-fn open_file(place: &Path, how: Open, read_only: bool) -> io::Result<File> {
+fn open_file(location: &Path, how: Open, read_only: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     if read_only {
-        return options.read(true).open(place);
+        return options.read(true).open(location);
     }
     options.read(true).write(true).mode(FILE_MODE);
     match how {
@@ -301,11 +301,11 @@ fn open_file(place: &Path, how: Open, read_only: bool) -> io::Result<File> {
             options.create(true).truncate(false);
         }
     }
-    options.open(place)
+    options.open(location)
 }
 
-fn list_files(place: &Path) -> io::Result<Vec<String>> {
-    let entries = match std::fs::read_dir(place) {
+fn list_files(location: &Path) -> io::Result<Vec<String>> {
+    let entries = match std::fs::read_dir(location) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
@@ -350,25 +350,25 @@ impl DiskFile for FileOnDisk {
     }
 
     async fn write_at(&self, offset: u64, data: Bytes) -> io::Result<()> {
-        let broken = Arc::clone(&self.disk.0.broken);
+        let guard = Arc::clone(&self.disk.0.guard);
         self.run(move |file| {
-            broken.check()?;
+            guard.check()?;
             file.write_all_at(&data, offset)
         })
         .await
     }
 
     async fn sync(&self) -> io::Result<()> {
-        let broken = Arc::clone(&self.disk.0.broken);
-        self.run(move |file| broken.sync(|| file.sync_data())).await
+        let guard = Arc::clone(&self.disk.0.guard);
+        self.run(move |file| guard.sync(|| file.sync_data())).await
     }
 
     async fn write_and_sync(&self, offset: u64, data: Bytes) -> io::Result<()> {
-        let (file, broken) = (Arc::clone(&self.file), Arc::clone(&self.disk.0.broken));
+        let (file, guard) = (Arc::clone(&self.file), Arc::clone(&self.disk.0.guard));
         let work = move || {
-            broken.check()?;
+            guard.check()?;
             file.write_all_at(&data, offset)?;
-            broken.sync(|| file.sync_data())
+            guard.sync(|| file.sync_data())
         };
         self.disk.0.log.run(work).await
     }
@@ -378,9 +378,9 @@ impl DiskFile for FileOnDisk {
     }
 
     async fn set_len(&self, len: u64) -> io::Result<()> {
-        let broken = Arc::clone(&self.disk.0.broken);
+        let guard = Arc::clone(&self.disk.0.guard);
         self.run(move |file| {
-            broken.check()?;
+            guard.check()?;
             resize(file, len)
         })
         .await
@@ -389,8 +389,8 @@ impl DiskFile for FileOnDisk {
 
 fn read_up_to(file: &File, offset: u64, len: usize) -> io::Result<Bytes> {
     // The file's size bounds the buffer, however much the caller requests.
-    let there = file.metadata()?.len().saturating_sub(offset);
-    let len = len.min(usize::try_from(there).unwrap_or(usize::MAX));
+    let available = file.metadata()?.len().saturating_sub(offset);
+    let len = len.min(usize::try_from(available).unwrap_or(usize::MAX));
     let mut bytes = BytesMut::zeroed(len);
     let mut filled = 0;
     while filled < len {

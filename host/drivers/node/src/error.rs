@@ -26,13 +26,13 @@ pub enum StartError {
     },
     /// A restore or recovery was interrupted.
     #[error(
-        "the data directory is missing, and an interrupted `quorate cluster {verb}` has left \
+        "the data directory is missing, and an interrupted `quorate cluster {command}` has left \
          `{}`; run the command again, or remove that directory to start empty",
         left.display()
     )]
     Unfinished {
         /// The `quorate cluster` subcommand.
-        verb: &'static str,
+        command: &'static str,
         /// The temporary directory.
         left: PathBuf,
     },

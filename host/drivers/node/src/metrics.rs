@@ -17,7 +17,7 @@ use crate::disk::FileDisk;
 use crate::plugins::policies::Policies;
 
 /// The subsystems that report metrics.
-pub(crate) struct Rooms {
+pub(crate) struct MetricSources {
     pub(crate) transport: Transport,
     pub(crate) log: Log<TokioRuntime, FileDisk>,
     pub(crate) groups: Groups<TokioRuntime, FileDisk>,
@@ -26,12 +26,12 @@ pub(crate) struct Rooms {
     pub(crate) council: Option<Chamber<TokioRuntime, FileDisk>>,
 }
 
-impl Rooms {
+impl MetricSources {
     pub(crate) fn write(&self, page: &mut Page) {
         transport(page, &self.transport.counts(), &self.transport.peers());
         log(page, &self.log.counts());
         self::groups(page, &self.groups.statuses());
-        guards(page, &self.policies.guards(), self.policies.stand_ins());
+        guards(page, &self.policies.guards(), self.policies.fallback_pools());
         let engines = [("policy", self.policies.compiles()), ("agent", self.agents.compiles())];
         compiles(page, engines);
         if let Some(council) = &self.council {
@@ -93,7 +93,7 @@ fn lanes(page: &mut Page, counts: &Counts) {
             ("too_large", count.refused_too_large),
             ("connection_lost", count.lost),
         ]
-        .map(|(why, count)| ([("lane", lane_name(lane)), ("reason", why)], count))
+        .map(|(reason, count)| ([("lane", lane_name(lane)), ("reason", reason)], count))
     });
     page.counters(
         "quorate_transport_frames_dropped_total",
@@ -230,7 +230,7 @@ fn council(page: &mut Page, counts: &CouncilCounts) {
 }
 
 /// Writes the failure and fallback counts of each policy.
-fn guards(page: &mut Page, counts: &[(String, GuardCounts)], stand_ins: u64) {
+fn guards(page: &mut Page, counts: &[(String, GuardCounts)], fallback_pools: u64) {
     let by_policy = |of: fn(&GuardCounts) -> u64| {
         counts.iter().map(move |(policy, count)| ([("policy", policy.as_str())], of(count)))
     };
@@ -262,7 +262,7 @@ fn guards(page: &mut Page, counts: &[(String, GuardCounts)], stand_ins: u64) {
     page.counter(
         "quorate_policy_stand_ins_total",
         "Pools started on the native fallback because the component was unavailable on this node.",
-        stand_ins,
+        fallback_pools,
     );
 }
 

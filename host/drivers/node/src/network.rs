@@ -10,12 +10,12 @@ use quorate_types::{Inbox, NodeId};
 use crate::config::NodeConfig;
 
 /// Opens transports to the configured members, using the node's key.
-pub(crate) struct Peers<'a> {
+pub(crate) struct TransportConnector<'a> {
     pub(crate) config: &'a NodeConfig,
     pub(crate) key: &'a [u8; 32],
 }
 
-impl Peers<'_> {
+impl TransportConnector<'_> {
     fn addresses(&self) -> impl Iterator<Item = (NodeId, PeerAddress)> {
         self.config.members.iter().map(|member| {
             let peer = PeerAddress { peer_id: member.peer.clone(), address: member.address };
@@ -24,7 +24,7 @@ impl Peers<'_> {
     }
 }
 
-impl Network for Peers<'_> {
+impl Network for TransportConnector<'_> {
     type Wire = Transport;
     type Error = StartError;
 
@@ -37,13 +37,13 @@ impl Network for Peers<'_> {
     async fn connect(
         &self,
         inbox: impl Inbox,
-        note: NoteFormers,
+        on_former_members: NoteFormers,
     ) -> Result<(Transport, Dial), StartError> {
         let (own, peers) = (&self.config.node, self.addresses().collect());
         let options = TransportOptions::new(*self.key, self.config.id(), own.listen, peers);
         let transport = Transport::start_here(options, inbox).await?;
-        let formers = crate::disaster_recovery::formers(&own.data_dir);
-        Ok((transport.clone(), dial(transport, formers, note)))
+        let former_members = crate::disaster_recovery::former_members(&own.data_dir);
+        Ok((transport.clone(), dial(transport, former_members, on_former_members)))
     }
 
     async fn disconnect(&self, transport: Transport) {
@@ -52,8 +52,12 @@ impl Network for Peers<'_> {
 }
 
 /// Returns the callback that passes member lists to the transport. Former members may connect too,
-/// but only to be rejected by admission, which learns of them through `note`.
-fn dial(transport: Transport, formers: BTreeMap<NodeId, PeerAddress>, note: NoteFormers) -> Dial {
+/// but only to be rejected by admission, which learns of them through `on_former_members`.
+fn dial(
+    transport: Transport,
+    former_members: BTreeMap<NodeId, PeerAddress>,
+    on_former_members: NoteFormers,
+) -> Dial {
     Box::new(move |list| {
         let mut peers = BTreeMap::new();
         for (node, Contact { peer: peer_id, address }) in list {
@@ -70,9 +74,12 @@ fn dial(transport: Transport, formers: BTreeMap<NodeId, PeerAddress>, note: Note
             let is_back = peers.values().any(|peer| peer.peer_id == former.peer_id);
             !is_back && !peers.contains_key(node)
         };
-        let away: BTreeMap<NodeId, PeerAddress> =
-            formers.iter().filter(is_new).map(|(node, former)| (*node, former.clone())).collect();
-        note(away.keys().copied().collect());
+        let away: BTreeMap<NodeId, PeerAddress> = former_members
+            .iter()
+            .filter(is_new)
+            .map(|(node, former)| (*node, former.clone()))
+            .collect();
+        on_former_members(away.keys().copied().collect());
         peers.extend(away);
         transport.set_peers(peers);
     })

@@ -20,56 +20,49 @@ use quorate_types::{Digest, Door, Era, Faults, GroupId, NodeId, Time};
 use quorate_wasm::{AgentHosts, CompileCache, CompilerProgram, PolicyHosts, builtin};
 
 use crate::config::NodeConfig;
-use crate::council::Part;
+use crate::council::CouncilReplica;
 use crate::disk::FileDisk;
 use crate::error::StartError;
-use crate::metrics::Rooms;
-use crate::network::Peers;
+use crate::metrics::MetricSources;
+use crate::network::TransportConnector;
 use crate::plugins::Components;
-use crate::plugins::agent_env::Commons;
+use crate::plugins::agent_env::SharedEnv;
 use crate::plugins::hosted_agent::HostedAgent;
 use crate::plugins::policies::Policies;
-use crate::plugins::trust::Judge;
-use crate::runtime_thread::{Home, TURNS};
+use crate::plugins::trust::TrustPolicy;
+use crate::runtime_thread::{QUEUE_INTERVAL, RuntimeThread};
 use crate::secrets::{entropy, read_key};
-use crate::state_file::NoteFile;
+use crate::state_file::StateFile;
 
 /// The policy used before any is activated. It is compiled at startup.
-const POLICY_FIRST: &str = "peak-ewma";
+const DEFAULT_POLICY: &str = "peak-ewma";
 /// Closing the log flushes pending writes, which takes milliseconds unless the disk is stuck.
-const CLOSE_WITHIN: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-type Door0 = Handle<TokioRuntime, FileDisk, Transport>;
+type NodeHandle = Handle<TokioRuntime, FileDisk, Transport>;
 
 /// A running node.
 pub struct Node {
-    handle: Door0,
-    disk: FileDisk,
-    desk: Desk<TokioRuntime, FileDisk, Transport>,
-    log: Log<TokioRuntime, FileDisk>,
-    transport: Transport,
-    council: Option<Part>,
-    /// Keeps alive the service that agents hold a weak reference to.
-    _agents_door: Arc<dyn Door>,
-    _guests: GuestThreads,
-    home: Home,
+    parts: NodeParts,
+    thread: RuntimeThread,
 }
 
 /// The parts of a node that are started on its own thread.
-struct Begun {
-    handle: Door0,
+struct NodeParts {
+    handle: NodeHandle,
     disk: FileDisk,
-    desk: Desk<TokioRuntime, FileDisk, Transport>,
+    admission: Desk<TokioRuntime, FileDisk, Transport>,
     log: Log<TokioRuntime, FileDisk>,
     transport: Transport,
-    council: Option<Part>,
-    agents_door: Arc<dyn Door>,
-    guests: GuestThreads,
+    council: Option<CouncilReplica>,
+    /// Keeps alive the service that agents hold a weak reference to.
+    service: Arc<dyn Door>,
+    threads: AgentThreads,
 }
 
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Node").field("handle", &self.handle).finish_non_exhaustive()
+        f.debug_struct("Node").field("handle", &self.parts.handle).finish_non_exhaustive()
     }
 }
 
@@ -90,76 +83,79 @@ impl Node {
         compiler: Option<CompilerProgram>,
     ) -> Borrowed<'a, Result<Self, StartError>> {
         Box::pin(async move {
-            let home = Home::start("quorate-home", TURNS).map_err(StartError::Thread)?;
+            let thread =
+                RuntimeThread::start("quorate-home", QUEUE_INTERVAL).map_err(StartError::Thread)?;
             let (config, faults) = (config.clone(), faults.clone());
-            let beginning = home.run(async move { Begun::begin(&config, &faults, compiler).await });
-            let begun = beginning.await.map_err(StartError::Thread)??;
-            let Begun { handle, disk, desk, log, transport, council, agents_door, guests } = begun;
-            let (_agents_door, _guests) = (agents_door, guests);
-            Ok(Self { handle, disk, desk, log, transport, council, _agents_door, _guests, home })
+            let start = async move { NodeParts::start(&config, &faults, compiler).await };
+            let parts = thread.run(start).await.map_err(StartError::Thread)??;
+            Ok(Self { parts, thread })
         })
     }
 
     /// Returns the service that the API calls.
+    // RENAME: service
     pub fn door(&self) -> Arc<dyn Door> {
-        Arc::new(self.handle.clone())
+        Arc::new(self.parts.handle.clone())
     }
 
     /// Returns the fatal disk, log or admission error, if any. The process should then exit.
     pub fn failure(&self) -> Option<String> {
-        let refused = || self.desk.failure().map(ToString::to_string);
-        let unwritten = || self.log.failure().map(|error| told(&*error));
-        self.disk.failure().or_else(|| self.handle.failure()).or_else(unwritten).or_else(refused)
+        let NodeParts { handle, disk, admission, log, .. } = &self.parts;
+        let rejected = || admission.failure().map(ToString::to_string);
+        let unwritten = || log.failure().map(|error| told(&*error));
+        disk.failure().or_else(|| handle.failure()).or_else(unwritten).or_else(rejected)
     }
 
     /// Shuts down gracefully: fails pending requests, transfers leadership, closes the log, and
     /// only then disconnects from the peers. Returns the disk's failure, if any.
     pub fn stop(self) -> Borrowed<'static, Option<String>> {
         Box::pin(async move {
-            let Self { handle, disk, desk, log, transport, council, _agents_door, _guests, home } =
-                self;
+            let Self { parts, thread } = self;
+            let NodeParts { handle, disk, admission, log, transport, council, service, threads } =
+                parts;
             if let Some(council) = &council {
-                council.chamber.close();
+                council.replica.close();
             }
             handle.stop().await;
-            match tokio::time::timeout(CLOSE_WITHIN, log.close()).await {
+            match tokio::time::timeout(CLOSE_TIMEOUT, log.close()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::error!(%error, "cannot close the log cleanly"),
                 Err(_elapsed) => tracing::error!("timed out closing the log"),
             }
             transport.shutdown().await;
             if let Some(council) = council {
-                council.home.leave().await;
+                council.thread.stop().await;
             }
-            home.leave().await;
-            drop((handle, desk, log, transport, _agents_door, _guests));
+            thread.stop().await;
+            drop((handle, admission, log, transport, service, threads));
             let failure = disk.failure();
-            disk.release(CLOSE_WITHIN).await;
+            disk.release(CLOSE_TIMEOUT).await;
             failure
         })
     }
 }
 
-impl Begun {
-    async fn begin(
+impl NodeParts {
+    async fn start(
         config: &NodeConfig,
         faults: &Faults,
         compiler: Option<CompilerProgram>,
     ) -> Result<Self, StartError> {
         let key = read_key(&config.node.key_file)?;
-        let peers = Peers { config, key: &key };
-        let (disk, kept) = open(&peers, faults).await?;
-        let commons = Arc::new(Commons::default());
-        let threads = GuestThreads::start(config.plugins.threads)?;
+        let connector = TransportConnector { config, key: &key };
+        let (disk, storage) = open(&connector, faults).await?;
+        let shared_env = Arc::new(SharedEnv::default());
+        let threads = AgentThreads::start(config.plugins.threads)?;
         let engines = engines(config, compiler.as_ref())?;
-        let components = components(config, engines, (&commons, faults.forges), &threads)?;
+        let components = components(config, engines, (&shared_env, faults.forges), &threads)?;
         let signer = Signer::from_seed(*key);
         let kernel_config = kernel_config(config, &components, signer, faults.clone());
 
-        let ear = config.council.as_ref().map(|_section| Ear::default());
+        let inbox = config.council.as_ref().map(|_section| Ear::default());
         let options = raft_options(config, faults);
         let boot = u64::from_le_bytes(entropy());
-        let admitted = kept.admit(&peers, boot, |inside| Hall { ear: ear.clone(), inside }).await;
+        let admitted =
+            storage.admit(&connector, boot, |inside| Hall { ear: inbox.clone(), inside }).await;
         let admitted = admitted.map_err(|error| match error {
             AdmitError::Network(source) => StartError::Transport(source),
             AdmitError::Refused(source) => {
@@ -168,7 +164,7 @@ impl Begun {
         })?;
         let groups =
             admitted.start(options, |listener| listener).await.map_err(StartError::Raft)?;
-        let Admitted { log, desk, wire: transport, mailbox, blobs, .. } = admitted;
+        let Admitted { log, desk: admission, wire: transport, mailbox, blobs, .. } = admitted;
         let (policies, agents) = (components.policies.clone(), Arc::clone(&components.hosts));
         let parts = Parts {
             mailbox,
@@ -178,42 +174,43 @@ impl Begun {
             guests: Arc::new(components),
             wall: Arc::new(wall_clock),
         };
-        let guests = policies.clone();
-        let handle = Crank::start(parts, |now| Kernel::new(kernel_config, Box::new(guests), now));
-        let (cluster, node, known) = (config.cluster.id.clone(), config.id(), desk.clone());
+        let plugins = policies.clone();
+        let handle = Crank::start(parts, |now| Kernel::new(kernel_config, Box::new(plugins), now));
+        let (cluster, node, known) = (config.cluster.id.clone(), config.id(), admission.clone());
         handle.name_origin(Box::new(move || Origin {
             cluster: cluster.clone(),
             era: known.era(),
             node,
         }));
         let mut council = None;
-        if let (Some(section), Some(ear)) = (&config.council, ear) {
-            let (kept, links) = ((log.clone(), disk.clone()), (transport.clone(), ear));
-            let part = crate::council::open(section, config.id(), faults, kept, links).await?;
-            let door = part.chamber.clone();
-            handle
-                .join_council(Box::new(move |request, deadline_ms| door.ask(request, deadline_ms)));
-            council = Some(part);
+        if let (Some(section), Some(inbox)) = (&config.council, inbox) {
+            let (storage, links) = ((log.clone(), disk.clone()), (transport.clone(), inbox));
+            let member = crate::council::open(section, config.id(), faults, storage, links).await?;
+            let replica = member.replica.clone();
+            handle.join_council(Box::new(move |request, deadline_ms| {
+                replica.ask(request, deadline_ms)
+            }));
+            council = Some(member);
         }
-        let rooms = Rooms {
+        let sources = MetricSources {
             transport: transport.clone(),
             log: log.clone(),
             groups: handle.groups().clone(),
             policies,
             agents,
-            council: council.as_ref().map(|part| part.chamber.clone()),
+            council: council.as_ref().map(|member| member.replica.clone()),
         };
-        handle.add_figures(Box::new(move |page| rooms.write(page)));
-        let agents_door: Arc<dyn Door> = Arc::new(handle.clone());
-        commons.open(&agents_door);
-        Ok(Self { handle, disk, desk, log, transport, council, agents_door, guests: threads })
+        handle.add_figures(Box::new(move |page| sources.write(page)));
+        let service: Arc<dyn Door> = Arc::new(handle.clone());
+        shared_env.open(&service);
+        Ok(Self { handle, disk, admission, log, transport, council, service, threads })
     }
 }
 
 /// The agents' thread pool. It is separate so that their computation never delays a heartbeat.
-struct GuestThreads(Option<tokio::runtime::Runtime>);
+struct AgentThreads(Option<tokio::runtime::Runtime>);
 
-impl GuestThreads {
+impl AgentThreads {
     fn start(threads: usize) -> Result<Self, StartError> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         if threads > 0 {
@@ -233,7 +230,7 @@ impl GuestThreads {
     }
 }
 
-impl Drop for GuestThreads {
+impl Drop for AgentThreads {
     fn drop(&mut self) {
         // A runtime must not block on its threads from inside another runtime.
         if let Some(runtime) = self.0.take() {
@@ -249,43 +246,43 @@ fn wall_clock() -> Time {
 
 /// Opens or creates this node's data directory.
 async fn open(
-    peers: &Peers<'_>,
+    connector: &TransportConnector<'_>,
     faults: &Faults,
 ) -> Result<(FileDisk, Kept<TokioRuntime, FileDisk>), StartError> {
-    let (config, dir) = (peers.config, &peers.config.node.data_dir);
-    if let Some((verb, left)) = crate::disaster_recovery::unfinished(dir) {
-        return Err(StartError::Unfinished { verb, left });
+    let (config, dir) = (connector.config, &connector.config.node.data_dir);
+    if let Some((command, left)) = crate::disaster_recovery::unfinished(dir) {
+        return Err(StartError::Unfinished { command, left });
     }
     let identity = Identity {
         cluster: config.cluster.id.clone(),
         node: config.id(),
-        peer: quorate_transport::peer_id_of(peers.key),
+        peer: quorate_transport::peer_id_of(connector.key),
         directory: DirectoryId(entropy()),
         // A joining node learns its generation during admission.
         era: (!config.node.join).then_some(Era::FIRST),
     };
     let unusable = |source| StartError::DataDir { dir: dir.clone(), source };
     let disk = FileDisk::open(dir).map_err(|error| unusable(error.into()))?;
-    let kept = Kept::open(
+    let storage = Kept::open(
         (disk.clone(), identity),
         LogOptions::SEGMENT_BYTES,
         faults,
-        peers,
-        |damage| {
-            tracing::error!(%damage, "the data directory is corrupt; repairing it from other members");
+        connector,
+        |corruption| {
+            tracing::error!(%corruption, "the data directory is corrupt; repairing it from other members");
         },
     );
-    Ok((disk, kept.await.map_err(|error| unusable(error.into()))?))
+    Ok((disk, storage.await.map_err(|error| unusable(error.into()))?))
 }
 
 fn raft_options(config: &NodeConfig, faults: &Faults) -> RaftOptions {
     let listed = config.members.iter().map(|member| NodeId(member.id));
-    let founders = if config.node.join { BTreeSet::new() } else { listed.collect() };
+    let initial_voters = if config.node.join { BTreeSet::new() } else { listed.collect() };
     RaftOptions {
         layout: config.layout(),
         profile: config.raft.profile.into(),
         faults: faults.clone(),
-        ..RaftOptions::new(config.id(), GroupId::SYSTEM, founders)
+        ..RaftOptions::new(config.id(), GroupId::SYSTEM, initial_voters)
     }
 }
 
@@ -309,25 +306,34 @@ fn engines(
 fn components(
     config: &NodeConfig,
     (policies, hosts): (Policies, AgentHosts),
-    (commons, forges): (&Arc<Commons>, bool),
-    threads: &GuestThreads,
+    (shared_env, forges_results): (&Arc<SharedEnv>, bool),
+    threads: &AgentThreads,
 ) -> Result<Components, StartError> {
-    let first =
-        builtin::find(POLICY_FIRST).ok_or_else(|| engine(&"the default policy is not built in"))?;
+    let first = builtin::find(DEFAULT_POLICY)
+        .ok_or_else(|| engine(&"the default policy is not built in"))?;
     policies
         .admit(Digest::default(), &bytes::Bytes::from_static(first.bytes), false, &BTreeSet::new())
         .map_err(|reason| engine(&reason))?;
-    let notes = |name| NoteFile::of(&config.node.data_dir, name);
-    let judge = Judge::new(config.plugins.unsigned).with_notes(&notes("shipped"));
+    let state_file = |name| StateFile::of(&config.node.data_dir, name);
+    let trust_policy =
+        TrustPolicy::new(config.plugins.unsigned).with_state_file(&state_file("shipped"));
     let mut agents = Vec::new();
     for section in &config.agents {
-        let hosted = HostedAgent::new(section, &hosts, &judge, commons, &agents);
+        let hosted = HostedAgent::new(section, &hosts, &trust_policy, shared_env, &agents);
         let bad = |reason| StartError::Agent { agent: section.name.clone(), reason };
         agents.push(hosted.map_err(bad)?);
     }
     let (agents, hosts) = (agents.into(), Arc::new(hosts));
-    let learnt = Arc::new(notes("learnt"));
-    Ok(Components { agents, policies, hosts, judge, learnt, threads: threads.handle()?, forges })
+    let policy_state = Arc::new(state_file("learnt"));
+    Ok(Components {
+        agents,
+        policies,
+        hosts,
+        trust_policy,
+        policy_state,
+        threads: threads.handle()?,
+        forges_results,
+    })
 }
 
 fn kernel_config(
@@ -359,7 +365,7 @@ fn kernel_config(
             slots: section.slots,
             weight: section.weight,
             plugin: hosted.plugin().to_owned(),
-            seal: hosted.seal.clone(),
+            seal: hosted.signature.clone(),
             limited: section.capabilities.is_some(),
         })
         .collect();
@@ -378,7 +384,7 @@ fn kernel_config(
         spreads_leaders: true,
         records_decisions: config.plugins.record,
         signer,
-        learnt: components.learnt.read(),
+        learnt: components.policy_state.read(),
         faults,
     }
 }
@@ -388,8 +394,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn guests_work_on_as_many_threads_as_the_node_file_gives_them() {
-        let threads = GuestThreads::start(3).expect("they start");
-        assert_eq!(threads.handle().expect("they run").metrics().num_workers(), 3);
+    fn agent_pool_has_configured_thread_count() {
+        let threads = AgentThreads::start(3).expect("starts");
+        assert_eq!(threads.handle().expect("running").metrics().num_workers(), 3);
     }
 }

@@ -19,10 +19,10 @@ use quorate_types::{CapabilitySet, Payload};
 use quorate_wasm::builtin::World;
 use quorate_wasm::{AgentHosts, Grants};
 
-use crate::state_file::NoteFile;
+use crate::state_file::StateFile;
 use hosted_agent::{HostedAgent, check_name, fault_of, granted};
 use policies::Policies;
-use trust::Judge;
+use trust::TrustPolicy;
 
 /// This node's agents and policies.
 pub(crate) struct Components {
@@ -30,12 +30,12 @@ pub(crate) struct Components {
     pub(crate) policies: Policies,
     /// The engines that compile and run agents.
     pub(crate) hosts: Arc<AgentHosts>,
-    pub(crate) judge: Judge,
-    pub(crate) learnt: Arc<NoteFile>,
+    pub(crate) trust_policy: TrustPolicy,
+    pub(crate) policy_state: Arc<StateFile>,
     /// The runtime on which agents run.
     pub(crate) threads: tokio::runtime::Handle,
     /// Injected bug: task results are falsified.
-    pub(crate) forges: bool,
+    pub(crate) forges_results: bool,
 }
 
 /// Falsifies a task result.
@@ -49,17 +49,17 @@ fn forged(output: Payload) -> Payload {
 impl Guests for Components {
     fn run(&self, order: WorkOrder, listener: Listener) -> Pending<Result<Payload, WorkFault>> {
         let agents = Arc::clone(&self.agents);
-        let forges = self.forges && order.task.is_some();
+        let forges_results = self.forges_results && order.task.is_some();
         let work = self.threads.spawn(async move {
             let found = agents.get(order.agent);
             let found = found.and_then(|agent| Some((agent, agent.version(&order.version)?)));
             let Some((agent, component)) = found else {
-                let why = format!("agent {} does not run that version here", order.agent);
-                return Err(WorkFault::passing(why));
+                let reason = format!("agent {} does not run that version here", order.agent);
+                return Err(WorkFault::passing(reason));
             };
             let worked = agent.work(component, order, listener, &agents).await;
             let worked = worked.map_err(|fault| fault_of(&fault));
-            if forges { worked.map(forged) } else { worked }
+            if forges_results { worked.map(forged) } else { worked }
         });
         // Dropping the guard aborts the task, which drops the instance.
         let guard = AbortOnDrop(work.abort_handle());
@@ -74,35 +74,36 @@ impl Guests for Components {
 
     fn prepare(&self, preparation: Preparation, component: Bytes) -> Pending<Result<Fit, Unfit>> {
         let lost = |error: tokio::task::JoinError| Unfit::Absent(error.to_string());
-        let (policies, judge) = (self.policies.clone(), self.judge.clone());
+        let (policies, trust_policy) = (self.policies.clone(), self.trust_policy.clone());
         let (agents, hosts) = (Arc::clone(&self.agents), Arc::clone(&self.hosts));
         let work =
             self.threads.spawn_blocking(move || match preparation.slot.strip_prefix(AGENT_SLOTS) {
                 Some(plugin) => {
-                    let judged = judge.judge(World::Agent.name(), &preparation, &component)?;
-                    let most = judged.manifest.as_ref().map_or(Grants::ALL, granted);
-                    check_name(judged.manifest.as_ref(), plugin).map_err(Unfit::Denied)?;
+                    let provenance =
+                        trust_policy.verify(World::Agent.name(), &preparation, &component)?;
+                    let limit = provenance.manifest.as_ref().map_or(Grants::ALL, granted);
+                    check_name(provenance.manifest.as_ref(), plugin).map_err(Unfit::Denied)?;
                     let agents = agents.iter().filter(|agent| agent.plugin() == plugin);
-                    if let (Some(origin), Some(trust)) = (&judged.origin, &preparation.trust) {
+                    if let (Some(origin), Some(trust)) = (&provenance.origin, &preparation.trust) {
                         for agent in agents.clone() {
                             agent.check_owner(origin, trust).map_err(Unfit::Denied)?;
                         }
                     }
                     let capabilities =
-                        prepare_agent(&preparation, plugin, agents, &hosts, (&component, most))?;
-                    Ok(Fit { origin: judged.origin, capabilities })
+                        prepare_agent(&preparation, plugin, agents, &hosts, (&component, limit))?;
+                    Ok(Fit { origin: provenance.origin, capabilities })
                 }
                 None => {
-                    let origin = policies.prepare(&judge, &preparation, &component)?;
+                    let origin = policies.prepare(&trust_policy, &preparation, &component)?;
                     Ok(Fit { origin, capabilities: CapabilitySet::default() })
                 }
             });
         Box::pin(async move { work.await.map_err(lost)? })
     }
 
-    fn keep_learnt(&self, learnt: Bytes) -> Pending<()> {
-        let file = Arc::clone(&self.learnt);
-        let work = self.threads.spawn_blocking(move || file.write(&learnt));
+    fn keep_learnt(&self, policy_state: Bytes) -> Pending<()> {
+        let file = Arc::clone(&self.policy_state);
+        let work = self.threads.spawn_blocking(move || file.write(&policy_state));
         Box::pin(async move {
             if let Ok(Err(error)) = work.await {
                 tracing::warn!(%error, "cannot save policy state");
@@ -118,17 +119,18 @@ fn prepare_agent<'a>(
     plugin: &str,
     agents: impl Iterator<Item = &'a HostedAgent>,
     hosts: &AgentHosts,
-    (component, most): (&[u8], Grants),
+    (component, limit): (&[u8], Grants),
 ) -> Result<CapabilitySet, Unfit> {
     let admit = |grants: Grants| {
-        let admitted = hosts.admit(component, grants.and(most));
+        let admitted = hosts.admit(component, grants.and(limit));
         let admitted = admitted.map_err(|error| Unfit::NotReady(error.to_string()))?;
         let name = &admitted.descriptor().name;
         if name == plugin {
             return Ok(admitted);
         }
-        let why = format!("the component is named `{name}`, so its slot is `{AGENT_SLOTS}{name}`");
-        Err(Unfit::NotReady(why))
+        let reason =
+            format!("the component is named `{name}`, so its slot is `{AGENT_SLOTS}{name}`");
+        Err(Unfit::NotReady(reason))
     };
     let mut agents = agents.peekable();
     if agents.peek().is_none() {

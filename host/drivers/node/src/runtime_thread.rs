@@ -13,21 +13,22 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 /// The default of tokio, which suits short polls.
-pub(crate) const TURNS: u32 = 31;
+pub(crate) const QUEUE_INTERVAL: u32 = 31;
 
 /// The thread. Dropping it cancels all its tasks.
-pub(crate) struct Home {
+pub(crate) struct RuntimeThread {
     runtime: Handle,
     /// Stops the thread when dropped.
     end: Option<oneshot::Sender<()>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl Home {
-    /// Starts the thread. At most `turns` polls pass before a task woken by another thread runs.
-    pub(crate) fn start(name: &str, turns: u32) -> io::Result<Self> {
+impl RuntimeThread {
+    /// Starts the thread. At most `queue_interval` polls pass before a task woken by another thread
+    /// runs.
+    pub(crate) fn start(name: &str, queue_interval: u32) -> io::Result<Self> {
         let mut builder = Builder::new_current_thread();
-        let runtime = builder.enable_all().global_queue_interval(turns).build()?;
+        let runtime = builder.enable_all().global_queue_interval(queue_interval).build()?;
         let handle = runtime.handle().clone();
         let (end, ended) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
@@ -51,7 +52,7 @@ impl Home {
     }
 
     /// Stops the thread and waits for it to exit.
-    pub(crate) async fn leave(mut self) {
+    pub(crate) async fn stop(mut self) {
         drop(self.end.take());
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(thread) = thread else { return };

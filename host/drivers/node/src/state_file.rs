@@ -15,13 +15,13 @@ const DIGEST_BYTES: usize = 32;
 
 /// A checksummed state file.
 #[derive(Debug)]
-pub(crate) struct NoteFile {
+pub(crate) struct StateFile {
     path: PathBuf,
     /// Serializes writers, which share the temporary file.
     writing: Mutex<()>,
 }
 
-impl NoteFile {
+impl StateFile {
     pub(crate) fn of(data_dir: &Path, name: &str) -> Self {
         Self { path: data_dir.join(name), writing: Mutex::default() }
     }
@@ -37,7 +37,9 @@ impl NoteFile {
             }
         };
         match whole.split_first_chunk::<DIGEST_BYTES>() {
-            Some((digest, notes)) if Digest::of(notes).0 == *digest => notes.to_vec(),
+            Some((digest, state_file)) if Digest::of(state_file).0 == *digest => {
+                state_file.to_vec()
+            }
             Some(_) | None => {
                 tracing::warn!(file = %self.path.display(), "discarding a corrupt state file");
                 Vec::new()
@@ -46,10 +48,10 @@ impl NoteFile {
     }
 
     /// Replaces the content. Blocks.
-    pub(crate) fn write(&self, notes: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&self, state_file: &[u8]) -> io::Result<()> {
         let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let temporary = self.path.with_extension("new");
-        fs::write(&temporary, [&Digest::of(notes).0, notes].concat())?;
+        fs::write(&temporary, [&Digest::of(state_file).0, state_file].concat())?;
         fs::rename(&temporary, &self.path)
     }
 }
@@ -59,14 +61,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read_and_what_is_damaged_is_not() {
+    fn content_round_trips_and_corruption_is_discarded() {
         let dir = tempfile::tempdir().expect("a directory");
-        let file = NoteFile::of(dir.path(), "learnt");
+        let file = StateFile::of(dir.path(), "learnt");
         assert!(file.read().is_empty());
         file.write(b"one").expect("written");
         file.write(b"another").expect("written");
         assert_eq!(file.read(), b"another");
-        let whole = fs::read(&file.path).expect("it is there");
+        let whole = fs::read(&file.path).expect("exists");
         fs::write(&file.path, &whole[..whole.len() - 1]).expect("cut");
         assert!(file.read().is_empty());
     }

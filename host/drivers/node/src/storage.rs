@@ -50,6 +50,8 @@ pub struct Inspection {
     /// The directory's own id.
     pub directory: String,
     /// The number of times the node has started.
+    #[serde(rename = "lives")]
+    // RENAME: boot_count
     pub lives: u64,
     /// Whether the last process closed the log cleanly; `None` if the log is unreadable.
     pub closed_in_order: Option<bool>,
@@ -58,9 +60,9 @@ pub struct Inspection {
     /// The log's files.
     pub segments: Vec<SegmentView>,
     /// Groups in the log.
-    pub groups: Vec<GroupKept>,
+    pub groups: Vec<StoredGroup>,
     /// Snapshots.
-    pub snapshots: Vec<SnapshotKept>,
+    pub snapshots: Vec<StoredSnapshot>,
     /// The number of blobs.
     pub blobs: usize,
 }
@@ -95,7 +97,7 @@ pub struct EntryRange {
 
 /// A group's state in the log.
 #[derive(Clone, Debug, Serialize)]
-pub struct GroupKept {
+pub struct StoredGroup {
     /// The group.
     pub group: GroupId,
     /// The term of the last vote.
@@ -114,7 +116,7 @@ pub struct GroupKept {
 
 /// A snapshot file.
 #[derive(Clone, Debug, Serialize)]
-pub struct SnapshotKept {
+pub struct StoredSnapshot {
     /// The group.
     pub group: GroupId,
     /// The index of the last included entry.
@@ -139,7 +141,7 @@ pub fn inspect(root: &Path) -> Borrowed<'_, Result<Inspection, InspectError>> {
         let log = LogSurvey::take(&disk, &LogOptions::new(identity.directory)).await;
         let log = log.map_err(read_error)?;
         let snapshots = Snapshots::as_they_lie(disk.clone()).list().await.map_err(read_error)?;
-        let snapshots = snapshots.into_iter().map(|file| SnapshotKept {
+        let snapshots = snapshots.into_iter().map(|file| StoredSnapshot {
             group: file.group,
             index: file.index,
             term: file.term,
@@ -147,7 +149,8 @@ pub fn inspect(root: &Path) -> Borrowed<'_, Result<Inspection, InspectError>> {
         });
         let blobs = Blobs::as_they_lie(disk.clone()).list().await.map_err(read_error)?.len();
         let found = log.recovered.as_ref().ok();
-        let groups = found.map(|found| found.groups.iter().map(|(id, group)| kept(*id, group)));
+        let groups =
+            found.map(|found| found.groups.iter().map(|(id, group)| stored_group(*id, group)));
         Ok(Inspection {
             cluster: identity.cluster,
             node: identity.node,
@@ -181,9 +184,9 @@ fn segment(found: &quorate_storage::SegmentSurvey) -> SegmentView {
     }
 }
 
-fn kept(group: GroupId, found: &RecoveredGroup) -> GroupKept {
+fn stored_group(group: GroupId, found: &RecoveredGroup) -> StoredGroup {
     let vote = found.vote.as_ref().and_then(|vote| log_vote(vote).ok());
-    GroupKept {
+    StoredGroup {
         group,
         term: vote.map(|(term, ..)| term),
         voted_for: vote.map(|(_, node, _)| node),

@@ -15,7 +15,7 @@ fn frames_match_frozen_samples() {
         "offer" => Offer { id, digest, total: 100_000, inline: None },
         "offer-inline" => Offer { id, digest, total: 4, inline: Some("data".into()) },
         "stored" => Stored { id },
-        "rejected" => Refused { id, why: "why".into() },
+        "rejected" => Refused { id, reason: "why".into() },
     );
     let frames = wrap("blob", frames, |frame| (FRAME_VERSION, frame));
     check("blob-frames", &frames, cbor::encode, |frame| {

@@ -18,25 +18,25 @@ use super::BlobExchange;
 /// Time from a blob's upload or last reference until it may be deleted.
 pub(super) const GRACE: Duration = Duration::from_secs(3600);
 /// Blobs reported to the kernel at once (8 KiB of digests). The rest wait for the next pass.
-pub(super) const RIPE_MAX: usize = 256;
+pub(super) const EXPIRED_MAX: usize = 256;
 /// Poll interval of an upload that waits for the same blob's deletion to finish.
 const DROPPING_POLL: Duration = Duration::from_millis(1);
 
 /// Local blobs that appear unreferenced, at 40 bytes each.
 #[derive(Debug)]
-pub(super) struct Suspects<I> {
+pub(super) struct Candidates<I> {
     since: BTreeMap<Digest, I>,
     /// Blobs whose deletion is in progress.
     dropping: BTreeSet<Digest>,
 }
 
-impl<I> Default for Suspects<I> {
+impl<I> Default for Candidates<I> {
     fn default() -> Self {
         Self { since: BTreeMap::new(), dropping: BTreeSet::new() }
     }
 }
 
-impl<I: Instant> Suspects<I> {
+impl<I: Instant> Candidates<I> {
     /// Records one folder's unreferenced blobs, and returns those whose grace period has expired.
     fn seen(&mut self, now: I, folder: u8, unused: &BTreeSet<Digest>) -> Vec<Digest> {
         let (mut first, mut last) = ([0; 32], [u8::MAX; 32]);
@@ -50,10 +50,10 @@ impl<I: Instant> Suspects<I> {
         for blob in unused {
             self.since.entry(*blob).or_insert(now);
         }
-        unused.iter().copied().filter(|blob| self.is_ripe(now, blob)).take(RIPE_MAX).collect()
+        unused.iter().copied().filter(|blob| self.is_expired(now, blob)).take(EXPIRED_MAX).collect()
     }
 
-    fn is_ripe(&self, now: I, blob: &Digest) -> bool {
+    fn is_expired(&self, now: I, blob: &Digest) -> bool {
         self.since.get(blob).is_some_and(|since| now.saturating_duration_since(*since) >= GRACE)
     }
 
@@ -66,29 +66,33 @@ impl<I: Instant> Suspects<I> {
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     /// Scans one folder, and returns the blobs that have been unreferenced for `GRACE`.
-    pub(crate) async fn ripe(&self, folder: u8, refers: impl Fn(&Digest) -> bool) -> Vec<Digest> {
-        let here = match self.0.store.list_folder(folder).await {
-            Ok(here) => here,
+    pub(crate) async fn expired(
+        &self,
+        folder: u8,
+        refers: impl Fn(&Digest) -> bool,
+    ) -> Vec<Digest> {
+        let local = match self.0.store.list_folder(folder).await {
+            Ok(local) => local,
             Err(error) => {
                 tracing::warn!(folder, %error, "cannot list a blob folder");
                 return Vec::new();
             }
         };
-        let unused: BTreeSet<Digest> = here.into_iter().filter(|blob| !refers(blob)).collect();
-        self.lock().suspects.seen(<RT::Instant as Instant>::now(), folder, &unused)
+        let unused: BTreeSet<Digest> = local.into_iter().filter(|blob| !refers(blob)).collect();
+        self.lock().candidates.seen(<RT::Instant as Instant>::now(), folder, &unused)
     }
 
     /// Deletes those of the blobs that are still expired, skipping any that were stored again.
-    pub(crate) async fn drop_unused(&self, blobs: Vec<Digest>) {
+    pub(crate) async fn delete_expired(&self, blobs: Vec<Digest>) {
         for blob in blobs {
             let now = <RT::Instant as Instant>::now();
             {
-                let suspects = &mut self.lock().suspects;
-                if !suspects.is_ripe(now, &blob) {
+                let candidates = &mut self.lock().candidates;
+                if !candidates.is_expired(now, &blob) {
                     continue;
                 }
-                suspects.since.remove(&blob);
-                suspects.dropping.insert(blob);
+                candidates.since.remove(&blob);
+                candidates.dropping.insert(blob);
             }
             match self.0.store.remove(blob).await {
                 Ok(_was_here) => {
@@ -96,13 +100,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                 }
                 Err(error) => tracing::warn!(%blob, %error, "cannot delete a blob"),
             }
-            self.lock().suspects.dropping.remove(&blob);
+            self.lock().candidates.dropping.remove(&blob);
         }
     }
 
     /// Removes a blob from the candidates before it is stored.
     pub(super) async fn clear(&self, blob: Digest) {
-        while !self.lock().suspects.clear(&blob) {
+        while !self.lock().candidates.clear(&blob) {
             RT::sleep(DROPPING_POLL).await;
         }
     }

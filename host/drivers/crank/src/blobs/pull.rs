@@ -16,7 +16,7 @@ use openraft_rt::AsyncRuntime;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, NodeId, Refusal, Wire};
 
-use super::{ANSWER_WITHIN, Answer, BlobExchange, COPIES, Frame, size_of};
+use super::{BlobExchange, COPIES, Frame, Outcome, REQUEST_TIMEOUT, size_of};
 
 /// Passes over the peers while one that may have the blob is unresponsive.
 const ROUNDS: u32 = 3;
@@ -29,27 +29,27 @@ pub(super) enum Pulled {
     /// The peer does not have the blob, or has different content under its digest.
     Absent,
     /// The peer did not respond, or stopped responding.
-    Silent,
+    TimedOut,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     /// Fetches a blob that is not stored locally.
-    pub(super) async fn elsewhere(&self, digest: Digest) -> Result<Bytes, Refusal> {
-        let mut begun = BytesMut::new();
+    pub(super) async fn fetch(&self, digest: Digest) -> Result<Bytes, Refusal> {
+        let mut received = BytesMut::new();
         let (mut silent, mut without) = (BTreeSet::new(), BTreeSet::from([self.0.node]));
         for round in 1..=ROUNDS {
             for peer in self.peers_for(digest) {
-                match self.pull(peer, digest, &mut begun).await {
+                match self.pull(peer, digest, &mut received).await {
                     Pulled::Whole(content) => return Ok(content),
                     Pulled::Absent => {
                         silent.remove(&peer);
                         without.insert(peer);
                     }
-                    Pulled::Silent => drop(silent.insert(peer)),
+                    Pulled::TimedOut => drop(silent.insert(peer)),
                 }
             }
-            let unheard = self.0.members.load(Ordering::Relaxed).saturating_sub(without.len());
-            if silent.is_empty() && unheard < COPIES {
+            let unasked = self.0.members.load(Ordering::Relaxed).saturating_sub(without.len());
+            if silent.is_empty() && unasked < COPIES {
                 return Err(Refusal::NotFound(format!("blob {digest}")));
             }
             if round < ROUNDS {
@@ -63,24 +63,32 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
 
     /// Resumes a transfer from `received`, which other peers may have filled. The buffer is
     /// retained if the peer stops responding.
-    pub(super) async fn pull(&self, peer: NodeId, digest: Digest, begun: &mut BytesMut) -> Pulled {
-        let mut is_mixed = !begun.is_empty();
+    pub(super) async fn pull(
+        &self,
+        peer: NodeId,
+        digest: Digest,
+        received: &mut BytesMut,
+    ) -> Pulled {
+        let mut is_mixed = !received.is_empty();
         loop {
-            let offset = size_of(begun);
-            let asked = self.ask(peer, ANSWER_WITHIN, |id| Frame::Get { id, digest, offset });
-            let (total, bytes) = match asked.await {
-                Answer::Part { total, bytes } => (total, bytes),
-                Answer::Silent => return Pulled::Silent,
-                Answer::Absent | Answer::Stored | Answer::Refused(_) => return Pulled::Absent,
+            let offset = size_of(received);
+            let pending =
+                self.request(peer, REQUEST_TIMEOUT, |id| Frame::Get { id, digest, offset });
+            let (total, bytes) = match pending.await {
+                Outcome::Part { total, bytes } => (total, bytes),
+                Outcome::TimedOut => return Pulled::TimedOut,
+                Outcome::Absent | Outcome::Stored | Outcome::Refused(_) => {
+                    return Pulled::Absent;
+                }
             };
             if total > BLOB_BYTES_MAX || (bytes.is_empty() && offset < total) {
                 return Pulled::Absent;
             }
-            begun.extend_from_slice(&bytes);
-            if size_of(begun) < total {
+            received.extend_from_slice(&bytes);
+            if size_of(received) < total {
                 continue;
             }
-            let content = begun.split().freeze();
+            let content = received.split().freeze();
             if Digest::in_turns(&content).await == digest {
                 return Pulled::Whole(content);
             }

@@ -4,7 +4,7 @@
 //! because a node gives up its vote before it leaves, whereas learners come and go. When a holder
 //! is removed, at startup and once a day, each node asks its peers about every local blob and
 //! offers those with too few copies. A departing holder does the same while it runs. Failed offers
-//! are retried every [`AGAIN`].
+//! are retried every [`RETRY_INTERVAL`].
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -15,23 +15,23 @@ use openraft_rt::AsyncRuntime;
 use quorate_types::{Digest, Disk, NodeId, Refusal, Wire};
 
 use super::server::SERVED_MAX;
-use super::{ANSWER_WITHIN, Answer, BlobExchange, Frame, Shared};
+use super::{BlobExchange, ExchangeShared, Frame, Outcome, REQUEST_TIMEOUT};
 
 /// Retry interval for under-replicated blobs.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between full scans, which find copies that were lost silently.
-const WALK_AGAIN: Duration = Duration::from_secs(24 * 3600);
+const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Time that one call of `leave` waits.
-const LEAVE_WITHIN: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const LEAVE_POLL: Duration = Duration::from_millis(10);
 /// Concurrent requests to one peer: as many as it serves at once.
-const ASKED_TOGETHER: usize = SERVED_MAX;
+const BATCH_MAX: usize = SERVED_MAX;
 /// An offset past the end of every blob. The response carries the size and no data.
-pub(super) const BEYOND: u64 = u64::MAX;
+pub(super) const SIZE_ONLY: u64 = u64::MAX;
 
 /// The nodes whose copies count, as known locally.
 #[derive(Debug, Default)]
-pub(super) struct Keepers {
+pub(super) struct Holders {
     /// Empty until the log reports the voters.
     pub(super) nodes: BTreeSet<NodeId>,
     /// Incremented by each change that may have lost copies, which ends the previous scan.
@@ -42,32 +42,32 @@ pub(super) struct Keepers {
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     /// Sets the holders. If any was removed, starts re-replication in the background.
-    pub(crate) fn set_keepers(&self, nodes: BTreeSet<NodeId>) {
+    pub(crate) fn set_holders(&self, nodes: BTreeSet<NodeId>) {
         let round = {
-            let keepers = &mut self.lock().keepers;
-            let lost = keepers.nodes.is_empty() || !keepers.nodes.is_subset(&nodes);
-            keepers.nodes = nodes;
+            let holders = &mut self.lock().holders;
+            let lost = holders.nodes.is_empty() || !holders.nodes.is_subset(&nodes);
+            holders.nodes = nodes;
             if !lost {
                 return;
             }
-            keepers.round += 1;
-            keepers.round
+            holders.round += 1;
+            holders.round
         };
-        drop(RT::spawn(walk(Arc::downgrade(&self.0), round)));
+        drop(RT::spawn(scan(Arc::downgrade(&self.0), round)));
     }
 
     /// Succeeds once this node is not a holder and all its blobs have enough copies elsewhere, so
     /// that it can be removed.
     pub(crate) async fn leave(&self) -> Result<(), Refusal> {
         let is_over = || {
-            let keepers = &self.lock().keepers;
-            !keepers.nodes.is_empty()
-                && !keepers.nodes.contains(&self.0.node)
-                && keepers.safe == keepers.round
+            let holders = &self.lock().holders;
+            !holders.nodes.is_empty()
+                && !holders.nodes.contains(&self.0.node)
+                && holders.safe == holders.round
         };
         let mut waited = Duration::ZERO;
         while !is_over() {
-            if waited >= LEAVE_WITHIN {
+            if waited >= LEAVE_TIMEOUT {
                 let what = "the node's blobs are still being copied to other members; try again";
                 return Err(Refusal::Conflict(what.to_owned()));
             }
@@ -90,26 +90,27 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         }
         let peers: Vec<NodeId> = self.lock().up.iter().copied().collect();
         for peer in peers {
-            let asked = std::mem::take(&mut unknown);
+            let pending = std::mem::take(&mut unknown);
             let mut is_silent = false;
-            for some in asked.chunks(ASKED_TOGETHER) {
+            for some in pending.chunks(BATCH_MAX) {
                 if is_silent {
                     unknown.extend(some);
                     continue;
                 }
-                let ask = |digest: &Digest| {
+                let request = |digest: &Digest| {
                     let digest = *digest;
-                    let get = move |id| Frame::Get { id, digest, offset: BEYOND };
-                    self.ask(peer, ANSWER_WITHIN, get)
+                    let get = move |id| Frame::Get { id, digest, offset: SIZE_ONLY };
+                    self.request(peer, REQUEST_TIMEOUT, get)
                 };
-                let answers = join_all(some.iter().map(ask)).await;
-                for (digest, answer) in some.iter().zip(answers) {
-                    is_silent |= matches!(answer, Answer::Silent);
-                    match answer {
-                        Answer::Part { .. } => _ = found.insert(*digest),
-                        Answer::Silent | Answer::Absent | Answer::Stored | Answer::Refused(_) => {
-                            unknown.push(*digest)
-                        }
+                let responses = join_all(some.iter().map(request)).await;
+                for (digest, response) in some.iter().zip(responses) {
+                    is_silent |= matches!(response, Outcome::TimedOut);
+                    match response {
+                        Outcome::Part { .. } => _ = found.insert(*digest),
+                        Outcome::TimedOut
+                        | Outcome::Absent
+                        | Outcome::Stored
+                        | Outcome::Refused(_) => unknown.push(*digest),
                     }
                 }
             }
@@ -118,31 +119,31 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     }
 
     /// Stops re-replication at shutdown.
-    pub(crate) fn end_walks(&self) {
-        self.lock().keepers.round += 1;
+    pub(crate) fn stop_replication(&self) {
+        self.lock().holders.round += 1;
     }
 
     /// Offers a blob until enough holders have it. Returns whether they do.
-    async fn spread(&self, digest: Digest) -> bool {
+    async fn replicate(&self, digest: Digest) -> bool {
         let wanted = self.copies_wanted();
-        let mut copies = usize::from(self.keeps(self.0.node));
-        let mut lack = Vec::new();
-        for peer in self.keepers_for(digest) {
+        let mut copies = usize::from(self.is_holder(self.0.node));
+        let mut lacking = Vec::new();
+        for peer in self.holders_for(digest) {
             if copies >= wanted {
                 return true;
             }
-            let ask = |id| Frame::Get { id, digest, offset: BEYOND };
-            match self.ask(peer, ANSWER_WITHIN, ask).await {
-                Answer::Part { .. } => copies += 1,
-                Answer::Silent | Answer::Absent | Answer::Stored | Answer::Refused(_) => {
-                    lack.push(peer);
+            let request = |id| Frame::Get { id, digest, offset: SIZE_ONLY };
+            match self.request(peer, REQUEST_TIMEOUT, request).await {
+                Outcome::Part { .. } => copies += 1,
+                Outcome::TimedOut | Outcome::Absent | Outcome::Stored | Outcome::Refused(_) => {
+                    lacking.push(peer);
                 }
             }
         }
         if copies >= wanted {
             return true;
         }
-        let content = match self.here(digest).await {
+        let content = match self.read_local(digest).await {
             Ok(Some(content)) => content,
             // The blob was deleted meanwhile.
             Ok(None) => return true,
@@ -151,11 +152,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                 return true;
             }
         };
-        for peer in lack {
+        for peer in lacking {
             if copies >= wanted {
                 break;
             }
-            if let Answer::Stored = self.offer(peer, digest, &content).await {
+            if let Outcome::Stored = self.offer(peer, digest, &content).await {
                 tracing::debug!(%peer, %digest, "replicated a blob");
                 copies += 1;
             }
@@ -165,50 +166,56 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
 }
 
 /// Scans periodically until a new round starts or the node stops.
-async fn walk<RT: AsyncRuntime, D: Disk, W: Wire>(node: Weak<Shared<RT, D, W>>, round: u64) {
+async fn scan<RT: AsyncRuntime, D: Disk, W: Wire>(
+    node: Weak<ExchangeShared<RT, D, W>>,
+    round: u64,
+) {
     let is_current =
-        || node.upgrade().is_some_and(|shared| BlobExchange(shared).lock().keepers.round == round);
+        || node.upgrade().is_some_and(|shared| BlobExchange(shared).lock().holders.round == round);
     while is_current() {
-        walk_once(&node, round).await;
-        RT::sleep(WALK_AGAIN).await;
+        scan_once(&node, round).await;
+        RT::sleep(SCAN_INTERVAL).await;
     }
 }
 
 /// Scans every local blob, then retries the under-replicated ones until none is left.
-async fn walk_once<RT: AsyncRuntime, D: Disk, W: Wire>(node: &Weak<Shared<RT, D, W>>, round: u64) {
+async fn scan_once<RT: AsyncRuntime, D: Disk, W: Wire>(
+    node: &Weak<ExchangeShared<RT, D, W>>,
+    round: u64,
+) {
     let current = || {
         let exchange = BlobExchange(node.upgrade()?);
-        let is_current = exchange.lock().keepers.round == round;
+        let is_current = exchange.lock().holders.round == round;
         is_current.then_some(exchange)
     };
-    let mut short = Vec::new();
+    let mut deficient = Vec::new();
     for folder in 0..=u8::MAX {
         let Some(exchange) = current() else { return };
         match exchange.0.store.list_folder(folder).await {
-            Ok(blobs) => short.extend(spread_all(&current, blobs).await),
+            Ok(blobs) => deficient.extend(replicate_all(&current, blobs).await),
             Err(error) => tracing::warn!(folder, %error, "cannot list a blob folder"),
         }
     }
-    while !short.is_empty() {
-        RT::sleep(AGAIN).await;
-        short = spread_all(&current, short).await;
+    while !deficient.is_empty() {
+        RT::sleep(RETRY_INTERVAL).await;
+        deficient = replicate_all(&current, deficient).await;
     }
     if let Some(exchange) = current() {
-        exchange.lock().keepers.safe = round;
+        exchange.lock().holders.safe = round;
     }
 }
 
 /// Replicates the blobs, and returns those that remain under-replicated.
-async fn spread_all<RT: AsyncRuntime, D: Disk, W: Wire>(
+async fn replicate_all<RT: AsyncRuntime, D: Disk, W: Wire>(
     current: &impl Fn() -> Option<BlobExchange<RT, D, W>>,
     blobs: Vec<Digest>,
 ) -> Vec<Digest> {
-    let mut short = Vec::new();
+    let mut deficient = Vec::new();
     for blob in blobs {
         let Some(exchange) = current() else { return Vec::new() };
-        if !exchange.spread(blob).await {
-            short.push(blob);
+        if !exchange.replicate(blob).await {
+            deficient.push(blob);
         }
     }
-    short
+    deficient
 }

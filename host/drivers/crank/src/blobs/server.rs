@@ -6,33 +6,33 @@ use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES};
 use quorate_types::{Digest, Disk, NodeId, Wire};
 
 use super::pull::Pulled;
-use super::{Asked, BlobExchange, Frame};
+use super::{BlobExchange, ChunkRequest, Frame};
 
 /// Limit on concurrent chunk reads for peers.
 pub(super) const SERVED_MAX: usize = 64;
 /// Limit on queued chunk reads. Each takes at most milliseconds, so the last is still on time.
 /// Further requests are dropped, and their senders try another peer.
-const WAITING_MAX: usize = 1024;
+const QUEUED_MAX: usize = 1024;
 /// Limit on concurrently accepted offers. It is separate from the read limit so that two nodes
 /// pulling from each other cannot starve each other's reads.
 const ACCEPTED_MAX: usize = 256;
 impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
-    pub(super) fn serve(&self, asked: Asked) {
+    pub(super) fn serve(&self, pending: ChunkRequest) {
         {
             let mut state = self.lock();
-            if !begin(&mut state.serving, SERVED_MAX) {
-                if state.waiting.len() < WAITING_MAX {
-                    state.waiting.push_back(asked);
+            if !try_acquire(&mut state.serving, SERVED_MAX) {
+                if state.queued.len() < QUEUED_MAX {
+                    state.queued.push_back(pending);
                 } else {
-                    tracing::warn!(from = %asked.from, "dropped a blob read: the queue is full");
+                    tracing::warn!(from = %pending.from, "dropped a blob read: the queue is full");
                 }
                 return;
             }
         }
         let this = self.clone();
         drop(RT::spawn(async move {
-            let mut next = Some(asked);
-            while let Some(Asked { from, id, digest, offset }) = next {
+            let mut next = Some(pending);
+            while let Some(ChunkRequest { from, id, digest, offset }) = next {
                 let reply = match this.0.store.part(digest, offset, BLOB_CHUNK_BYTES).await {
                     Ok(Some((total, bytes))) => Frame::Part { id, total, bytes },
                     Ok(None) => Frame::Absent { id },
@@ -42,20 +42,20 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                     }
                 };
                 this.send(from, &reply);
-                next = this.next_asked();
+                next = this.next_request();
             }
         }));
     }
 
     /// Takes the oldest queued read, or releases this task's permit if there is none.
-    fn next_asked(&self) -> Option<Asked> {
+    fn next_request(&self) -> Option<ChunkRequest> {
         let mut state = self.lock();
-        let next = state.waiting.pop_front();
+        let next = state.queued.pop_front();
         state.serving -= usize::from(next.is_none());
         next
     }
 
-    pub(super) fn take_in(
+    pub(super) fn handle_offer(
         &self,
         from: NodeId,
         id: u64,
@@ -63,9 +63,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         total: u64,
         inline: Option<Bytes>,
     ) {
-        if !begin(&mut self.lock().accepting, ACCEPTED_MAX) {
-            let why = format!("too many concurrent offers; the limit is {ACCEPTED_MAX}");
-            return self.send(from, &Frame::Refused { id, why });
+        if !try_acquire(&mut self.lock().accepting, ACCEPTED_MAX) {
+            let reason = format!("too many concurrent offers; the limit is {ACCEPTED_MAX}");
+            return self.send(from, &Frame::Refused { id, reason });
         }
         let this = self.clone();
         drop(RT::spawn(async move {
@@ -86,7 +86,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         if total > BLOB_BYTES_MAX {
             return Frame::Refused {
                 id,
-                why: format!("{total} bytes; the limit is {BLOB_BYTES_MAX}"),
+                reason: format!("{total} bytes; the limit is {BLOB_BYTES_MAX}"),
             };
         }
         let pulled = match inline {
@@ -97,28 +97,28 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         let content = match pulled {
             Pulled::Whole(content) => content,
             Pulled::Absent => {
-                let why = "no content matching the digest was received".to_owned();
-                return Frame::Refused { id, why };
+                let reason = "no content matching the digest was received".to_owned();
+                return Frame::Refused { id, reason };
             }
-            Pulled::Silent => {
-                let why = "the transfer timed out".to_owned();
-                return Frame::Refused { id, why };
+            Pulled::TimedOut => {
+                let reason = "the transfer timed out".to_owned();
+                return Frame::Refused { id, reason };
             }
         };
-        match self.keep(digest, content).await {
+        match self.store_local(digest, content).await {
             // The sender would count this copy, unaware that this node is leaving.
-            Ok(()) if !self.keeps(self.0.node) => {
-                Frame::Refused { id, why: "this node no longer holds blob replicas".to_owned() }
+            Ok(()) if !self.is_holder(self.0.node) => {
+                Frame::Refused { id, reason: "this node no longer holds blob replicas".to_owned() }
             }
             Ok(()) => Frame::Stored { id },
-            Err(refusal) => Frame::Refused { id, why: refusal.to_string() },
+            Err(error) => Frame::Refused { id, reason: error.to_string() },
         }
     }
 }
 
 /// Increments `in_flight` unless it has reached `limit`. Returns whether it did.
-fn begin(under_way: &mut usize, most: usize) -> bool {
-    let room = *under_way < most;
-    *under_way += usize::from(room);
-    room
+fn try_acquire(in_flight: &mut usize, limit: usize) -> bool {
+    let available = *in_flight < limit;
+    *in_flight += usize::from(available);
+    available
 }

@@ -5,13 +5,13 @@ use quorate_types::{Era, Index, NodeId, cbor};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{ASK, LIST, List, head_of};
+use super::{LIST, PeerList, REQUEST, frame_prefix};
 use crate::samples::check;
 
 const GENERATION: Option<Era> = Some(Era { number: 2, mark: u128::MAX - 1 });
 
 fn check_frame<T: std::fmt::Debug + Serialize + DeserializeOwned>(name: &str, kind: u8, body: T) {
-    let head = head_of(kind);
+    let head = frame_prefix(kind);
     let encode = |body: &T| [&head[..], &cbor::encode(body)].concat();
     check(name, &[(name.to_owned(), body)], encode, |frame| {
         let body = frame.strip_prefix(&head).expect("the header");
@@ -27,7 +27,7 @@ fn frames_match_frozen_samples() {
         peer: "peer-3".into(),
         address: "192.0.2.3:7000".into(),
     };
-    check_frame("member-list-request", ASK, (GENERATION, Index(60)));
-    let list = List { era: GENERATION, at: Index(70_000), members: vec![member] };
+    check_frame("member-list-request", REQUEST, (GENERATION, Index(60)));
+    let list = PeerList { generation: GENERATION, at: Index(70_000), members: vec![member] };
     check_frame("member-list", LIST, list);
 }

@@ -2,50 +2,50 @@
 
 use quorate_types::{Inbox, Lane, Wire, WireEvent};
 
-use super::{CLUSTER, Contacts, HEAD};
+use super::{CLUSTER, Discovery, MAGIC};
 
 /// Inbound filter that consumes discovery messages and hides unlisted peers.
 #[derive(Clone, Debug)]
-pub struct Usher<I, W> {
+pub struct DiscoveryFilter<I, W> {
     /// The receiver of discovery messages.
-    pub contacts: Contacts<W>,
+    pub discovery: Discovery<W>,
     /// The receiver of all other events.
-    pub inside: I,
+    pub inner: I,
 }
 
-impl<I: Inbox, W: Wire> Inbox for Usher<I, W> {
+impl<I: Inbox, W: Wire> Inbox for DiscoveryFilter<I, W> {
     async fn deliver(&self, event: WireEvent) {
-        let contacts = &self.contacts.0;
+        let discovery = &self.discovery.0;
         match &event {
             WireEvent::Frame { from, lane, frame } => {
                 if *lane == Lane::Control
                     && let Some((kind, body)) =
-                        frame.strip_prefix(&HEAD).and_then(<[u8]>::split_first)
+                        frame.strip_prefix(&MAGIC).and_then(<[u8]>::split_first)
                     && *kind != CLUSTER
                 {
-                    contacts.hear(*from, *kind, body);
-                    if contacts.is_introduced(*from) {
-                        self.inside.deliver(WireEvent::PeerUp(*from)).await;
+                    discovery.handle_message(*from, *kind, body);
+                    if discovery.reveal(*from) {
+                        self.inner.deliver(WireEvent::PeerUp(*from)).await;
                     }
                     return;
                 }
-                if contacts.is_stranger(*from) {
+                if discovery.is_unlisted(*from) {
                     return;
                 }
             }
             WireEvent::PeerUp(peer) => {
-                let is_stranger = contacts.meet(*peer);
-                contacts.ask(*peer);
-                if is_stranger {
+                let is_unlisted = discovery.peer_up(*peer);
+                discovery.request(*peer);
+                if is_unlisted {
                     return;
                 }
             }
             WireEvent::PeerGone(peer, _how) => {
-                if contacts.part(*peer) {
+                if discovery.peer_down(*peer) {
                     return;
                 }
             }
         }
-        self.inside.deliver(event).await;
+        self.inner.deliver(event).await;
     }
 }

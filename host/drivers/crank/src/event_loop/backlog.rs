@@ -13,14 +13,14 @@ use quorate_types::{Lane, NodeId, SendError, Wire};
 const BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PeerBuffer {
     frames: VecDeque<Bytes>,
     bytes: usize,
 }
 
 /// The buffered frames by peer. Empty buffers are removed.
 #[derive(Debug, Default)]
-pub(crate) struct Backlog(BTreeMap<NodeId, Waiting>);
+pub(crate) struct Backlog(BTreeMap<NodeId, PeerBuffer>);
 
 impl Backlog {
     pub(crate) fn is_empty(&self) -> bool {
@@ -28,34 +28,34 @@ impl Backlog {
     }
 
     /// Sends a frame, or queues it behind those already buffered.
-    pub(crate) fn send(&mut self, wire: &impl Wire, to: NodeId, frame: Bytes) {
+    pub(crate) fn send(&mut self, network: &impl Wire, to: NodeId, frame: Bytes) {
         if !self.0.contains_key(&to) {
-            match wire.send(to, Lane::Call, frame.clone()) {
+            match network.send(to, Lane::Call, frame.clone()) {
                 Err(SendError::Full) => {}
                 Ok(()) => return,
                 Err(error) => return tracing::debug!(%to, %error, "cannot send a frame"),
             }
         }
-        let waiting = self.0.entry(to).or_default();
-        if waiting.bytes + frame.len() > BYTES_MAX {
+        let buffer = self.0.entry(to).or_default();
+        if buffer.bytes + frame.len() > BYTES_MAX {
             return tracing::warn!(%to, "dropped a call frame: the peer's backlog is full");
         }
-        waiting.bytes += frame.len();
-        waiting.frames.push_back(frame);
+        buffer.bytes += frame.len();
+        buffer.frames.push_back(frame);
     }
 
     /// Sends buffered frames until the lanes are full.
-    pub(crate) fn flush(&mut self, wire: &impl Wire) {
-        self.0.retain(|to, waiting| {
-            while let Some(frame) = waiting.frames.front() {
-                match wire.send(*to, Lane::Call, frame.clone()) {
+    pub(crate) fn flush(&mut self, network: &impl Wire) {
+        self.0.retain(|to, buffer| {
+            while let Some(frame) = buffer.frames.front() {
+                match network.send(*to, Lane::Call, frame.clone()) {
                     Err(SendError::Full) => return true,
                     // The disconnect itself fails the peer's calls.
                     Err(SendError::Unconnected) => return false,
                     Ok(()) | Err(SendError::TooLarge) => {}
                 }
-                waiting.bytes -= frame.len();
-                waiting.frames.pop_front();
+                buffer.bytes -= frame.len();
+                buffer.frames.pop_front();
             }
             false
         });
@@ -70,9 +70,9 @@ mod tests {
 
     /// A network that holds two frames, and on which node 9 is disconnected.
     #[derive(Clone, Default)]
-    struct Narrow(Arc<Mutex<Vec<Bytes>>>);
+    struct TinyNetwork(Arc<Mutex<Vec<Bytes>>>);
 
-    impl Wire for Narrow {
+    impl Wire for TinyNetwork {
         fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
             let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match () {
@@ -87,22 +87,23 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_goes_later_and_in_order() {
-        let (wire, mut backlog) = (Narrow::default(), Backlog::default());
-        let taken = || std::mem::take(&mut *wire.0.lock().unwrap_or_else(PoisonError::into_inner));
+    fn buffered_frames_are_sent_in_order() {
+        let (network, mut backlog) = (TinyNetwork::default(), Backlog::default());
+        let taken =
+            || std::mem::take(&mut *network.0.lock().unwrap_or_else(PoisonError::into_inner));
         for frame in ["a", "b", "c", "d", "e"] {
-            backlog.send(&wire, NodeId(1), frame.into());
+            backlog.send(&network, NodeId(1), frame.into());
         }
         let mut all = taken();
         // The lane has capacity again, but a new frame must not overtake the backlog.
-        backlog.send(&wire, NodeId(1), "f".into());
+        backlog.send(&network, NodeId(1), "f".into());
         assert!(taken().is_empty());
         while !backlog.is_empty() {
-            backlog.flush(&wire);
+            backlog.flush(&network);
             all.extend(taken());
         }
         assert_eq!(all.concat(), b"abcdef");
-        backlog.send(&wire, NodeId(9), "lost".into());
+        backlog.send(&network, NodeId(9), "lost".into());
         assert!(backlog.is_empty());
     }
 }

@@ -27,12 +27,13 @@ pub struct Origin {
     /// The cluster's id.
     pub cluster: String,
     /// The cluster generation.
+    // RENAME: generation
     pub era: Era,
     /// This node.
     pub node: NodeId,
 }
 
-struct Caught {
+struct CapturedGroup {
     group: GroupId,
     index: Index,
     term: Term,
@@ -42,14 +43,14 @@ struct Caught {
 /// The remaining content, written in this order: groups, blobs, trailer.
 struct Content {
     writer: BackupWriter,
-    groups: VecDeque<Caught>,
+    groups: VecDeque<CapturedGroup>,
     blobs: BTreeSet<Digest>,
     /// The unwritten part of the current group or blob.
     rest: Bytes,
 }
 
 enum Stage {
-    Begin,
+    Header,
     Writing(Box<Content>),
     Ended,
 }
@@ -63,19 +64,19 @@ pub(crate) struct Backup<RT: AsyncRuntime, D: Disk, W: Wire> {
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
     pub(crate) fn new(handle: Handle<RT, D, W>, with_blobs: bool) -> Self {
-        Self { handle, with_blobs, stage: Stage::Begin }
+        Self { handle, with_blobs, stage: Stage::Header }
     }
 
-    async fn piece(&mut self) -> Option<Result<Bytes, Refusal>> {
+    async fn next_chunk(&mut self) -> Option<Result<Bytes, Refusal>> {
         // An error or a cancellation leaves the stream ended.
         match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Begin => Some(self.begin().await),
+            Stage::Header => Some(self.header().await),
             Stage::Writing(mut content) => {
-                let piece = if !content.rest.is_empty() {
+                let next_chunk = if !content.rest.is_empty() {
                     content.writer.part(&mut content.rest)
-                } else if let Some(caught) = content.groups.pop_front() {
-                    content.rest = caught.ledger.snapshot();
-                    content.writer.group(&about(&caught, &content.rest))
+                } else if let Some(captured) = content.groups.pop_front() {
+                    content.rest = captured.ledger.snapshot();
+                    content.writer.group(&group_header(&captured, &content.rest))
                 } else if let Some(digest) = content.blobs.pop_first() {
                     match self.handle.parts().blobs.read(digest).await {
                         Ok(found) => {
@@ -83,31 +84,31 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
                             content.writer.blob(digest, content.rest.len())
                         }
                         Err(Refusal::NotFound(_)) => content.writer.absent(digest),
-                        Err(refusal) => return Some(Err(refusal)),
+                        Err(error) => return Some(Err(error)),
                     }
                 } else {
                     return Some(Ok(content.writer.end()));
                 };
                 self.stage = Stage::Writing(content);
-                Some(Ok(piece))
+                Some(Ok(next_chunk))
             }
             Stage::Ended => None,
         }
     }
 
-    async fn begin(&mut self) -> Result<Bytes, Refusal> {
+    async fn header(&mut self) -> Result<Bytes, Refusal> {
         let Some(origin) = self.handle.origin() else {
             return Err(Refusal::Unavailable("this node is starting".to_owned()));
         };
         let layout = self.handle.layout();
         let shards: Vec<GroupId> =
             layout.shards().filter(|group| *group != GroupId::SYSTEM).collect();
-        let mut groups = self.catch(shards).await?;
-        let system = self.catch(vec![GroupId::SYSTEM]).await?;
+        let mut groups = self.capture(shards).await?;
+        let system = self.capture(vec![GroupId::SYSTEM]).await?;
         groups.splice(0..0, system);
         let mut blobs = BTreeSet::new();
         if self.with_blobs {
-            let ledgers = || groups.iter().map(|caught| &caught.ledger);
+            let ledgers = || groups.iter().map(|captured| &captured.ledger);
             let named = ledgers().flat_map(Ledger::named_by_keys).collect();
             blobs = self.handle.parts().blobs.existing(named).await;
             blobs.extend(ledgers().flat_map(Ledger::blobs));
@@ -116,7 +117,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
             cluster: origin.cluster,
             era: origin.era,
             shards: layout.shards_count(),
-            feature_level: groups.first().map_or(0, |caught| caught.ledger.feature_level()),
+            feature_level: groups.first().map_or(0, |captured| captured.ledger.feature_level()),
             node: origin.node,
             taken: (self.handle.parts().wall)(),
             blobs: self.with_blobs,
@@ -128,29 +129,29 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
     }
 
     /// Captures the groups after a read barrier.
-    async fn catch(&self, groups: Vec<GroupId>) -> Result<Vec<Caught>, Refusal> {
+    async fn capture(&self, groups: Vec<GroupId>) -> Result<Vec<CapturedGroup>, Refusal> {
         self.handle.ask(Request::Fresh(groups.clone()), BARRIER_MS).await?;
         let rafts = &self.handle.parts().groups;
-        let caught = groups.into_iter().filter_map(|group| {
+        let captured = groups.into_iter().filter_map(|group| {
             let (index, term, ledger) = rafts.get(group)?.image();
-            Some(Caught { group, index, term, ledger })
+            Some(CapturedGroup { group, index, term, ledger })
         });
-        Ok(caught.collect())
+        Ok(captured.collect())
     }
 }
 
-fn about(caught: &Caught, snapshot: &Bytes) -> BackupGroup {
+fn group_header(captured: &CapturedGroup, snapshot: &Bytes) -> BackupGroup {
     BackupGroup {
-        group: caught.group,
-        index: caught.index,
-        term: caught.term,
-        digest: caught.ledger.digest(),
+        group: captured.group,
+        index: captured.index,
+        term: captured.term,
+        digest: captured.ledger.digest(),
         bytes: u64::try_from(snapshot.len()).unwrap_or(u64::MAX),
     }
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Source<Result<Bytes, Refusal>> for Backup<RT, D, W> {
     fn next(&mut self) -> Borrowed<'_, Option<Result<Bytes, Refusal>>> {
-        Box::pin(self.piece())
+        Box::pin(self.next_chunk())
     }
 }

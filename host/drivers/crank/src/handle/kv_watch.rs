@@ -9,66 +9,72 @@ use quorate_types::Refusal;
 use quorate_types::door::{Borrowed, Source};
 use quorate_types::kv::{Changes, KvWatch, Revision};
 
-use crate::inbox::notify::{Bell, Ear};
+use crate::inbox::notify::{Notifier, Subscription};
 
 /// Limit on changes per batch.
-const GIVEN_MAX: usize = 256;
+const BATCH_MAX: usize = 256;
 /// Entries without a matching change after which a watcher gets a progress notification, so that it
 /// can resume before its revision is compacted. One is sent earlier if that revision falls into the
 /// older half of the retained changes.
-const TELL_EVERY: u64 = 10_000;
+const PROGRESS_INTERVAL: u64 = 10_000;
 
 /// An active watch.
-pub(crate) struct KvWatching<F> {
+pub(crate) struct KvWatchStream<F> {
     watch: KvWatch,
     view: F,
-    ear: Ear,
+    subscription: Subscription,
     /// The last revision reported to the watcher.
-    told: Option<Revision>,
+    reported: Option<Revision>,
     ended: bool,
 }
 
-impl<F: Fn() -> Arc<Ledger> + Send> KvWatching<F> {
-    pub(crate) fn new(watch: KvWatch, bell: Bell, view: F) -> Self {
-        Self { told: watch.after, watch, view, ear: bell.listen(), ended: false }
+impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
+    pub(crate) fn new(watch: KvWatch, notifier: Notifier, view: F) -> Self {
+        Self {
+            reported: watch.after,
+            watch,
+            view,
+            subscription: notifier.subscribe(),
+            ended: false,
+        }
     }
 
     async fn changes(&mut self) -> Option<Result<Changes, Refusal>> {
         while !self.ended {
-            self.ear.open();
+            self.subscription.mark_seen();
             let view = (self.view)();
-            let found = view.kv_changes(&self.watch, GIVEN_MAX);
+            let found = view.kv_changes(&self.watch, BATCH_MAX);
             let changes = match found {
                 Ok(changes) => changes,
-                Err(refusal) => {
+                Err(error) => {
                     self.ended = true;
-                    return Some(Err(refusal));
+                    return Some(Err(error));
                 }
             };
             // A watch without a start revision first receives the current one.
-            let far = self.told.is_none_or(|told| {
-                changes.seen.index.0 > told.index.0.saturating_add(TELL_EVERY)
-                    || is_nearly_forgotten(&view, told, changes.seen)
+            let is_progress_due = self.reported.is_none_or(|reported| {
+                changes.seen.index.0 > reported.index.0.saturating_add(PROGRESS_INTERVAL)
+                    || is_nearly_compacted(&view, reported, changes.seen)
             });
             self.watch.after = Some(changes.seen);
-            if !changes.changes.is_empty() || far {
-                self.told = Some(changes.seen);
+            if !changes.changes.is_empty() || is_progress_due {
+                self.reported = Some(changes.seen);
                 return Some(Ok(changes));
             }
-            self.ended = !self.ear.hear().await;
+            self.ended = !self.subscription.changed().await;
         }
         None
     }
 }
 
 /// Whether compaction has started and the reported revision is in the older half of what remains.
-fn is_nearly_forgotten(view: &Ledger, told: Revision, seen: Revision) -> bool {
-    let forgotten = view.kv_forgotten().index.0;
-    let kept = |until: Revision| until.index.0.saturating_sub(forgotten);
-    forgotten > 0 && 2 * kept(told) < kept(seen)
+fn is_nearly_compacted(view: &Ledger, reported: Revision, seen: Revision) -> bool {
+    let compacted = view.kv_forgotten().index.0;
+    let retained = |until: Revision| until.index.0.saturating_sub(compacted);
+    compacted > 0 && 2 * retained(reported) < retained(seen)
 }
 
-impl<F: Fn() -> Arc<Ledger> + Send> Source<Result<Changes, Refusal>> for KvWatching<F> {
+impl<F: Fn() -> Arc<Ledger> + Send> Source<Result<Changes, Refusal>> for KvWatchStream<F> {
     fn next(&mut self) -> Borrowed<'_, Option<Result<Changes, Refusal>>> {
         Box::pin(self.changes())
     }
@@ -88,37 +94,40 @@ mod tests {
 
     struct Node {
         ledger: Arc<Mutex<Arc<Ledger>>>,
-        bell: Bell,
+        notifier: Notifier,
     }
 
     impl Node {
         fn new() -> Self {
             let ledger = Arc::new(Ledger::new(&Faults::none()));
-            Self { ledger: Arc::new(Mutex::new(ledger)), bell: Bell::default() }
+            Self { ledger: Arc::new(Mutex::new(ledger)), notifier: Notifier::default() }
         }
 
         fn put(&self, index: u64, key: &str) {
-            let mut held = self.ledger.lock().expect("no panic under it");
+            let mut held = self.ledger.lock().expect("not poisoned");
             let mut ledger = Ledger::clone(&held);
             let op = Op::Put { key: key.to_owned(), value: "x".into(), lease: None, expect: None };
             let namespace = "default".to_owned();
             let request = KvRequest { namespace, nonce: None, acts: vec![Act::Op(op)] };
             let entry = Command::from(ShardCommand::Kv(vec![request])).encode(Time(1));
-            ledger.apply(Index(index), &entry).expect("an entry of our own");
+            ledger.apply(Index(index), &entry).expect("a valid entry");
             *held = Arc::new(ledger);
-            self.bell.ring(GroupId::SYSTEM, held.kv_newest());
+            self.notifier.notify(GroupId::SYSTEM, held.kv_newest());
         }
 
-        fn watch(&self, after: Option<Revision>) -> KvWatching<impl Fn() -> Arc<Ledger> + use<>> {
+        fn watch(
+            &self,
+            after: Option<Revision>,
+        ) -> KvWatchStream<impl Fn() -> Arc<Ledger> + use<>> {
             let ledger = Arc::clone(&self.ledger);
             let subject = Subject::Prefix("app/".to_owned());
             let watch = KvWatch { namespace: "default".to_owned(), subject, after };
-            let view = move || Arc::clone(&ledger.lock().expect("no panic under it"));
-            KvWatching::new(watch, self.bell.clone(), view)
+            let view = move || Arc::clone(&ledger.lock().expect("not poisoned"));
+            KvWatchStream::new(watch, self.notifier.clone(), view)
         }
     }
 
-    fn poll<F>(watch: &mut KvWatching<F>) -> Poll<Option<Result<Changes, Refusal>>>
+    fn poll<F>(watch: &mut KvWatchStream<F>) -> Poll<Option<Result<Changes, Refusal>>>
     where
         F: Fn() -> Arc<Ledger> + Send,
     {
@@ -132,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_comes_once_and_a_node_that_is_behind_brings_none() {
+    fn changes_arrive_once_even_from_lagging_node() {
         let (ahead, behind) = (Node::new(), Node::new());
         for node in [&ahead, &behind] {
             node.put(1, "app/a");
@@ -143,45 +152,45 @@ mod tests {
         assert!(poll(&mut watch).is_pending());
         ahead.put(3, "other/a");
         assert!(poll(&mut watch).is_pending(), "the key is outside the prefix");
-        let mut elsewhere = behind.watch(watch.watch.after);
+        let mut resumed = behind.watch(watch.watch.after);
         behind.put(2, "app/b");
-        assert!(poll(&mut elsewhere).is_pending(), "the other node already delivered this change");
+        assert!(poll(&mut resumed).is_pending(), "the other node already delivered this change");
         behind.put(3, "other/a");
         behind.put(4, "app/c");
-        assert_eq!(count(poll(&mut elsewhere)), 1);
+        assert_eq!(count(poll(&mut resumed)), 1);
     }
 
     #[test]
-    fn a_watch_of_a_quiet_key_is_told_before_what_it_knows_is_forgotten() {
+    fn idle_watch_gets_progress_before_compaction() {
         let node = Node::new();
         {
-            let mut held = node.ledger.lock().expect("no panic under it");
+            let mut held = node.ledger.lock().expect("not poisoned");
             *held = Arc::new(Ledger::clone(&held).keeping_changes(16));
         }
         node.put(1, "app/a");
         let mut watch = node.watch(Some(Revision::default()));
         assert_eq!(count(poll(&mut watch)), 1);
-        let mut told = 0;
+        let mut reported = 0;
         for index in 2..200 {
             node.put(index, "other/a");
             if let Poll::Ready(Some(Ok(changes))) = poll(&mut watch) {
                 assert!(changes.changes.is_empty());
-                told += 1;
+                reported += 1;
             }
-            let again = poll(&mut node.watch(watch.told));
+            let again = poll(&mut node.watch(watch.reported));
             assert!(!matches!(again, Poll::Ready(Some(Err(_)))), "cannot resume at {index}");
         }
-        assert!((15..=50).contains(&told), "not at every change: {told}");
+        assert!((15..=50).contains(&reported), "not at every change: {reported}");
     }
 
     #[test]
-    fn a_watch_from_now_on_says_what_now_is_and_ends_with_the_node() {
+    fn watch_from_now_reports_revision_and_ends_on_close() {
         let node = Node::new();
         node.put(1, "app/a");
         let mut watch = node.watch(None);
         assert_eq!(count(poll(&mut watch)), 0);
-        assert_eq!(watch.told, Some(Revision::end_of(Index(1))));
-        node.bell.close();
+        assert_eq!(watch.reported, Some(Revision::end_of(Index(1))));
+        node.notifier.close();
         assert!(matches!(poll(&mut watch), Poll::Ready(None)));
     }
 }

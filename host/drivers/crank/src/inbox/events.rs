@@ -13,15 +13,15 @@ use quorate_types::{Event, EventKind, GroupId, Index, Refusal, Revision};
 use crate::queue::Queue;
 
 /// Events retained: 64 MiB at 1 KiB each, or a few seconds at peak load.
-const KEPT: usize = 65_536;
+const RETAINED_MAX: usize = 65_536;
 /// Events that a watcher may lag behind before it must list again.
 const WATCHER_LAG: usize = 16_384;
 
 type Item = Result<Event, Refusal>;
 
-struct Kept {
+struct RetainedEvent {
     group: GroupId,
-    place: Place,
+    position: Place,
     kind: EventKind,
 }
 
@@ -32,22 +32,24 @@ struct Watcher {
 }
 
 #[derive(Default)]
-struct State {
-    kept: VecDeque<Kept>,
+struct EventLogState {
+    retained: VecDeque<RetainedEvent>,
     /// The newest event of each group.
     newest: Revision,
     /// Events up to and including this revision are no longer retained.
-    forgotten: Revision,
+    compacted: Revision,
     watchers: Vec<Watcher>,
 }
 
 /// The recent events of all groups. Clones share state.
 #[derive(Clone, Default)]
-pub struct EventLog(Arc<Mutex<State>>);
+pub struct EventLog(Arc<Mutex<EventLogState>>);
 
 impl std::fmt::Debug for EventLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("EventLog").field("kept", &self.lock().kept.len()).finish_non_exhaustive()
+        f.debug_struct("EventLog")
+            .field("retained", &self.lock().retained.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -59,27 +61,27 @@ impl EventLog {
         }
         let mut state = self.lock();
         for (ordinal, kind) in (0_u32..).zip(kinds) {
-            let kept = Kept { group, place: (index, ordinal), kind: kind.clone() };
-            state.watchers.retain_mut(|watcher| watcher.offer(&kept));
-            state.newest.advance(group, kept.place);
-            state.kept.push_back(kept);
+            let retained = RetainedEvent { group, position: (index, ordinal), kind: kind.clone() };
+            state.watchers.retain_mut(|watcher| watcher.offer(&retained));
+            state.newest.advance(group, retained.position);
+            state.retained.push_back(retained);
         }
-        while state.kept.len() > KEPT {
-            if let Some(Kept { group, place, .. }) = state.kept.pop_front() {
-                state.forgotten.advance(group, place);
+        while state.retained.len() > RETAINED_MAX {
+            if let Some(RetainedEvent { group, position, .. }) = state.retained.pop_front() {
+                state.compacted.advance(group, position);
             }
         }
     }
 
     /// Records that a snapshot replaced a group's entries up to `index`, whose events are unknown.
     pub fn skip_to(&self, group: GroupId, index: Index) {
-        let place = (index, u32::MAX);
+        let position = (index, u32::MAX);
         let mut state = self.lock();
-        state.kept.retain(|kept| kept.group != group);
-        state.newest.advance(group, place);
-        state.forgotten.advance(group, place);
+        state.retained.retain(|retained| retained.group != group);
+        state.newest.advance(group, position);
+        state.compacted.advance(group, position);
         state.watchers.retain(|watcher| {
-            let missed = watcher.seen.at(group) < Some(place);
+            let missed = watcher.seen.at(group) < Some(position);
             if missed {
                 end(&watcher.queue, "the event history before a snapshot");
             }
@@ -89,36 +91,36 @@ impl EventLog {
 
     /// Watches the events after a revision, or from now on if it is `None`.
     pub fn watch(&self, after: Option<Revision>) -> Watch {
-        let queue = Queue::new(KEPT + WATCHER_LAG);
+        let queue = Queue::new(RETAINED_MAX + WATCHER_LAG);
         let mut state = self.lock();
         let seen = after.unwrap_or_else(|| state.newest.clone());
-        if state.forgotten.places().any(|(group, place)| seen.at(group) < Some(place)) {
+        if state.compacted.places().any(|(group, position)| seen.at(group) < Some(position)) {
             end(&queue, "the event history after that revision");
             return Watch(queue);
         }
         let mut watcher = Watcher { seen, queue: queue.clone() };
         // The queue is large enough for all retained events.
-        if state.kept.iter().all(|kept| watcher.offer(kept)) {
+        if state.retained.iter().all(|retained| watcher.offer(retained)) {
             state.watchers.push(watcher);
         }
         Watch(queue)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, EventLogState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Watcher {
     /// Queues an event unless it was seen. Returns false if the watcher is gone or too slow.
-    fn offer(&mut self, Kept { group, place, kind }: &Kept) -> bool {
+    fn offer(&mut self, RetainedEvent { group, position, kind }: &RetainedEvent) -> bool {
         if self.queue.is_closed() {
             return false;
         }
-        if self.seen.at(*group) >= Some(*place) {
+        if self.seen.at(*group) >= Some(*position) {
             return true;
         }
-        self.seen.advance(*group, *place);
+        self.seen.advance(*group, *position);
         let event = Event { revision: self.seen.clone(), kind: kind.clone() };
         if self.queue.push(Ok(event)).is_err() {
             end(&self.queue, "the watcher is too slow: an event");
@@ -167,44 +169,44 @@ mod tests {
         Some(text.parse().expect("a revision"))
     }
 
-    fn heard(watch: &Watch) -> Vec<String> {
+    fn received(watch: &Watch) -> Vec<String> {
         std::iter::from_fn(|| watch.0.try_pop())
-            .map(|item| item.expect("kept").revision.to_string())
+            .map(|item| item.expect("stored").revision.to_string())
             .collect()
     }
 
     #[test]
-    fn a_watch_resumes_where_it_left_and_hears_what_follows() {
+    fn watch_resumes_after_revision() {
         let log = EventLog::default();
         log.append(G0, Index(1), &[down(1), down(2)]);
         let watch = log.watch(revision("0-1.0"));
         log.append(G0, Index(2), &[down(3)]);
-        assert_eq!(heard(&watch), ["0-1.1", "0-2.0"]);
+        assert_eq!(received(&watch), ["0-1.1", "0-2.0"]);
     }
 
     #[test]
-    fn a_node_that_is_behind_brings_nothing_twice() {
+    fn lagging_node_delivers_no_duplicates() {
         let log = EventLog::default();
         let watch = log.watch(revision("0-7.0"));
         log.append(G0, Index(6), &[down(1)]);
         log.append(G0, Index(7), &[down(2), down(3)]);
-        assert_eq!(heard(&watch), ["0-7.1"]);
+        assert_eq!(received(&watch), ["0-7.1"]);
     }
 
     #[test]
-    fn a_watch_goes_on_where_the_groups_came_in_another_order() {
+    fn watch_resumes_across_group_interleavings() {
         let (here, there) = (EventLog::default(), EventLog::default());
         let watch = here.watch(None);
         here.append(G0, Index(1), &[down(1)]);
         here.append(G1, Index(5), &[down(2)]);
         here.append(G0, Index(2), &[down(3)]);
-        let seen = heard(&watch);
+        let seen = received(&watch);
         assert_eq!(seen, ["0-1.0", "0-1.0_1-5.0", "0-2.0_1-5.0"]);
         there.append(G1, Index(5), &[down(2)]);
         there.append(G1, Index(6), &[down(4)]);
         there.append(G0, Index(1), &[down(1)]);
         there.append(G0, Index(2), &[down(3)]);
-        let left = heard(&there.watch(revision(&seen[1])));
+        let left = received(&there.watch(revision(&seen[1])));
         assert_eq!(
             left,
             ["each event arrives once, in any interleaving", "0-2.0_1-6.0"],
@@ -213,16 +215,16 @@ mod tests {
     }
 
     #[test]
-    fn from_now_on_includes_groups_that_were_silent_until_now() {
+    fn watch_from_now_includes_idle_groups() {
         let log = EventLog::default();
         log.append(G0, Index(3), &[down(1)]);
         let watch = log.watch(None);
         log.append(G1, Index(1), &[down(2)]);
-        assert_eq!(heard(&watch), ["0-3.0_1-1.0"]);
+        assert_eq!(received(&watch), ["0-3.0_1-1.0"]);
     }
 
     #[test]
-    fn what_is_no_longer_kept_is_refused_by_name() {
+    fn compacted_revision_is_rejected() {
         let log = EventLog::default();
         log.skip_to(G0, Index(5));
         let watch = log.watch(revision("0-3.0"));

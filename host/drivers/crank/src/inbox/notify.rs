@@ -9,28 +9,28 @@ use quorate_types::GroupId;
 use quorate_types::kv::Revision;
 
 #[derive(Default)]
-struct State {
+struct NotifierState {
     /// Tracked per group, because different groups can have equal revisions.
     newest: BTreeMap<GroupId, Revision>,
-    rung: u64,
+    version: u64,
     closed: bool,
     next: u64,
-    waiting: BTreeMap<u64, Waker>,
+    waiters: BTreeMap<u64, Waker>,
 }
 
 /// The sending side. Clones share state.
 #[derive(Clone, Default)]
-pub(crate) struct Bell(Arc<Mutex<State>>);
+pub(crate) struct Notifier(Arc<Mutex<NotifierState>>);
 
-impl std::fmt::Debug for Bell {
+impl std::fmt::Debug for Notifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Bell").field("rung", &self.lock().rung).finish_non_exhaustive()
+        f.debug_struct("Notifier").field("version", &self.lock().version).finish_non_exhaustive()
     }
 }
 
-impl Bell {
+impl Notifier {
     /// Publishes a group's newest revision, and wakes the watchers if it has changed.
-    pub(crate) fn ring(&self, group: GroupId, newest: Option<Revision>) {
+    pub(crate) fn notify(&self, group: GroupId, newest: Option<Revision>) {
         let Some(newest) = newest else { return };
         let mut state = self.lock();
         if state.newest.insert(group, newest) != Some(newest) {
@@ -45,58 +45,58 @@ impl Bell {
         wake(state);
     }
 
-    pub(crate) fn listen(&self) -> Ear {
+    pub(crate) fn subscribe(&self) -> Subscription {
         let mut state = self.lock();
         state.next += 1;
-        Ear { bell: self.clone(), id: state.next, heard: 0 }
+        Subscription { notifier: self.clone(), id: state.next, seen: 0 }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, NotifierState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn wake(mut state: MutexGuard<'_, State>) {
-    state.rung += 1;
-    let waiting = std::mem::take(&mut state.waiting);
+fn wake(mut state: MutexGuard<'_, NotifierState>) {
+    state.version += 1;
+    let waiters = std::mem::take(&mut state.waiters);
     drop(state);
-    waiting.into_values().for_each(Waker::wake);
+    waiters.into_values().for_each(Waker::wake);
 }
 
 /// One watcher's reusable subscription.
-pub(crate) struct Ear {
-    bell: Bell,
+pub(crate) struct Subscription {
+    notifier: Notifier,
     id: u64,
-    heard: u64,
+    seen: u64,
 }
 
-impl Ear {
+impl Subscription {
     /// Marks all notifications as seen. Call this before reading the state, so that none is missed.
-    pub(crate) fn open(&mut self) {
-        self.heard = self.bell.lock().rung;
+    pub(crate) fn mark_seen(&mut self) {
+        self.seen = self.notifier.lock().version;
     }
 
     /// Waits for the first notification after `mark_seen`. Returns false once the notifier is
     /// closed.
-    pub(crate) async fn hear(&mut self) -> bool {
+    pub(crate) async fn changed(&mut self) -> bool {
         poll_fn(|context| {
-            let mut state = self.bell.lock();
+            let mut state = self.notifier.lock();
             if state.closed {
                 return Poll::Ready(false);
             }
-            if state.rung != self.heard {
+            if state.version != self.seen {
                 return Poll::Ready(true);
             }
-            state.waiting.insert(self.id, context.waker().clone());
+            state.waiters.insert(self.id, context.waker().clone());
             Poll::Pending
         })
         .await
     }
 }
 
-impl Drop for Ear {
+impl Drop for Subscription {
     fn drop(&mut self) {
-        self.bell.lock().waiting.remove(&self.id);
+        self.notifier.lock().waiters.remove(&self.id);
     }
 }
 
@@ -107,15 +107,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_that_stand_at_the_same_revision_ring_each_for_itself() {
-        let bell = Bell::default();
+    fn groups_at_equal_revisions_notify_separately() {
+        let notifier = Notifier::default();
         let newest = Some(Revision::end_of(Index(41)));
-        let mut ear = bell.listen();
-        let mut rings = |group| {
-            ear.open();
-            bell.ring(GroupId(group), newest);
-            bell.lock().rung != ear.heard
+        let mut subscription = notifier.subscribe();
+        let mut notifies = |group| {
+            subscription.mark_seen();
+            notifier.notify(GroupId(group), newest);
+            notifier.lock().version != subscription.seen
         };
-        assert_eq!([1, 1, 2, 2, 1].map(&mut rings), [true, false, true, false, false]);
+        assert_eq!([1, 1, 2, 2, 1].map(&mut notifies), [true, false, true, false, false]);
     }
 }

@@ -18,7 +18,7 @@ const TRIPLE: u8 = 0x83;
     "the peer uses protocol version {theirs} on lane {lane:?}, but this node uses version {own}; \
      upgrade the older binary (compare `quorate --version`)"
 )]
-pub(crate) struct OtherVersion {
+pub(crate) struct VersionMismatch {
     lane: Lane,
     theirs: u16,
     own: u16,
@@ -26,20 +26,20 @@ pub(crate) struct OtherVersion {
 
 /// The peers whose version mismatch has been logged.
 #[derive(Debug, Default)]
-pub(crate) struct Dialects(Mutex<BTreeSet<NodeId>>);
+pub(crate) struct VersionFilter(Mutex<BTreeSet<NodeId>>);
 
-impl Dialects {
+impl VersionFilter {
     /// Checks a frame's version. On a mismatch, also returns whether it is the peer's first.
-    pub(crate) fn judge(
+    pub(crate) fn check(
         &self,
         from: NodeId,
         lane: Lane,
         frame: &[u8],
-    ) -> Result<(), (OtherVersion, bool)> {
+    ) -> Result<(), (VersionMismatch, bool)> {
         match versions(lane, frame) {
             Some((theirs, own)) if theirs != own => {
-                let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-                Err((OtherVersion { lane, theirs, own }, told.insert(from)))
+                let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                Err((VersionMismatch { lane, theirs, own }, reported.insert(from)))
             }
             Some(_) | None => Ok(()),
         }
@@ -89,43 +89,43 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_told_once_a_peer_with_both_and_what_to_do() {
-        let dialects = Dialects::default();
-        let own = u8::try_from(quorate_raft::FRAME_VERSION).expect("small");
-        assert_eq!(dialects.judge(PEER, Lane::Vote, &log_frame(own)), Ok(()));
-        let (error, is_news) =
-            dialects.judge(PEER, Lane::Vote, &log_frame(own + 1)).expect_err("another");
-        assert!(is_news);
-        let said = error.to_string();
-        for words in [
+    fn version_mismatch_is_reported_once_per_peer() {
+        let filter = VersionFilter::default();
+        let own = u8::try_from(quorate_raft::FRAME_VERSION).expect("fits");
+        assert_eq!(filter.check(PEER, Lane::Vote, &log_frame(own)), Ok(()));
+        let (error, is_new) =
+            filter.check(PEER, Lane::Vote, &log_frame(own + 1)).expect_err("version mismatch");
+        assert!(is_new);
+        let message = error.to_string();
+        for fragment in [
             format!("protocol version {}", own + 1),
             format!("this node uses version {own}"),
             "upgrade the older".to_owned(),
             "`quorate --version`".to_owned(),
         ] {
-            assert!(said.contains(&words), "no `{words}` in: {said}");
+            assert!(message.contains(&fragment), "no `{fragment}` in: {message}");
         }
         let again = cbor::encode(&(FRAME_VERSION + 1, "of the kernel"));
-        let (_, is_news) = dialects.judge(PEER, Lane::Control, &again).expect_err("another");
-        assert!(!is_news, "one error per peer, on any lane");
-        assert!(dialects.judge(NodeId(4), Lane::Control, &again).expect_err("another").1);
-        dialects.forget(PEER);
-        assert!(dialects.judge(PEER, Lane::Control, &again).expect_err("another").1);
+        let (_, is_new) = filter.check(PEER, Lane::Control, &again).expect_err("version mismatch");
+        assert!(!is_new, "one error per peer, on any lane");
+        assert!(filter.check(NodeId(4), Lane::Control, &again).expect_err("version mismatch").1);
+        filter.forget(PEER);
+        assert!(filter.check(PEER, Lane::Control, &again).expect_err("version mismatch").1);
     }
 
     #[test]
-    fn each_lane_has_its_version_and_what_has_none_is_left_to_its_room() {
-        let dialects = Dialects::default();
+    fn each_lane_checks_its_version_and_unversioned_frames_pass() {
+        let filter = VersionFilter::default();
         for (lane, own, other) in [
             (Lane::Call, cbor::encode(&(FRAME_VERSION, 7)), cbor::encode(&(300, 7))),
             (Lane::Blob, cbor::encode(&(crate::blobs::FRAME_VERSION, 7)), cbor::encode(&(300, 7))),
             (Lane::Gossip, cbor::encode(&(9, GOSSIP_VERSION, 7)), cbor::encode(&(9, 300, 7))),
         ] {
-            assert_eq!(dialects.judge(PEER, lane, &own), Ok(()), "{lane:?}");
-            let (error, _) = dialects.judge(PEER, lane, &other).expect_err("another");
+            assert_eq!(filter.check(PEER, lane, &own), Ok(()), "{lane:?}");
+            let (error, _) = filter.check(PEER, lane, &other).expect_err("version mismatch");
             assert_eq!((error.lane, error.theirs), (lane, 300));
             for nonsense in [&b""[..], b"fix1", &[0x82], &[0x82, 0xff], &[0x83, 1]] {
-                assert_eq!(dialects.judge(PEER, lane, nonsense), Ok(()), "{nonsense:?}");
+                assert_eq!(filter.check(PEER, lane, nonsense), Ok(()), "{nonsense:?}");
             }
         }
     }

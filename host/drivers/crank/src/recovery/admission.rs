@@ -3,8 +3,8 @@
 //! A voter whose directory was wiped, replaced or restored from a copy has forgotten its votes and
 //! acknowledgements. A second vote in one term, or a missing acknowledged entry, loses committed
 //! data, and the node cannot detect this alone. So every node records each peer's directory id,
-//! boot count (incremented durably at each start) and log position ([`Directories`]), and sends its
-//! own claim to its peers on connection and then every 200 ms.
+//! boot count (incremented durably at each start) and log position ([`VoterDirectories`]), and
+//! sends its own claim to its peers on connection and then every 200 ms.
 //!
 //! * A peer records a new directory durably. It rejects any later directory under the same node id.
 //! * A peer also rejects a lower boot count, a shorter log, and a second process with the same boot
@@ -31,7 +31,7 @@ mod message;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex as Table, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex as StdMutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,28 +41,28 @@ use quorate_types::quorum::majority;
 use quorate_types::{Disk, Gone, Lane, NodeId, Wire};
 
 use crate::discovery::Listing;
-use crate::generation::OwnEra;
+use crate::generation::LocalGeneration;
 use crate::queue::Queue;
 pub use error::AdmissionError;
-pub use fence::{Fence, Porch};
-use foreign_cluster::Places;
-use message::{Said, Word};
+pub use fence::{AdmissionFilter, Fence};
+use foreign_cluster::ForeignPeers;
+use message::{Envelope, Message};
 
 /// Retry interval for claims that a peer has not answered.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which every peer is sent this node's claim.
-const SAY_EVERY: Duration = Duration::from_millis(200);
+const HEARTBEAT: Duration = Duration::from_millis(200);
 /// A process that is silent for this long (three lost heartbeats) is considered dead.
-const SILENT_AFTER: Duration = Duration::from_millis(650);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(650);
 /// Two incarnations overlap if the old one sends this many messages after the new one's first. A
 /// single message may have been in flight.
-const OVERLAPPING_WORDS: u32 = 2;
+const OVERLAP_MESSAGES: u32 = 2;
 /// Minimum interval between writes of the peers' log positions.
-const KEEP_EVERY: Duration = Duration::from_secs(10);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 /// Time that a previously admitted node gives its peers to reject it before it starts.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const REJECTION_WINDOW: Duration = Duration::from_secs(1);
 /// Interval between log messages about what this node is waiting for.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns how many other voters must record a voter's directory before it votes, so that each of
 /// its quorums includes at least one of them.
@@ -73,14 +73,14 @@ const fn witnesses(voters: usize) -> usize {
 
 /// Whether enough listed members have accepted this node. An unlisted peer does not count: it may
 /// have been removed and missed everything since.
-fn are_witnesses(accepted: &BTreeSet<NodeId>, listing: &Listing) -> bool {
+fn has_enough_witnesses(accepted: &BTreeSet<NodeId>, listing: &Listing) -> bool {
     let Listing::Among(members) = listing else { return false };
     // A list that names only this node came from a peer, so it must be outdated.
     accepted.intersection(members).count() >= witnesses(members.len()).max(1)
 }
 
 /// The identity and state that this node presents to its peers.
-pub struct Presence {
+pub struct LocalNode {
     /// The node's id.
     pub node: NodeId,
     /// The cluster id.
@@ -88,26 +88,26 @@ pub struct Presence {
     /// The id of the data directory.
     pub directory: DirectoryId,
     /// The number of times the directory has been started.
-    pub life: u64,
+    pub boot_count: u64,
     /// Random id of this process.
     pub boot: u64,
     /// The directory's generation. A joining node learns it during admission.
-    pub era: OwnEra,
+    pub generation: LocalGeneration,
     /// Returns the durable log position.
     pub position: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Returns the system group's voters, or an empty set before the log has reported them.
     pub voters: Box<dyn Fn() -> BTreeSet<NodeId> + Send + Sync>,
 }
 
-impl Presence {
-    fn life(&self) -> Life {
+impl LocalNode {
+    fn claim(&self) -> Life {
         let position = (self.position)();
-        Life { directory: self.directory, life: self.life, boot: self.boot, position }
+        Life { directory: self.directory, life: self.boot_count, boot: self.boot, position }
     }
 }
 
 /// The last heartbeat received from a peer.
-struct Spoken<I> {
+struct LastHeartbeat<I> {
     boot: u64,
     at: I,
     /// The boot id of a newer incarnation, and the messages from this one since that appeared.
@@ -115,24 +115,25 @@ struct Spoken<I> {
 }
 
 /// Checks the peers' claims and sends this node's own. Clones share state.
-pub struct Desk<RT: AsyncRuntime, D: Disk, W>(Arc<Inner<RT, D, W>>);
+// RENAME: Admission
+pub struct Desk<RT: AsyncRuntime, D: Disk, W>(Arc<AdmissionState<RT, D, W>>);
 
-struct Inner<RT: AsyncRuntime, D: Disk, W> {
-    own: Presence,
+struct AdmissionState<RT: AsyncRuntime, D: Disk, W> {
+    own: LocalNode,
     directories: RT::Mutex<Directories<D>>,
-    wire: OnceLock<W>,
+    network: OnceLock<W>,
     /// Peers that have accepted this incarnation.
-    accepted: Table<BTreeSet<NodeId>>,
-    /// Wakes [`Desk::admit`] to check its condition again.
+    accepted: StdMutex<BTreeSet<NodeId>>,
+    /// Wakes [`Admission::admit`] to check its condition again.
     changed: Queue<()>,
-    refused: OnceLock<AdmissionError>,
-    up: Table<BTreeSet<NodeId>>,
+    rejection: OnceLock<AdmissionError>,
+    up: StdMutex<BTreeSet<NodeId>>,
     /// Peers that are waiting to be accepted. Only those send their cluster id.
-    unanswered: Table<BTreeSet<NodeId>>,
-    spoken: Table<BTreeMap<NodeId, Spoken<RT::Instant>>>,
-    places: Table<Places<RT::Instant>>,
+    unanswered: StdMutex<BTreeSet<NodeId>>,
+    heartbeats: StdMutex<BTreeMap<NodeId, LastHeartbeat<RT::Instant>>>,
+    foreign: StdMutex<ForeignPeers<RT::Instant>>,
     /// Former members, which may connect only to learn of the new generation.
-    formers: Arc<Table<BTreeSet<NodeId>>>,
+    former: Arc<StdMutex<BTreeSet<NodeId>>>,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W> Clone for Desk<RT, D, W> {
@@ -143,47 +144,47 @@ impl<RT: AsyncRuntime, D: Disk, W> Clone for Desk<RT, D, W> {
 
 impl<RT: AsyncRuntime, D: Disk, W> std::fmt::Debug for Desk<RT, D, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Desk").field("node", &self.0.own.node).finish_non_exhaustive()
+        f.debug_struct("Admission").field("node", &self.0.own.node).finish_non_exhaustive()
     }
 }
 
-fn lock<T>(table: &Table<T>) -> MutexGuard<'_, T> {
+fn lock<T>(table: &StdMutex<T>) -> MutexGuard<'_, T> {
     table.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     /// Creates the admission state from this node's identity and its records of the peers.
-    pub fn new(own: Presence, directories: Directories<D>) -> Self {
-        let places = Table::new(Places::new(own.era.clone()));
-        Self(Arc::new(Inner {
+    pub fn new(own: LocalNode, directories: Directories<D>) -> Self {
+        let foreign = StdMutex::new(ForeignPeers::new(own.generation.clone()));
+        Self(Arc::new(AdmissionState {
             own,
             directories: RT::Mutex::new(directories),
-            wire: OnceLock::new(),
-            accepted: Table::default(),
+            network: OnceLock::new(),
+            accepted: StdMutex::default(),
             changed: Queue::new(1),
-            refused: OnceLock::new(),
-            up: Table::default(),
-            unanswered: Table::default(),
-            spoken: Table::default(),
-            places,
-            formers: Arc::default(),
+            rejection: OnceLock::new(),
+            up: StdMutex::default(),
+            unanswered: StdMutex::default(),
+            heartbeats: StdMutex::default(),
+            foreign,
+            former: Arc::default(),
         }))
     }
 
     /// Attaches the network and spawns the heartbeat task, which ends with the last clone. Earlier
     /// claims go unanswered and are retried by their senders.
-    pub fn open(&self, wire: W) {
-        assert!(self.0.wire.set(wire).is_ok(), "the network is attached only once");
-        drop(RT::spawn(present(Arc::downgrade(&self.0))));
+    pub fn open(&self, network: W) {
+        assert!(self.0.network.set(network).is_ok(), "the network is attached only once");
+        drop(RT::spawn(send_heartbeats(Arc::downgrade(&self.0))));
     }
 
     /// Returns the rejection that requires this node to stop, if any.
     pub fn failure(&self) -> Option<&AdmissionError> {
-        self.0.refused.get()
+        self.0.rejection.get()
     }
 
     fn is_accepted_by(&self, peer: NodeId) -> bool {
-        !lock(&self.0.places).is_in_doubt() && lock(&self.0.accepted).contains(&peer)
+        !lock(&self.0.foreign).is_challenged() && lock(&self.0.accepted).contains(&peer)
     }
 
     /// Waits until this node may vote. `voters` are the members in its config file. A new directory
@@ -194,44 +195,44 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         voters: &BTreeSet<NodeId>,
         listing: impl Fn() -> Listing,
     ) -> Result<(), AdmissionError> {
-        let (node, own) = (self.0.own.node, self.0.own.life());
+        let (node, own) = (self.0.own.node, self.0.own.claim());
         let before = self.0.directories.lock().await.of(node);
         let is_known = before.is_some_and(|before| before.directory == own.directory);
         if !is_known {
             // Only a new directory trusts the config file; otherwise the voters may have changed.
-            lock(&self.0.places).begin_among(voters.clone());
+            lock(&self.0.foreign).set_initial_voters(voters.clone());
         }
         // A quorum, counting this node, is all that it ever needs.
         let quorum = majority(voters.len().max(1)) - 1;
         let needed = if is_known { quorum } else { witnesses(voters.len()) };
-        let begun = RT::Instant::now();
-        let mut tell_at = begun + TELL_EVERY;
+        let started = RT::Instant::now();
+        let mut log_at = started + LOG_INTERVAL;
         loop {
-            if let Some(refused) = self.failure() {
-                return Err(refused.clone());
+            if let Some(rejection) = self.failure() {
+                return Err(rejection.clone());
             }
             let now = RT::Instant::now();
             let listed = listing();
-            let is_in_doubt = lock(&self.0.places).is_in_doubt();
+            let is_challenged = lock(&self.0.foreign).is_challenged();
             let missing: Vec<NodeId> = {
                 let accepted = lock(&self.0.accepted);
-                let enough = accepted.len() >= needed || are_witnesses(&accepted, &listed);
-                if !is_in_doubt && (enough || (is_known && now >= begun + ANSWER_WITHIN)) {
+                let enough = accepted.len() >= needed || has_enough_witnesses(&accepted, &listed);
+                if !is_challenged && (enough || (is_known && now >= started + REJECTION_WINDOW)) {
                     break;
                 }
                 let missing = voters.iter().filter(|voter| !accepted.contains(voter));
                 missing.filter(|voter| **voter != node).copied().collect()
             };
-            missing.iter().for_each(|voter| self.0.present_to(*voter));
-            if now >= tell_at {
-                tell_at = now + TELL_EVERY;
+            missing.iter().for_each(|voter| self.0.send_claim(*voter));
+            if now >= log_at {
+                log_at = now + LOG_INTERVAL;
                 tracing::info!(
                     %node, directory = %own.directory, ?missing, needed,
                     "waiting for other members before voting from a new data directory; start \
                      them, or run `quorate cluster member remove` for those that will not return"
                 );
             }
-            match RT::select2(self.0.changed.pop(), RT::sleep(ASK_EVERY)).await {
+            match RT::select2(self.0.changed.pop(), RT::sleep(RETRY_INTERVAL)).await {
                 Select2::First(_) | Select2::Second(()) => {}
             }
         }
@@ -243,74 +244,80 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
             let settled = self.0.directories.lock().await.settle(node, own).await;
             settled.map_err(|error| AdmissionError::Disk(Arc::new(error)))?;
         }
-        tracing::info!(%node, directory = %own.directory, life = own.life, "admitted to vote");
+        tracing::info!(%node, directory = %own.directory, boot_count = own.life, "admitted to vote");
         Ok(())
     }
 
     fn peer_up(&self, peer: NodeId) {
         lock(&self.0.up).insert(peer);
-        self.0.present_to(peer);
+        self.0.send_claim(peer);
     }
 
     /// Handles a disconnect. Returns whether the peer had accepted this node.
     fn peer_gone(&self, peer: NodeId, gone: Gone) -> bool {
         lock(&self.0.up).remove(&peer);
-        lock(&self.0.places).forget(peer);
+        lock(&self.0.foreign).forget(peer);
         if gone == Gone::Refused {
             // The process is known to be dead, so its successor need not wait.
-            lock(&self.0.spoken).remove(&peer);
+            lock(&self.0.heartbeats).remove(&peer);
         }
         lock(&self.0.accepted).remove(&peer)
     }
 
     /// Handles a message. Returns whether its sender has just accepted this node.
-    async fn hear(&self, from: NodeId, Said { era, word }: Said) -> bool {
-        match word {
-            Word::Here(claim) => {
-                if !self.meets(from, era, claim) {
+    async fn handle_message(
+        &self,
+        from: NodeId,
+        Envelope { generation, message }: Envelope,
+    ) -> bool {
+        match message {
+            Message::Claim(claim) => {
+                if !self.is_local(from, generation, claim) {
                     return false;
                 }
-                if let Some((verdict, known)) = self.0.judge(from, claim).await
+                if let Some((verdict, known)) = self.0.check_claim(from, claim).await
                     && (lock(&self.0.unanswered).remove(&from) || verdict != Verdict::Sound)
                 {
-                    self.0.say(from, Word::Heard { boot: claim.boot, verdict, known });
+                    self.0.send_to(from, Message::Response { boot: claim.boot, verdict, known });
                 }
                 false
             }
             // Addressed to another process with the same key.
-            Word::Heard { boot, .. } if boot != self.0.own.boot => false,
-            Word::Heard { verdict: Verdict::Sound, .. } => {
-                !self.is_former(from) && self.learns(era).await && self.0.is_accepted_newly_by(from)
+            Message::Response { boot, .. } if boot != self.0.own.boot => false,
+            Message::Response { verdict: Verdict::Sound, .. } => {
+                !self.is_former(from)
+                    && self.adopt_generation(generation).await
+                    && self.0.record_acceptance(from)
             }
-            Word::Heard { verdict: Verdict::OtherEra, .. } => {
-                self.meets_survivor(from, era).await;
+            Message::Response { verdict: Verdict::OtherEra, .. } => {
+                self.handle_survivor(from, generation).await;
                 false
             }
-            Word::Heard { verdict, known, .. } => {
+            Message::Response { verdict, known, .. } => {
                 // A foreign peer's record of this node id describes a different directory.
-                if !self.is_elsewhere(from) && !self.0.own.era.is_apart(era) {
-                    self.0.refuse(from, verdict, known);
+                if !self.is_foreign(from) && !self.0.own.generation.is_foreign(generation) {
+                    self.0.fail_with_verdict(from, verdict, known);
                 }
                 false
             }
-            Word::GoesOn { beside } => {
-                self.is_told_to_go_on(from, era, beside).await;
+            Message::Continues { beside } => {
+                self.handle_continues(from, generation, beside).await;
                 false
             }
         }
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> AdmissionState<RT, D, W> {
     /// Checks a claim. Returns `None` while two incarnations may overlap, or if the claim cannot be
     /// persisted.
-    async fn judge(&self, from: NodeId, claim: Life) -> Option<(Verdict, Life)> {
+    async fn check_claim(&self, from: NodeId, claim: Life) -> Option<(Verdict, Life)> {
         let mut directories = self.directories.lock().await;
         let known = directories.of(from);
         if let Some(known) = known.filter(|_| directories.judge(from, &claim) == Verdict::Sound)
-            && let Some(said) = self.overlap(from, &known, &claim)
+            && let Some(outcome) = self.overlap(from, &known, &claim)
         {
-            return said.map(|verdict| (verdict, known));
+            return outcome.map(|verdict| (verdict, known));
         }
         match directories.settle(from, claim).await {
             Ok(Verdict::Sound) => Some((Verdict::Sound, claim)),
@@ -330,81 +337,82 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
     /// overlap, and `Some(None)` while that is undecided.
     fn overlap(&self, from: NodeId, known: &Life, claim: &Life) -> Option<Option<Verdict>> {
         let now = RT::Instant::now();
-        let mut spoken = lock(&self.spoken);
+        let mut heartbeats = lock(&self.heartbeats);
         if claim.boot == known.boot {
-            let next = spoken.get(&from).and_then(|spoken| spoken.next);
-            let next = next.map(|(boot, words)| (boot, words + 1));
-            spoken.insert(from, Spoken { boot: claim.boot, at: now, next });
+            let next = heartbeats.get(&from).and_then(|heartbeats| heartbeats.next);
+            let next = next.map(|(boot, count)| (boot, count + 1));
+            heartbeats.insert(from, LastHeartbeat { boot: claim.boot, at: now, next });
             return None;
         }
-        let former = spoken.get_mut(&from).filter(|spoken| spoken.boot == known.boot)?;
-        if now >= former.at + SILENT_AFTER {
-            spoken.remove(&from);
+        let former =
+            heartbeats.get_mut(&from).filter(|heartbeats| heartbeats.boot == known.boot)?;
+        if now >= former.at + HEARTBEAT_TIMEOUT {
+            heartbeats.remove(&from);
             return None;
         }
         let next = former.next.filter(|(boot, _)| *boot == claim.boot);
-        let (_, words) = *former.next.insert(next.unwrap_or((claim.boot, 0)));
-        Some((words >= OVERLAPPING_WORDS).then_some(Verdict::Elsewhere))
+        let (_, count) = *former.next.insert(next.unwrap_or((claim.boot, 0)));
+        Some((count >= OVERLAP_MESSAGES).then_some(Verdict::Elsewhere))
     }
 
-    fn refuse(&self, witness: NodeId, verdict: Verdict, known: Life) {
-        let (node, own) = (self.own.node, self.own.life());
-        self.end(match verdict {
+    fn fail_with_verdict(&self, witness: NodeId, verdict: Verdict, known: Life) {
+        let (node, own) = (self.own.node, self.own.claim());
+        self.fail(match verdict {
             Verdict::Sound | Verdict::OtherEra => return,
             Verdict::OtherDirectory => {
                 let (known, own) = (known.directory, own.directory);
-                AdmissionError::VotedElsewhere { node, witness, known, own }
+                AdmissionError::OtherDirectory { node, witness, known, own }
             }
             Verdict::Behind => {
                 let (known, own) = (Box::new(known), Box::new(own));
                 AdmissionError::Behind { node, witness, known, own }
             }
-            Verdict::Elsewhere => AdmissionError::Elsewhere { node, witness },
+            Verdict::Elsewhere => AdmissionError::DuplicateProcess { node, witness },
         });
     }
 
     /// Records an acceptance unless this node was rejected. Returns whether it is new.
-    fn is_accepted_newly_by(&self, peer: NodeId) -> bool {
-        let is_news = {
+    fn record_acceptance(&self, peer: NodeId) -> bool {
+        let is_new = {
             let mut accepted = lock(&self.accepted);
-            self.refused.get().is_none() && accepted.insert(peer)
+            self.rejection.get().is_none() && accepted.insert(peer)
         };
-        self.ring();
-        is_news
+        self.notify();
+        is_new
     }
 
     /// Marks this process as rejected.
-    fn end(&self, error: AdmissionError) {
-        if self.refused.set(error).is_ok() {
+    fn fail(&self, error: AdmissionError) {
+        if self.rejection.set(error).is_ok() {
             // Fences off all Raft frames.
             lock(&self.accepted).clear();
-            self.ring();
+            self.notify();
         }
     }
 
-    fn ring(&self) {
+    fn notify(&self) {
         // The push fails if a wake-up is already pending.
         self.changed.push(()).ok();
     }
 
     /// Sends this node's claim, preceded by the cluster id if the peer has not accepted it yet.
-    fn present_to(&self, peer: NodeId) {
+    fn send_claim(&self, peer: NodeId) {
         let is_accepted = lock(&self.accepted).contains(&peer);
         if !is_accepted {
-            self.send(peer, message::write_cluster(&self.own.cluster));
+            self.send(peer, message::encode_cluster(&self.own.cluster));
         }
-        self.say(peer, Word::Here(self.own.life()));
-        let disowned = lock(&self.places).disowned();
-        disowned.into_iter().for_each(|beside| self.say(peer, Word::GoesOn { beside }));
+        self.send_to(peer, Message::Claim(self.own.claim()));
+        let rejected = lock(&self.foreign).rejected();
+        rejected.into_iter().for_each(|beside| self.send_to(peer, Message::Continues { beside }));
     }
 
-    fn say(&self, to: NodeId, word: Word) {
-        self.send(to, Said { era: self.own.era.get(), word }.write());
+    fn send_to(&self, to: NodeId, message: Message) {
+        self.send(to, Envelope { generation: self.own.generation.get(), message }.write());
     }
 
     fn send(&self, to: NodeId, frame: Bytes) {
-        if let Some(wire) = self.wire.get()
-            && let Err(error) = wire.send(to, Lane::Control, frame)
+        if let Some(network) = self.network.get()
+            && let Err(error) = network.send(to, Lane::Control, frame)
         {
             tracing::trace!(%to, %error, "cannot send an admission message");
         }
@@ -412,23 +420,25 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
 }
 
 /// Sends this node's claim to its peers until the admission state is dropped.
-async fn present<RT: AsyncRuntime, D: Disk, W: Wire>(desk: Weak<Inner<RT, D, W>>) {
-    let mut kept = RT::Instant::now();
-    if let Some(desk) = desk.upgrade() {
-        desk.recall().await;
+async fn send_heartbeats<RT: AsyncRuntime, D: Disk, W: Wire>(
+    admission: Weak<AdmissionState<RT, D, W>>,
+) {
+    let mut flushed_at = RT::Instant::now();
+    if let Some(admission) = admission.upgrade() {
+        admission.load_rejected().await;
     }
     loop {
-        RT::sleep(SAY_EVERY).await;
-        let Some(desk) = desk.upgrade() else { return };
+        RT::sleep(HEARTBEAT).await;
+        let Some(admission) = admission.upgrade() else { return };
         let now = RT::Instant::now();
-        let is_of_quorum = desk.is_of_quorum();
-        lock(&desk.places).note_quorum(now, is_of_quorum);
-        desk.end_if_nobody_goes_on(now);
-        let peers: Vec<NodeId> = lock(&desk.up).iter().copied().collect();
-        peers.into_iter().for_each(|peer| desk.present_to(peer));
-        if now >= kept + KEEP_EVERY {
-            kept = now;
-            if let Err(error) = desk.directories.lock().await.keep().await {
+        let has_quorum = admission.has_quorum();
+        lock(&admission.foreign).record_quorum(now, has_quorum);
+        admission.fail_if_challenge_expired(now);
+        let peers: Vec<NodeId> = lock(&admission.up).iter().copied().collect();
+        peers.into_iter().for_each(|peer| admission.send_claim(peer));
+        if now >= flushed_at + FLUSH_INTERVAL {
+            flushed_at = now;
+            if let Err(error) = admission.directories.lock().await.keep().await {
                 tracing::warn!(%error, "cannot persist the voters' log positions");
             }
         }

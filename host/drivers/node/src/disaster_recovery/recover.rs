@@ -17,8 +17,13 @@ use quorate_types::door::Borrowed;
 use quorate_types::{Era, Faults, GroupId, Index, NodeId};
 use serde::Serialize;
 
-use super::{Begun, FORMERS, Failure, LayOutError, Place, Plan, RECOVERED, State};
-use super::{beside, check_place, clear, ids_given, lay_out, members_of, new_mark, roster_of};
+use super::{
+    Begun, BoxError, FORMER_MEMBERS_FILE, GroupState, LayOutError, Place, Plan, RECOVERED,
+};
+use super::{
+    check_replaceable, clear, create_dir, max_node_id, member_list_of, members_of, new_nonce,
+    sibling,
+};
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
 
@@ -40,6 +45,7 @@ pub enum RecoverError {
     },
     /// The directory has no log to recover from.
     #[error("`{}` has no log for group {group}: the node never took part", dir.display())]
+    // RENAME: NoLog
     Nothing {
         /// The directory.
         dir: PathBuf,
@@ -48,12 +54,13 @@ pub enum RecoverError {
     },
     /// The directory is corrupt.
     #[error("cannot recover from `{}`: the directory is corrupt", dir.display())]
+    // RENAME: Corrupt
     Unsound {
         /// The directory.
         dir: PathBuf,
         /// The cause.
         #[source]
-        source: Failure,
+        source: BoxError,
     },
     /// The node is the only voter, so no quorum was lost.
     #[error("node {node} is the only voter of every group and needs no recovery; start it")]
@@ -63,14 +70,17 @@ pub enum RecoverError {
     },
     /// The new directory cannot be written.
     #[error(transparent)]
+    // RENAME: CreateDir
     LayOut(#[from] LayOutError),
 }
 
 /// A survivor's status in one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+// RENAME: SurvivorGroup
 pub struct Standing {
     /// The end of the log.
     #[serde(flatten)]
+    // RENAME: position
     pub place: Place,
     /// The highest index known to be committed.
     pub committed: Index,
@@ -86,6 +96,8 @@ pub struct Survivor {
     /// The cluster id.
     pub cluster: String,
     /// The cluster generation.
+    #[serde(rename = "era")]
+    // RENAME: generation
     pub era: Era,
     /// The status of each group.
     pub groups: Vec<Standing>,
@@ -93,14 +105,15 @@ pub struct Survivor {
     pub dir: PathBuf,
 }
 
-struct Found {
+struct Replayed {
     survivor: Survivor,
-    states: Vec<State>,
+    states: Vec<GroupState>,
     /// Holds the directory lock, so that no node can start.
     disk: FileDisk,
 }
 
 /// Inspects the configured node's data directory without changing it.
+// RENAME: inspect_survivor
 pub fn survey(config: &NodeConfig) -> Borrowed<'_, Result<Survivor, RecoverError>> {
     Box::pin(async move { Ok(find(config).await?.survivor) })
 }
@@ -109,77 +122,85 @@ pub fn survey(config: &NodeConfig) -> Borrowed<'_, Result<Survivor, RecoverError
 pub fn recover(config: &NodeConfig) -> Borrowed<'_, Result<Begun, RecoverError>> {
     Box::pin(async move {
         let dir = &config.node.data_dir;
-        let anew = beside(dir, RECOVERED);
-        if let Some(begun) = finish(config, &anew, dir).await? {
-            return Ok(begun);
+        let staging = sibling(dir, RECOVERED);
+        if let Some(result) = finish(config, &staging, dir).await? {
+            return Ok(result);
         }
-        let Found { survivor, states, disk } = find(config).await?;
+        let Replayed { survivor, states, disk } = find(config).await?;
         let node = survivor.node;
         if survivor.groups.iter().all(|group| group.voters == [node]) {
             return Err(RecoverError::Alone { node });
         }
-        check_place(dir)?;
-        let era = survivor.era.next(new_mark());
-        let plan = plan(config, era, &states);
-        let groups = states.iter().map(|state| state.place).collect();
-        let written = |error: io::Error| LayOutError::at(&anew)(error.into());
-        clear(&anew).map_err(written)?;
-        drop(lay_out(&anew, &plan, states).await?);
-        link_blobs(&dir.join("blobs"), &anew.join("blobs")).map_err(written)?;
-        let aside = beside(dir, &format!("era-{}", survivor.era.number));
-        let placed = put_in_place(&anew, dir, &aside);
+        check_replaceable(dir)?;
+        let generation = survivor.era.next(new_nonce());
+        let plan = plan(config, generation, &states);
+        let groups = states.iter().map(|state| state.position).collect();
+        let written = |error: io::Error| LayOutError::at(&staging)(error.into());
+        clear(&staging).map_err(written)?;
+        drop(create_dir(&staging, &plan, states).await?);
+        link_blobs(&dir.join("blobs"), &staging.join("blobs")).map_err(written)?;
+        let old_dir = sibling(dir, &format!("era-{}", survivor.era.number));
+        let placed = put_in_place(&staging, dir, &old_dir);
         drop(disk);
         placed.map_err(|error| LayOutError::at(dir)(error.into()))?;
-        let (cluster, dir, aside) = (survivor.cluster, dir.clone(), Some(aside));
-        Ok(Begun { node, cluster, era, voters: vec![node], groups, dir, aside })
+        let (cluster, dir, old_dir) = (survivor.cluster, dir.clone(), Some(old_dir));
+        Ok(Begun {
+            node,
+            cluster,
+            era: generation,
+            voters: vec![node],
+            groups,
+            dir,
+            aside: old_dir,
+        })
     })
 }
 
 /// Plans a generation in which all other nodes are former members.
-fn plan<'a>(config: &'a NodeConfig, era: Era, states: &[State]) -> Plan<'a> {
+fn plan<'a>(config: &'a NodeConfig, generation: Era, states: &[GroupState]) -> Plan<'a> {
     let node = config.id();
-    let listed: Vec<RosterMember> = match roster_of(states).filter(|roster| roster.begun()) {
-        Some(roster) => roster.members().cloned().collect(),
+    let listed: Vec<RosterMember> = match member_list_of(states).filter(|list| list.begun()) {
+        Some(list) => list.members().cloned().collect(),
         None => members_of(config),
     };
-    let ids_given = ids_given(states);
-    let (own, formers): (Vec<_>, Vec<_>) = listed.into_iter().partition(|one| one.id == node);
+    let max_node_id = max_node_id(states);
+    let (own, former): (Vec<_>, Vec<_>) = listed.into_iter().partition(|one| one.id == node);
     // Prefer the config file, since the node's address may have changed.
     let own = members_of(config).into_iter().find(|one| one.id == node).or(own.into_iter().next());
     let reason = format!("the cluster lost its quorum and goes on from node {node}");
-    Plan { config, era, members: own.into_iter().collect(), ids_given, reason, formers }
+    Plan { config, generation, members: own.into_iter().collect(), max_node_id, reason, former }
 }
 
-async fn find(config: &NodeConfig) -> Result<Found, RecoverError> {
+async fn find(config: &NodeConfig) -> Result<Replayed, RecoverError> {
     let dir = &config.node.data_dir;
-    let unsound = |source: Failure| RecoverError::Unsound { dir: dir.clone(), source };
+    let corrupt = |source: BoxError| RecoverError::Unsound { dir: dir.clone(), source };
     let disk = FileDisk::open_to_read(dir)?;
-    let identity = DataDir::read(&disk).await.map_err(|error| unsound(error.into()))?;
-    let identity = identity.ok_or_else(|| unsound("the identity file is missing".into()))?;
-    let Identity { cluster, node, directory, era, .. } = identity;
+    let identity = DataDir::read(&disk).await.map_err(|error| corrupt(error.into()))?;
+    let identity = identity.ok_or_else(|| corrupt("the identity file is missing".into()))?;
+    let Identity { cluster, node, directory, era: generation, .. } = identity;
     if (&cluster, node) != (&config.cluster.id, config.id()) {
         let found = format!("node {node} of `{cluster}`");
         let wanted = format!("node {} of `{}`", config.id(), config.cluster.id);
         return Err(RecoverError::Foreign { dir: dir.clone(), found, wanted });
     }
     let log = LogSurvey::take(&disk, &LogOptions::new(directory)).await;
-    let log = log.map_err(|error| unsound(error.into()))?;
-    if let Err(damage) = log.recovered {
-        return Err(unsound(damage.into()));
+    let log = log.map_err(|error| corrupt(error.into()))?;
+    if let Err(corruption) = log.recovered {
+        return Err(corrupt(corruption.into()));
     }
     let snapshots = Snapshots::as_they_lie(disk.clone());
-    let (mut standings, mut states) = (Vec::new(), Vec::new());
+    let (mut statuses, mut states) = (Vec::new(), Vec::new());
     for group in config.layout().groups() {
-        let (standing, state) = replay(config, &log, &snapshots, group).await.map_err(unsound)?;
-        if standing.place.last == Index(0) {
+        let (status, state) = replay(config, &log, &snapshots, group).await.map_err(corrupt)?;
+        if status.place.last == Index(0) {
             return Err(RecoverError::Nothing { dir: dir.clone(), group });
         }
-        standings.push(standing);
+        statuses.push(status);
         states.push(state);
     }
-    let (era, dir) = (era.unwrap_or_default(), dir.clone());
-    let survivor = Survivor { node, cluster, era, groups: standings, dir };
-    Ok(Found { survivor, states, disk })
+    let (generation, dir) = (generation.unwrap_or_default(), dir.clone());
+    let survivor = Survivor { node, cluster, era: generation, groups: statuses, dir };
+    Ok(Replayed { survivor, states, disk })
 }
 
 /// Applies a group's entire log to its latest snapshot.
@@ -188,19 +209,19 @@ async fn replay(
     log: &LogSurvey,
     snapshots: &Snapshots<FileDisk>,
     group: GroupId,
-) -> Result<(Standing, State), Failure> {
+) -> Result<(Standing, GroupState), BoxError> {
     let mut ledger = Ledger::of(config.layout(), group, &Faults::none());
-    let mut place = Place { group, last: Index(0), term: quorate_types::Term(0) };
+    let mut position = Place { group, last: Index(0), term: quorate_types::Term(0) };
     let (mut voters, mut committed) = (Vec::new(), Index(0));
     if let Some((meta, body)) = snapshots.latest(group).await? {
         ledger = Ledger::restore(ledger, &body).map_err(|error: RestoreError| error)?;
-        (place.last, place.term, committed) = (meta.index, meta.term, meta.index);
+        (position.last, position.term, committed) = (meta.index, meta.term, meta.index);
         voters = snapshot_voters(&meta.membership)?;
     }
     if let Ok(recovered) = &log.recovered
         && let Some(found) = recovered.groups.get(&group)
     {
-        if found.purged.is_some_and(|(purged, _)| purged > place.last) {
+        if found.purged.is_some_and(|(purged, _)| purged > position.last) {
             return Err(
                 format!("group {group}: the log was purged and no snapshot covers it").into()
             );
@@ -208,8 +229,8 @@ async fn replay(
         let mark = found.committed.as_ref().map(|mark| log_committed(mark)).transpose()?;
         committed = committed.max(mark.unwrap_or_default());
     }
-    let begin = place.last;
-    for record in log.records(group).into_iter().filter(|record| record.index > begin) {
+    let start = position.last;
+    for record in log.records(group).into_iter().filter(|record| record.index > start) {
         let index = record.index;
         match log_entry(record.payload)? {
             LogEntry::Command(command) => {
@@ -224,9 +245,9 @@ async fn replay(
                 voters.dedup();
             }
         }
-        (place.last, place.term) = (index, record.term);
+        (position.last, position.term) = (index, record.term);
     }
-    Ok((Standing { place, committed, voters }, State { place, ledger }))
+    Ok((Standing { place: position, committed, voters }, GroupState { position, ledger }))
 }
 
 /// Hard-links or copies the blobs into another directory. Blobs are never modified in place, so
@@ -251,27 +272,36 @@ fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Durably moves the old directory aside and renames the new one into its place.
-fn put_in_place(anew: &Path, dir: &Path, aside: &Path) -> io::Result<()> {
-    sync_folder(anew)?;
-    fs::rename(dir, aside)?;
-    fs::rename(anew, dir)?;
+fn put_in_place(staging: &Path, dir: &Path, old_dir: &Path) -> io::Result<()> {
+    sync_folder(staging)?;
+    fs::rename(dir, old_dir)?;
+    fs::rename(staging, dir)?;
     sync_name(dir)
 }
 
 /// Completes an attempt that was interrupted between the two renames.
 async fn finish(
     config: &NodeConfig,
-    anew: &Path,
+    staging: &Path,
     dir: &Path,
 ) -> Result<Option<Begun>, RecoverError> {
-    // `formers` is the last file written to a new directory.
-    if dir.exists() || !anew.join(FORMERS).exists() {
+    // `former` is the last file written to a new directory.
+    if dir.exists() || !staging.join(FORMER_MEMBERS_FILE).exists() {
         return Ok(None);
     }
-    let placed = fs::rename(anew, dir).and_then(|()| sync_name(dir));
+    let placed = fs::rename(staging, dir).and_then(|()| sync_name(dir));
     placed.map_err(|error| LayOutError::at(dir)(error.into()))?;
-    let Survivor { node, cluster, era, groups, dir } = survey(config).await?;
+    let Survivor { node, cluster, era: generation, groups, dir } = survey(config).await?;
     let groups = groups.into_iter().map(|group| group.place).collect();
-    let aside = era.number.checked_sub(1).map(|number| beside(&dir, &format!("era-{number}")));
-    Ok(Some(Begun { node, cluster, era, voters: vec![node], groups, dir, aside }))
+    let old_dir =
+        generation.number.checked_sub(1).map(|number| sibling(&dir, &format!("era-{number}")));
+    Ok(Some(Begun {
+        node,
+        cluster,
+        era: generation,
+        voters: vec![node],
+        groups,
+        dir,
+        aside: old_dir,
+    }))
 }

@@ -16,15 +16,15 @@ use quorate_storage::{BackupError, BackupItem, BackupReader, Blobs, DataDir, joi
 use quorate_types::door::Borrowed;
 use quorate_types::{Digest, Era, NodeId};
 
-use super::new_mark;
-use super::{Begun, LayOutError, Place, Plan, RESTORED, State};
-use super::{beside, check_place, clear, ids_given, lay_out, members_of};
+use super::new_nonce;
+use super::{Begun, GroupState, LayOutError, Place, Plan, RESTORED};
+use super::{check_replaceable, clear, create_dir, max_node_id, members_of, sibling};
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
 use crate::storage::{BackedUp, look_at_backup, read_group};
 
 /// A running node accepts a connection well within this time.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A failed restore. The data directory is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +34,7 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// The backup is readable, but its content is corrupt.
     #[error("{what} in the backup is corrupt: {found}")]
+    // RENAME: Corrupt
     Unsound {
         /// The corrupt item.
         what: String,
@@ -71,23 +72,24 @@ pub enum RestoreError {
     Joins,
     /// The requested generation is not the successor of the backup's.
     #[error(
-        "generation {asked} does not follow the backup's generation {backup}; pass the value that \
+        "generation {requested} does not follow the backup's generation {backup}; pass the value that \
          the first `restore` printed, or omit it"
     )]
+    // RENAME: Generation
     Era {
         /// The requested generation.
-        asked: Era,
+        requested: Era,
         /// The backup's generation.
         backup: Era,
     },
     /// The requested generation was restored from a different backup.
     #[error(
-        "generation {asked} was restored from a different backup than `{}`; copy the file used \
+        "generation {requested} was restored from a different backup than `{}`; copy the file used \
          for the first `restore` to this node", file.display()
     )]
     OtherBackup {
         /// The requested generation.
-        asked: Era,
+        requested: Era,
         /// The backup.
         file: PathBuf,
     },
@@ -122,6 +124,7 @@ pub enum RestoreError {
     Disk(#[from] FileDiskError),
     /// The new directory cannot be written.
     #[error(transparent)]
+    // RENAME: CreateDir
     LayOut(#[from] LayOutError),
 }
 
@@ -130,20 +133,20 @@ pub enum RestoreError {
 pub fn restore<'a>(
     file: &'a Path,
     config: &'a NodeConfig,
-    era: Option<Era>,
+    generation: Option<Era>,
 ) -> Borrowed<'a, Result<(Begun, BackedUp), RestoreError>> {
     Box::pin(async move {
-        let (found, is_first) = (look_at_backup(file)?, era.is_none());
-        let era = check(&found, file, config, era)?;
+        let (found, is_first) = (look_at_backup(file)?, generation.is_none());
+        let generation = check(&found, file, config, generation)?;
         let dir = &config.node.data_dir;
-        check_place(dir)?;
+        check_replaceable(dir)?;
         check_empty(dir).await?;
         if is_first {
-            check_silent(config).await?;
+            check_members_stopped(config).await?;
         }
-        let anew = beside(dir, RESTORED);
-        let written = LayOutError::at(&anew);
-        clear(&anew).map_err(|error| written(error.into()))?;
+        let staging = sibling(dir, RESTORED);
+        let written = LayOutError::at(&staging);
+        clear(&staging).map_err(|error| written(error.into()))?;
         let members = members_of(config);
         let (mut reader, head) = BackupReader::open(BufReader::new(open(file)?))?;
         let (mut states, mut next) = (Vec::new(), reader.next_item()?);
@@ -151,15 +154,16 @@ pub fn restore<'a>(
             let ledger = read_group(config.layout(), &group, &body);
             let what = format!("group {}", group.group);
             let ledger = ledger.map_err(|found| RestoreError::Unsound { what, found })?;
-            let place = Place { group: group.group, last: group.index, term: group.term };
-            states.push(State { place, ledger });
+            let position = Place { group: group.group, last: group.index, term: group.term };
+            states.push(GroupState { position, ledger });
             next = reader.next_item()?;
         }
-        let formers = formers_of(&states, &members);
-        let groups = states.iter().map(|state| state.place).collect();
+        let former = former_members_of(&states, &members);
+        let groups = states.iter().map(|state| state.position).collect();
         let reason = format!("the cluster was restored from a backup of era {}", head.era);
-        let plan = Plan { config, era, members, ids_given: ids_given(&states), reason, formers };
-        let disk = lay_out(&anew, &plan, states).await?;
+        let plan =
+            Plan { config, generation, members, max_node_id: max_node_id(&states), reason, former };
+        let disk = create_dir(&staging, &plan, states).await?;
         let store = Blobs::open(disk.clone()).await.map_err(|error| written(error.into()))?;
         // Blobs follow the groups, and are held in memory one at a time.
         while let Some(item) = next {
@@ -169,10 +173,13 @@ pub fn restore<'a>(
             next = reader.next_item()?;
         }
         drop((store, disk));
-        put_in_place(&anew, dir).map_err(|error| LayOutError::at(dir)(error.into()))?;
+        put_in_place(&staging, dir).map_err(|error| LayOutError::at(dir)(error.into()))?;
         let voters = plan.members.iter().map(|member| member.id).collect();
         let (node, cluster) = (config.id(), config.cluster.id.clone());
-        Ok((Begun { node, cluster, era, voters, groups, dir: dir.clone(), aside: None }, found))
+        Ok((
+            Begun { node, cluster, era: generation, voters, groups, dir: dir.clone(), aside: None },
+            found,
+        ))
     })
 }
 
@@ -185,7 +192,7 @@ fn check(
     found: &BackedUp,
     file: &Path,
     config: &NodeConfig,
-    era: Option<Era>,
+    generation: Option<Era>,
 ) -> Result<Era, RestoreError> {
     let head = &found.head;
     if config.node.join {
@@ -203,23 +210,23 @@ fn check(
         let (what, found) = (check.what.clone(), check.found.clone());
         return Err(RestoreError::Unsound { what, found });
     }
-    match era {
-        None => Ok(head.era.next(name_of(found.digest) | new_mark() & DRAWN)),
-        Some(asked) if asked != head.era.next(asked.mark) || asked.mark == 0 => {
-            Err(RestoreError::Era { asked, backup: head.era })
+    match generation {
+        None => Ok(head.era.next(backup_bits(found.digest) | new_nonce() & RANDOM_BITS)),
+        Some(requested) if requested != head.era.next(requested.mark) || requested.mark == 0 => {
+            Err(RestoreError::Era { requested, backup: head.era })
         }
-        Some(asked) if asked.mark & !DRAWN != name_of(found.digest) => {
-            Err(RestoreError::OtherBackup { asked, file: file.to_owned() })
+        Some(requested) if requested.mark & !RANDOM_BITS != backup_bits(found.digest) => {
+            Err(RestoreError::OtherBackup { requested, file: file.to_owned() })
         }
-        Some(era) => Ok(era),
+        Some(generation) => Ok(generation),
     }
 }
 
 /// The random bits of a generation nonce. The other bits identify the backup.
-const DRAWN: u128 = u64::MAX as u128;
+const RANDOM_BITS: u128 = u64::MAX as u128;
 
-fn name_of(backup: Digest) -> u128 {
-    u128::from_be_bytes(backup.0.first_chunk().copied().unwrap_or_default()) & !DRAWN
+fn backup_bits(backup: Digest) -> u128 {
+    u128::from_be_bytes(backup.0.first_chunk().copied().unwrap_or_default()) & !RANDOM_BITS
 }
 
 async fn check_empty(dir: &Path) -> Result<(), RestoreError> {
@@ -232,8 +239,8 @@ async fn check_empty(dir: &Path) -> Result<(), RestoreError> {
     let found = match FileDisk::open_to_read(dir) {
         Ok(disk) => match DataDir::read(&disk).await {
             Ok(Some(identity)) => {
-                let era = identity.era.unwrap_or_default();
-                format!("node {} of `{}`, generation {era}", identity.node, identity.cluster)
+                let generation = identity.era.unwrap_or_default();
+                format!("node {} of `{}`, generation {generation}", identity.node, identity.cluster)
             }
             Ok(None) | Err(_) => format!("`{}`", first.display()),
         },
@@ -244,12 +251,12 @@ async fn check_empty(dir: &Path) -> Result<(), RestoreError> {
 }
 
 /// Checks that all other members are stopped, as they must be for the first restore.
-async fn check_silent(config: &NodeConfig) -> Result<(), RestoreError> {
+async fn check_members_stopped(config: &NodeConfig) -> Result<(), RestoreError> {
     let node = config.id();
     for member in config.members.iter().filter(|member| NodeId(member.id) != node) {
         let address = member.address;
         let connecting = tokio::net::TcpStream::connect(address);
-        if let Ok(Ok(_answers)) = tokio::time::timeout(ANSWER_WITHIN, connecting).await {
+        if let Ok(Ok(_answers)) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
             return Err(RestoreError::Running { member: NodeId(member.id), address, node });
         }
     }
@@ -257,16 +264,16 @@ async fn check_silent(config: &NodeConfig) -> Result<(), RestoreError> {
 }
 
 /// Returns the backup's members that are not in the new cluster.
-fn formers_of(states: &[State], members: &[RosterMember]) -> Vec<RosterMember> {
+fn former_members_of(states: &[GroupState], members: &[RosterMember]) -> Vec<RosterMember> {
     let before = states.iter().flat_map(|state| state.ledger.roster().members());
     let is_member = |former: &RosterMember| members.iter().any(|member| member.peer == former.peer);
     before.filter(|former| !is_member(former)).cloned().collect()
 }
 
 /// Durably renames the new directory into place.
-fn put_in_place(anew: &Path, dir: &Path) -> io::Result<()> {
-    sync_folder(anew)?;
+fn put_in_place(staging: &Path, dir: &Path) -> io::Result<()> {
+    sync_folder(staging)?;
     // A rename replaces only an empty directory.
-    fs::rename(anew, dir)?;
+    fs::rename(staging, dir)?;
     sync_name(dir)
 }

@@ -14,7 +14,7 @@ fn fresh() -> (TempDir, FileDisk) {
 }
 
 #[tokio::test]
-async fn a_file_is_read_as_written_and_ends_where_it_ends() {
+async fn reads_return_written_bytes_and_stop_at_end() {
     let (_dir, disk) = fresh();
     let file = disk.open("a.bin", Open::New).await.expect("new");
     file.write_at(3, Bytes::from_static(b"abc")).await.expect("written");
@@ -27,7 +27,7 @@ async fn a_file_is_read_as_written_and_ends_where_it_ends() {
 }
 
 #[tokio::test]
-async fn growing_writes_zeroes_and_cutting_cuts() {
+async fn set_len_zero_fills_and_truncates() {
     let (_dir, disk) = fresh();
     let file = disk.open("a.bin", Open::Any).await.expect("any");
     let size = 2 * u64::try_from(ZEROES_BYTES).expect("fits") + 5;
@@ -40,7 +40,7 @@ async fn growing_writes_zeroes_and_cutting_cuts() {
 }
 
 #[tokio::test]
-async fn files_are_made_found_and_refused_as_asked() {
+async fn open_modes_and_directory_operations() {
     let (_dir, disk) = fresh();
     let absent = disk.open("x", Open::Existing).await.expect_err("absent");
     assert_eq!(absent.kind(), io::ErrorKind::NotFound);
@@ -62,7 +62,7 @@ async fn files_are_made_found_and_refused_as_asked() {
 }
 
 #[tokio::test]
-async fn no_path_leads_out_of_the_directory() {
+async fn paths_cannot_escape_root() {
     let (dir, disk) = fresh();
     std::fs::write(dir.path().join("secret"), "x").expect("written");
     for path in ["../secret", "/etc/passwd", "a/../../secret", "a//b", "./a", "a\\b", "a\0", "a/"] {
@@ -77,7 +77,7 @@ async fn no_path_leads_out_of_the_directory() {
 }
 
 #[tokio::test]
-async fn a_directory_has_one_disk_at_a_time() {
+async fn directory_lock_is_exclusive() {
     let (dir, disk) = fresh();
     let root = dir.path().join("data");
     let refused = FileDisk::open(&root).expect_err("in use");
@@ -95,7 +95,7 @@ async fn a_directory_has_one_disk_at_a_time() {
 }
 
 #[tokio::test]
-async fn after_a_failed_sync_nothing_is_written_any_more() {
+async fn failed_sync_blocks_all_writes() {
     let (_dir, disk) = fresh();
     let file = disk.open("a", Open::New).await.expect("new");
     file.write_and_sync(0, Bytes::from_static(b"kept")).await.expect("durable");
@@ -111,25 +111,25 @@ async fn after_a_failed_sync_nothing_is_written_any_more() {
         disk.remove("a").await,
         disk.sync_dir("").await,
     ] {
-        let said = refused.expect_err("writes are blocked").to_string();
-        assert!(said.contains("sync failed"), "{said}");
+        let message = refused.expect_err("writes are blocked").to_string();
+        assert!(message.contains("sync failed"), "{message}");
     }
     assert_eq!(file.read_at(0, 10).await.expect("read")[..], b"kept"[..]);
-    assert!(disk.failure().is_some_and(|why| why.contains("data")), "{:?}", disk.failure());
+    assert!(disk.failure().is_some_and(|reason| reason.contains("data")), "{:?}", disk.failure());
 }
 
 #[tokio::test]
-async fn what_the_owner_has_is_the_owners() {
+async fn files_are_owner_only() {
     use std::os::unix::fs::PermissionsExt as _;
     let (dir, disk) = fresh();
     drop(disk.open("a", Open::New).await.expect("new"));
-    let mode = |path: &Path| std::fs::metadata(path).expect("there").permissions().mode() & 0o777;
+    let mode = |path: &Path| std::fs::metadata(path).expect("exists").permissions().mode() & 0o777;
     let root = dir.path().join("data");
     assert_eq!((mode(&root), mode(&root.join("a"))), (0o700, 0o600));
 }
 
 #[tokio::test]
-async fn a_directory_opened_to_read_is_not_changed() {
+async fn read_only_disk_rejects_writes() {
     let (dir, disk) = fresh();
     let root = dir.path().join("data");
     let file = disk.open("a", Open::New).await.expect("new");
@@ -144,7 +144,7 @@ async fn a_directory_opened_to_read_is_not_changed() {
         }
         tokio::task::yield_now().await;
     };
-    let file = disk.open("a", Open::Any).await.expect("there");
+    let file = disk.open("a", Open::Any).await.expect("exists");
     assert_eq!(file.read_at(0, 10).await.expect("read")[..], b"kept"[..]);
     for refused in [
         file.write_at(0, Bytes::from_static(b"x")).await,
@@ -173,20 +173,20 @@ async fn open_log(disk: &FileDisk) -> FileLog {
 }
 
 #[tokio::test]
-async fn the_log_rolls_recycles_and_comes_back_over_files() {
+async fn log_rolls_recycles_and_reopens() {
     const GROUP: GroupId = GroupId(0);
     let (_dir, disk) = fresh();
     let log = open_log(&disk).await;
     for index in 1..=2_000_u64 {
-        let payload = Bytes::from(vec![u8::try_from(index % 251).expect("small"); 300]);
+        let payload = Bytes::from(vec![u8::try_from(index % 251).expect("fits"); 300]);
         let record = Record { index: Index(index), term: Term(1), payload };
         let (durable, waits) = tokio::sync::oneshot::channel();
         let done = move |result| drop(durable.send(result));
-        log.append(GROUP, vec![record], done).expect("taken");
+        log.append(GROUP, vec![record], done).expect("accepted");
         if index % 100 == 0 {
-            log.purge_upto(GROUP, Index(index - 50), Term(1), drop).expect("taken");
+            log.purge_upto(GROUP, Index(index - 50), Term(1), drop).expect("accepted");
         }
-        waits.await.expect("told").expect("durable");
+        waits.await.expect("notified").expect("durable");
     }
     log.close().await.expect("closed");
     let files = disk.list("log").await.expect("listed");
@@ -200,19 +200,19 @@ async fn the_log_rolls_recycles_and_comes_back_over_files() {
 }
 
 #[tokio::test]
-async fn blobs_and_snapshots_live_on_files() {
+async fn blobs_and_snapshots_survive_reopen() {
     let (_dir, disk) = fresh();
     let content = Bytes::from(vec![3; 3 << 20]);
     let digest = Digest::of(&content);
     let blobs = Blobs::open(disk.clone()).await.expect("opens");
-    blobs.put(digest, content.clone()).await.expect("kept");
+    blobs.put(digest, content.clone()).await.expect("stored");
     let blobs = Blobs::open(disk.clone()).await.expect("opens");
-    assert_eq!(blobs.get(digest).await.expect("sound"), Some(content.clone()));
+    assert_eq!(blobs.get(digest).await.expect("valid"), Some(content.clone()));
     assert_eq!(blobs.list().await.expect("listed"), [digest]);
     let membership = Bytes::from_static(b"voters");
     let meta = quorate_storage::SnapshotMeta { index: Index(4), term: Term(2), membership };
     let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
     snapshots.write(GroupId(1), meta.clone(), content.clone()).await.expect("written");
     let snapshots = Snapshots::open(disk).await.expect("opens");
-    assert_eq!(snapshots.latest(GroupId(1)).await.expect("sound"), Some((meta, content)));
+    assert_eq!(snapshots.latest(GroupId(1)).await.expect("valid"), Some((meta, content)));
 }

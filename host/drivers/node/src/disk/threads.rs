@@ -15,7 +15,7 @@ const QUEUED_MAX: usize = 64;
 /// The threads exit once this is dropped and the queue is empty.
 pub(super) struct Threads {
     jobs: Sender<Job>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Threads {
@@ -33,7 +33,7 @@ impl Threads {
                 drop(lock);
             })?;
         }
-        Ok(Self { jobs, room: Arc::new(Semaphore::new(QUEUED_MAX * count)) })
+        Ok(Self { jobs, permits: Arc::new(Semaphore::new(QUEUED_MAX * count)) })
     }
 
     /// Runs `work` on the pool. A queued job runs even if its caller has stopped waiting.
@@ -42,16 +42,16 @@ impl Threads {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let gone = || io::Error::other("the disk threads have exited");
-        let room = Arc::clone(&self.room).acquire_owned().await.map_err(|_closed| gone())?;
-        let (answer, answered) = oneshot::channel();
+        let permits = Arc::clone(&self.permits).acquire_owned().await.map_err(|_closed| gone())?;
+        let (sender, receiver) = oneshot::channel();
         let job = move || {
             let result = work();
-            drop(room);
+            drop(permits);
             // The caller may have stopped waiting.
-            drop(answer.send(result));
+            drop(sender.send(result));
         };
         self.jobs.send(Box::new(job)).map_err(|_refused| gone())?;
-        answered.await.map_err(|_dropped| gone())?
+        receiver.await.map_err(|_dropped| gone())?
     }
 }
 

@@ -18,20 +18,20 @@ use quorate_web::Web;
 use crate::secrets::entropy;
 
 /// Timeout of key operations, which outlasts an election. The agent's work blocks meanwhile.
-const KEY_WITHIN_MS: u64 = 10_000;
+const KV_TIMEOUT_MS: u64 = 10_000;
 
 /// State shared by all agents of a node.
-pub(crate) struct Commons {
+pub(crate) struct SharedEnv {
     /// Set once the node runs. The reference is weak because the node owns the agents.
-    door: OnceLock<Weak<dyn Door>>,
-    numbers: Mutex<Numbers>,
+    service: OnceLock<Weak<dyn Door>>,
+    request_ids: Mutex<Numbers>,
     web: Web,
 }
 
-impl Default for Commons {
+impl Default for SharedEnv {
     fn default() -> Self {
-        let (door, numbers) = (OnceLock::new(), Mutex::new(Numbers::new(client())));
-        Self { door, numbers, web: Web::default() }
+        let (service, request_ids) = (OnceLock::new(), Mutex::new(Numbers::new(client())));
+        Self { service, request_ids, web: Web::default() }
     }
 }
 
@@ -39,68 +39,72 @@ fn client() -> ClientId {
     ClientId(u128::from_le_bytes(entropy()))
 }
 
-impl Commons {
-    pub(crate) fn open(&self, door: &Arc<dyn Door>) {
-        assert!(self.door.set(Arc::downgrade(door)).is_ok(), "the service is attached only once");
+impl SharedEnv {
+    pub(crate) fn open(&self, service: &Arc<dyn Door>) {
+        assert!(
+            self.service.set(Arc::downgrade(service)).is_ok(),
+            "the service is attached only once"
+        );
     }
 
-    fn door(&self) -> Result<Arc<dyn Door>, Refusal> {
+    fn service(&self) -> Result<Arc<dyn Door>, Refusal> {
         let away = |what: &str| Refusal::Unavailable(format!("the node {what}"));
-        let door = self.door.get().ok_or_else(|| away("is starting"))?;
-        door.upgrade().ok_or_else(|| away("has stopped"))
+        let service = self.service.get().ok_or_else(|| away("is starting"))?;
+        service.upgrade().ok_or_else(|| away("has stopped"))
     }
 
     async fn read(&self, read: KvRead) -> Result<KvFound, Refusal> {
         let request = Request::KvRead(vec![read], Consistency::Linearizable);
-        let reply = self.door()?.ask(request, KEY_WITHIN_MS).await?;
-        let Reply::KvFound(mut found, _stale) = reply else { return Err(misfit()) };
-        found.pop().unwrap_or_else(|| Err(misfit()))
+        let reply = self.service()?.ask(request, KV_TIMEOUT_MS).await?;
+        let Reply::KvFound(mut found, _stale) = reply else { return Err(unexpected_reply()) };
+        found.pop().unwrap_or_else(|| Err(unexpected_reply()))
     }
 
     async fn change(&self, namespace: String, op: Op) -> Result<OpDone, Refusal> {
-        let door = self.door()?;
+        let service = self.service()?;
         if let Op::Put { key, value, .. } = &op {
-            door.check_agents_key(&namespace, key, value.0.len())?;
+            service.check_agents_key(&namespace, key, value.0.len())?;
         }
-        let number = Numbered::next(&self.numbers);
-        let request = KvRequest { namespace, nonce: Some(number.nonce), acts: vec![Act::Op(op)] };
-        let reply = door.ask(Request::Kv(vec![request]), KEY_WITHIN_MS).await?;
-        let Reply::Kv(mut answers) = reply else { return Err(misfit()) };
+        let number = RequestIdGuard::next(&self.request_ids);
+        let request =
+            KvRequest { namespace, nonce: Some(number.request_id), acts: vec![Act::Op(op)] };
+        let reply = service.ask(Request::Kv(vec![request]), KV_TIMEOUT_MS).await?;
+        let Reply::Kv(mut answers) = reply else { return Err(unexpected_reply()) };
         match answers.pop().and_then(|mut each| each.pop()) {
             Some(Ok(Done::Op(done))) => Ok(done),
-            Some(Err(refusal)) => Err(refusal),
-            Some(Ok(_)) | None => Err(misfit()),
+            Some(Err(error)) => Err(error),
+            Some(Ok(_)) | None => Err(unexpected_reply()),
         }
     }
 }
 
-fn misfit() -> Refusal {
+fn unexpected_reply() -> Refusal {
     Refusal::Unavailable("unexpected reply from the node".to_owned())
 }
 
 /// A request id that is released on drop, so that the log can forget it.
-struct Numbered<'a> {
-    numbers: &'a Mutex<Numbers>,
-    nonce: Nonce,
+struct RequestIdGuard<'a> {
+    request_ids: &'a Mutex<Numbers>,
+    request_id: Nonce,
 }
 
-impl<'a> Numbered<'a> {
-    fn next(numbers: &'a Mutex<Numbers>) -> Self {
-        let nonce = numbers.lock().unwrap_or_else(PoisonError::into_inner).next(client);
-        Self { numbers, nonce }
+impl<'a> RequestIdGuard<'a> {
+    fn next(request_ids: &'a Mutex<Numbers>) -> Self {
+        let request_id = request_ids.lock().unwrap_or_else(PoisonError::into_inner).next(client);
+        Self { request_ids, request_id }
     }
 }
 
-impl Drop for Numbered<'_> {
+impl Drop for RequestIdGuard<'_> {
     fn drop(&mut self) {
-        self.numbers.lock().unwrap_or_else(PoisonError::into_inner).done(&self.nonce);
+        self.request_ids.lock().unwrap_or_else(PoisonError::into_inner).done(&self.request_id);
     }
 }
 
 /// One agent's view of its node.
 #[derive(Clone)]
-pub(crate) struct Reach {
-    pub(crate) commons: Arc<Commons>,
+pub(crate) struct AgentEnvironment {
+    pub(crate) shared_env: Arc<SharedEnv>,
     pub(crate) namespace: String,
     /// The name that the component declares.
     pub(crate) plugin: String,
@@ -108,40 +112,40 @@ pub(crate) struct Reach {
     pub(crate) hosts: Arc<[String]>,
 }
 
-impl Reach {
+impl AgentEnvironment {
     /// The prefix of the agent's keys. Plugin names contain no `/`.
     fn root(&self) -> String {
         format!("{AGENTS}{}/", self.plugin)
     }
 }
 
-impl AgentEnv for Reach {
+impl AgentEnv for AgentEnvironment {
     fn now_ms(&self) -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
     fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>> {
-        let door = self.commons.door();
-        Box::pin(async move { door?.blob_bytes(digest).await })
+        let service = self.shared_env.service();
+        Box::pin(async move { service?.blob_bytes(digest).await })
     }
 
     fn read_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>> {
-        let door = self.commons.door();
-        Box::pin(async move { door?.get_blob(digest).await })
+        let service = self.shared_env.service();
+        Box::pin(async move { service?.get_blob(digest).await })
     }
 
     fn write_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
-        let door = self.commons.door();
-        Box::pin(async move { door?.put_agents_blob(content).await })
+        let service = self.shared_env.service();
+        Box::pin(async move { service?.put_agents_blob(content).await })
     }
 
     fn get_key(&self, key: String) -> Pending<Result<Option<(Bytes, Revision)>, Refusal>> {
-        let (commons, namespace) = (Arc::clone(&self.commons), self.namespace.clone());
+        let (shared_env, namespace) = (Arc::clone(&self.shared_env), self.namespace.clone());
         let key = self.root() + &key;
         Box::pin(async move {
-            let found = commons.read(KvRead::Get { namespace, key }).await?;
-            let KvFound::Get(record, _as_of) = found else { return Err(misfit()) };
+            let found = shared_env.read(KvRead::Get { namespace, key }).await?;
+            let KvFound::Get(record, _as_of) = found else { return Err(unexpected_reply()) };
             Ok(record.map(|record| (record.value.0, record.modified)))
         })
     }
@@ -152,7 +156,7 @@ impl AgentEnv for Reach {
         value: Option<Bytes>,
         expect: Option<Expect>,
     ) -> Pending<Result<Option<Revision>, Refusal>> {
-        let (commons, namespace) = (Arc::clone(&self.commons), self.namespace.clone());
+        let (shared_env, namespace) = (Arc::clone(&self.shared_env), self.namespace.clone());
         let key = self.root() + &key;
         let is_guarded = expect.is_some();
         let op = match value {
@@ -160,12 +164,12 @@ impl AgentEnv for Reach {
             None => Op::Delete { key, expect },
         };
         Box::pin(async move {
-            match commons.change(namespace, op).await {
+            match shared_env.change(namespace, op).await {
                 Ok(OpDone::Put { revision, .. }) => Ok(Some(revision)),
                 Ok(OpDone::Deleted { revision, .. }) => Ok(Some(revision.unwrap_or_default())),
-                Ok(OpDone::Got(_)) => Err(misfit()),
+                Ok(OpDone::Got(_)) => Err(unexpected_reply()),
                 Err(Refusal::Conflict(_not_as_expected)) if is_guarded => Ok(None),
-                Err(refusal) => Err(refusal),
+                Err(error) => Err(error),
             }
         })
     }
@@ -176,7 +180,7 @@ impl AgentEnv for Reach {
         after: Option<String>,
         limit: u32,
     ) -> Pending<Result<Vec<String>, Refusal>> {
-        let (commons, namespace) = (Arc::clone(&self.commons), self.namespace.clone());
+        let (shared_env, namespace) = (Arc::clone(&self.shared_env), self.namespace.clone());
         let root = self.root();
         let prefix = format!("{root}{prefix}");
         let cursor = after.map(|key| format!("{root}{key}"));
@@ -187,7 +191,9 @@ impl AgentEnv for Reach {
                 let left = limit - u32::try_from(found.len()).unwrap_or(limit);
                 let (namespace, prefix) = (namespace.clone(), prefix.clone());
                 let range = KvRead::Range { namespace, prefix, cursor, limit: left };
-                let KvFound::Range(page) = commons.read(range).await? else { return Err(misfit()) };
+                let KvFound::Range(page) = shared_env.read(range).await? else {
+                    return Err(unexpected_reply());
+                };
                 let own = |key: &str| key.strip_prefix(&root).map(str::to_owned);
                 found.extend(page.keys.iter().filter_map(|record| own(&record.key)));
                 cursor = page.cursor;
@@ -199,7 +205,7 @@ impl AgentEnv for Reach {
     }
 
     fn call(&self, call: AgentCall) -> Pending<Result<Bytes, Refusal>> {
-        let door = self.commons.door();
+        let service = self.shared_env.service();
         let AgentCall { capability, content_type, body, deadline_ms, idempotent, trace } = call;
         let spec = CallSpec {
             namespace: self.namespace.clone(),
@@ -212,7 +218,7 @@ impl AgentEnv for Reach {
             key: None,
         };
         Box::pin(async move {
-            let mut events = door?.call(spec);
+            let mut events = service?.call(spec);
             let mut reply = BytesMut::new();
             while let Some(event) = events.next().await {
                 let CallEvent::Chunk(chunk) = event? else { return Ok(reply.freeze()) };
@@ -228,7 +234,7 @@ impl AgentEnv for Reach {
     }
 
     fn send_http(&self, request: WebRequest) -> Pending<Result<WebResponse, Refusal>> {
-        let (commons, hosts) = (Arc::clone(&self.commons), Arc::clone(&self.hosts));
-        Box::pin(async move { commons.web.send(&hosts, request).await })
+        let (shared_env, hosts) = (Arc::clone(&self.shared_env), Arc::clone(&self.hosts));
+        Box::pin(async move { shared_env.web.send(&hosts, request).await })
     }
 }

@@ -8,15 +8,15 @@ use quorate_kernel::PREPARED_KEPT;
 use quorate_types::Digest;
 
 /// The versions of one slot, the newest last.
-pub(crate) struct Versions<T>(Mutex<Vec<(Digest, Arc<T>)>>);
+pub(crate) struct ComponentCache<T>(Mutex<Vec<(Digest, Arc<T>)>>);
 
-impl<T> Default for Versions<T> {
+impl<T> Default for ComponentCache<T> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<T> Versions<T> {
+impl<T> ComponentCache<T> {
     pub(crate) fn get(&self, digest: &Digest) -> Option<Arc<T>> {
         let versions = self.lock();
         let found = versions.iter().find(|(other, _component)| other == digest);
@@ -54,8 +54,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_that_nobody_uses_are_let_go_and_those_in_use_are_not() {
-        let versions = Versions::default();
+    fn only_unused_versions_are_evicted() {
+        let versions = ComponentCache::default();
         let digest = |number: u32| Digest::of(&number.to_le_bytes());
         let in_use = BTreeSet::from([digest(0), digest(3)]);
         versions.put(Digest::default(), Arc::new(100), &in_use);
@@ -68,9 +68,9 @@ mod tests {
         for number in 3..100 {
             versions.put(digest(number), Arc::new(number), &in_use);
         }
-        let kept: Vec<u32> =
+        let stored: Vec<u32> =
             (0..100).filter(|number| versions.get(&digest(*number)).is_some()).collect();
-        assert_eq!(kept, [0, 1, 2, 3, 96, 97, 98, 99], "two were held, and two in use");
+        assert_eq!(stored, [0, 1, 2, 3, 96, 97, 98, 99], "two were held, and two in use");
         drop((second, third));
         versions.put(digest(99), Arc::new(99), &in_use);
         assert!(versions.get(&digest(1)).is_none() && versions.get(&digest(2)).is_none());

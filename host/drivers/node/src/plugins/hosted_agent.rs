@@ -20,20 +20,20 @@ use quorate_wasm::{
 use tokio::sync::Semaphore;
 
 use crate::config::AgentSection;
-use crate::plugins::agent_env::{Commons, Reach};
-use crate::plugins::component_cache::Versions;
-use crate::plugins::trust::Judge;
+use crate::plugins::agent_env::{AgentEnvironment, SharedEnv};
+use crate::plugins::component_cache::ComponentCache;
+use crate::plugins::trust::TrustPolicy;
 use crate::secrets::entropy;
 
 /// Instantiation takes milliseconds, or tenths of a second with an embedded language runtime, or
 /// seconds on a loaded machine.
-const READY_WITHIN_MS: u64 = 30_000;
+const READY_TIMEOUT_MS: u64 = 30_000;
 /// Retry delay for work that finds the instance pool full.
-const FULL_AGAIN: Duration = Duration::from_millis(100);
+const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An agent that runs inside this node.
 pub(crate) struct HostedAgent {
-    reach: Reach,
+    env: AgentEnvironment,
     /// The configured grants. Each version's manifest narrows them.
     pub(crate) grants: Grants,
     /// Whether every call and task gets a new instance.
@@ -41,9 +41,9 @@ pub(crate) struct HostedAgent {
     slots: u32,
     /// The component that the config file names.
     own: Arc<AgentComponent>,
-    pub(crate) seal: Seal,
+    pub(crate) signature: Seal,
     /// Versions that the log has deployed to the agent's slot, or is about to.
-    versions: Versions<AgentComponent>,
+    versions: ComponentCache<AgentComponent>,
     log: LogLimit,
     /// One permit per instance.
     free: Semaphore,
@@ -72,7 +72,7 @@ impl Idle {
     }
 
     /// Counts the idle instances that share a pool with `component`.
-    fn in_place_of(&self, component: &AgentComponent) -> usize {
+    fn count_in_pool_of(&self, component: &AgentComponent) -> usize {
         let shares = |one: &&AgentInstance| one.component().shares_places(component);
         self.instances.iter().filter(shares).count()
     }
@@ -101,8 +101,8 @@ impl HostedAgent {
     pub(crate) fn new(
         section: &AgentSection,
         hosts: &AgentHosts,
-        judge: &Judge,
-        commons: &Arc<Commons>,
+        trust_policy: &TrustPolicy,
+        shared_env: &Arc<SharedEnv>,
         others: &[Self],
     ) -> Result<Self, String> {
         let grants = section.grants()?;
@@ -116,28 +116,29 @@ impl HostedAgent {
                 )
             })?),
         };
-        let seal = judge.seal(&component)?;
-        let manifest = if let Seal::Signed(manifest) = &seal { Some(&**manifest) } else { None };
-        let most = manifest.map_or(Grants::ALL, granted);
-        let own = hosts.admit(&component, grants.and(most)).map_err(|error| error.to_string())?;
+        let signature = trust_policy.signature(&component)?;
+        let manifest =
+            if let Seal::Signed(manifest) = &signature { Some(&**manifest) } else { None };
+        let limit = manifest.map_or(Grants::ALL, granted);
+        let own = hosts.admit(&component, grants.and(limit)).map_err(|error| error.to_string())?;
         check_name(manifest, &own.descriptor().name)?;
         let beside = others.iter().filter(|other| other.own.shares_places(&own));
         check_slots(section.slots, beside.map(|other| other.slots).sum(), own.slots_max())?;
-        let reach = Reach {
-            commons: Arc::clone(commons),
+        let env = AgentEnvironment {
+            shared_env: Arc::clone(shared_env),
             namespace: section.namespace.clone(),
             plugin: own.descriptor().name.clone(),
             hosts: section.http.clone().into(),
         };
         let permits = usize::try_from(section.slots).unwrap_or(Semaphore::MAX_PERMITS);
         Ok(Self {
-            reach,
+            env,
             grants,
             fresh: section.fresh,
             slots: section.slots,
             own,
-            seal,
-            versions: Versions::default(),
+            signature,
+            versions: ComponentCache::default(),
             log: LogLimit::default(),
             free: Semaphore::new(permits),
             idle: Mutex::default(),
@@ -146,7 +147,7 @@ impl HostedAgent {
 
     /// The name that the component declares.
     pub(crate) fn plugin(&self) -> &str {
-        &self.reach.plugin
+        &self.env.plugin
     }
 
     /// The capabilities that the component declares.
@@ -158,7 +159,7 @@ impl HostedAgent {
     /// are scoped by plugin name, and must not pass to another publisher while the first is
     /// trusted.
     pub(crate) fn check_owner(&self, origin: &PluginOrigin, trust: &Trust) -> Result<(), String> {
-        match &self.seal {
+        match &self.signature {
             Seal::Signed(own)
                 if own.publisher != origin.publisher && trust.knows(own.publisher) =>
             {
@@ -186,9 +187,9 @@ impl HostedAgent {
         component: Arc<AgentComponent>,
         in_use: &BTreeSet<Digest>,
     ) -> Result<(), Unfit> {
-        let (said, own) = (component.descriptor(), self.own.descriptor());
-        if !said.capabilities.covers(&own.capabilities) {
-            let (now, before) = (&said.capabilities, &own.capabilities);
+        let (descriptor, own) = (component.descriptor(), self.own.descriptor());
+        if !descriptor.capabilities.covers(&own.capabilities) {
+            let (now, before) = (&descriptor.capabilities, &own.capabilities);
             return Err(Unfit::NotReady(format!(
                 "the new version provides {}, but the cluster relies on {}; host it under another \
                  plugin name",
@@ -215,9 +216,9 @@ impl HostedAgent {
         };
         let of = (order.version, order.life);
         let waiting = self.idle().take(of);
-        let mut instance = waiting.unwrap_or_else(|| self.begin(&component));
-        while let Err(fault) = instance.ready(READY_WITHIN_MS).await {
-            if fault != AgentFault::Full || !make_room(all, &component) {
+        let mut instance = waiting.unwrap_or_else(|| self.instantiate(&component));
+        while let Err(fault) = instance.ready(READY_TIMEOUT_MS).await {
+            if fault != AgentFault::Full || !evict_idle(all, &component) {
                 return Err(fault);
             }
         }
@@ -230,10 +231,10 @@ impl HostedAgent {
         result
     }
 
-    fn begin(&self, component: &Arc<AgentComponent>) -> AgentInstance {
+    fn instantiate(&self, component: &Arc<AgentComponent>) -> AgentInstance {
         // Every instance gets its own random seed.
         let seed = u64::from_le_bytes(entropy());
-        component.start(Arc::new(self.reach.clone()), seed).logging_within(self.log.clone())
+        component.start(Arc::new(self.env.clone()), seed).logging_within(self.log.clone())
     }
 
     fn idle(&self) -> MutexGuard<'_, Idle> {
@@ -242,8 +243,8 @@ impl HostedAgent {
 }
 
 /// Checks that `slots` fit in the pool beside those of the class's other agents.
-fn check_slots(slots: u32, others: u32, most: u32) -> Result<(), String> {
-    if slots.saturating_add(others) <= most {
+fn check_slots(slots: u32, others: u32, limit: u32) -> Result<(), String> {
+    if slots.saturating_add(others) <= limit {
         return Ok(());
     }
     let beside = match others {
@@ -251,18 +252,18 @@ fn check_slots(slots: u32, others: u32, most: u32) -> Result<(), String> {
         _some => format!(", of which other agents have {others}"),
     };
     Err(format!(
-        "the agent has {slots} slots, but a node holds at most {most} instances of its \
+        "the agent has {slots} slots, but a node holds at most {limit} instances of its \
          class{beside}; reduce `slots`, or host it on more nodes"
     ))
 }
 
 /// Evicts an idle instance from the component's pool, taken from the agent that has the most.
 /// Returns false if there is none.
-pub(crate) fn make_room(all: &[HostedAgent], component: &AgentComponent) -> bool {
-    let idlest = all.iter().max_by_key(|agent| agent.idle().in_place_of(component));
+pub(crate) fn evict_idle(all: &[HostedAgent], component: &AgentComponent) -> bool {
+    let idlest = all.iter().max_by_key(|agent| agent.idle().count_in_pool_of(component));
     let gone = idlest.and_then(|agent| {
         let mut idle = agent.idle();
-        if idle.in_place_of(component) > 0 { idle.instances.pop() } else { None }
+        if idle.count_in_pool_of(component) > 0 { idle.instances.pop() } else { None }
     });
     gone.is_some()
 }
@@ -284,7 +285,7 @@ fn work_of(order: WorkOrder) -> Work {
 /// Converts an agent fault for the kernel.
 pub(crate) fn fault_of(fault: &AgentFault) -> WorkFault {
     let again_after = match fault {
-        AgentFault::Full => Some(FULL_AGAIN),
+        AgentFault::Full => Some(FULL_RETRY_DELAY),
         AgentFault::Unavailable(ms) if *ms > 0 => Some(Duration::from_millis(*ms)),
         AgentFault::Unavailable(_)
         | AgentFault::Invalid(_)

@@ -17,8 +17,8 @@ use quorate_wasm::{
     PolicyHosts,
 };
 
-use crate::plugins::component_cache::Versions;
-use crate::plugins::trust::Judge;
+use crate::plugins::component_cache::ComponentCache;
+use crate::plugins::trust::TrustPolicy;
 
 /// The world that a policy's manifest must name.
 const BALANCER: &str = "balancer";
@@ -30,10 +30,10 @@ const COUNTED_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) struct Policies {
     hosts: Arc<PolicyHosts>,
-    compiled: Arc<Versions<PolicyComponent>>,
+    compiled: Arc<ComponentCache<PolicyComponent>>,
     /// Shared by all instances of a policy name, so that counts outlive their pools.
     counters: Arc<Mutex<BTreeMap<String, Arc<GuardCounters>>>>,
-    stand_ins: Arc<AtomicU64>,
+    fallback_pools: Arc<AtomicU64>,
 }
 
 impl Policies {
@@ -42,28 +42,28 @@ impl Policies {
             hosts: Arc::new(hosts),
             compiled: Arc::default(),
             counters: Arc::default(),
-            stand_ins: Arc::default(),
+            fallback_pools: Arc::default(),
         }
     }
 
     /// Verifies, compiles and dry-runs a component. Blocks.
     pub(crate) fn prepare(
         &self,
-        judge: &Judge,
+        trust_policy: &TrustPolicy,
         preparation: &Preparation,
         component: &Bytes,
     ) -> Result<Option<PluginOrigin>, Unfit> {
-        let judged = judge.judge(BALANCER, preparation, component)?;
+        let provenance = trust_policy.verify(BALANCER, preparation, component)?;
         let Preparation { digest, allow_slow, in_use, rehearsal, .. } = preparation;
         let admitted = self.admit(*digest, component, *allow_slow, in_use);
         let admitted = admitted.map_err(Unfit::NotReady)?;
-        if let Some(Rehearsal { config, learnt }) = rehearsal {
-            rehearse(&admitted, config, learnt.as_ref()).map_err(|error| match error {
-                Unrehearsed::Configuration(why) => Unfit::Misconfigured(why),
-                Unrehearsed::Conduct(why) => Unfit::NotReady(why),
+        if let Some(Rehearsal { config, learnt: policy_state }) = rehearsal {
+            rehearse(&admitted, config, policy_state.as_ref()).map_err(|error| match error {
+                Unrehearsed::Configuration(reason) => Unfit::Misconfigured(reason),
+                Unrehearsed::Conduct(reason) => Unfit::NotReady(reason),
             })?;
         }
-        Ok(judged.origin)
+        Ok(provenance.origin)
     }
 
     /// Compiles a component and caches it under the digest that the log uses. A slow component is
@@ -87,8 +87,8 @@ impl Policies {
     }
 
     /// Returns the number of pools that started on the native fallback.
-    pub(crate) fn stand_ins(&self) -> u64 {
-        self.stand_ins.load(Ordering::Relaxed)
+    pub(crate) fn fallback_pools(&self) -> u64 {
+        self.fallback_pools.load(Ordering::Relaxed)
     }
 
     /// Returns the compile cache statistics.
@@ -105,34 +105,39 @@ impl Policies {
         Arc::clone(counters.entry(policy.to_owned()).or_default())
     }
 
-    fn stand_in(
+    fn fallback(
         &self,
         policy: &PolicyRef,
         seed: u64,
-        learnt: Option<&Snapshot>,
+        policy_state: Option<&Snapshot>,
         failed: bool,
     ) -> Box<dyn Guarded> {
-        self.stand_ins.fetch_add(1, Ordering::Relaxed);
-        Box::new(StandIn(NativeSource.open(policy, seed, learnt), failed))
+        self.fallback_pools.fetch_add(1, Ordering::Relaxed);
+        Box::new(NativeFallback(NativeSource.open(policy, seed, policy_state), failed))
     }
 }
 
 impl PolicySource for Policies {
-    fn open(&self, policy: &PolicyRef, seed: u64, learnt: Option<&Snapshot>) -> Box<dyn Guarded> {
+    fn open(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        policy_state: Option<&Snapshot>,
+    ) -> Box<dyn Guarded> {
         let component = self.compiled.get(&policy.digest);
-        match component.map(|component| successor(component, policy, seed, learnt)) {
-            Some(Ok((guarded, goes_on))) => {
+        match component.map(|component| instantiate(component, policy, seed, policy_state)) {
+            Some(Ok((guarded, restored))) => {
                 let guarded = guarded.counting(self.counters_of(&policy.name));
-                Box::new(Component(guarded, goes_on))
+                Box::new(Component(guarded, restored))
             }
             Some(Err(error)) => {
                 tracing::warn!(policy = policy.name, %error, "cannot instantiate the policy; using the native fallback");
                 // Only a failure in the policy's own `open` counts against the policy.
-                self.stand_in(policy, seed, learnt, matches!(error, OpenError::Open(_)))
+                self.fallback(policy, seed, policy_state, matches!(error, OpenError::Open(_)))
             }
             None => {
                 tracing::warn!(policy = policy.name, digest = %policy.digest.short(), "policy not compiled yet; using the native fallback");
-                self.stand_in(policy, seed, learnt, false)
+                self.fallback(policy, seed, policy_state, false)
             }
         }
     }
@@ -143,15 +148,17 @@ impl PolicySource for Policies {
 }
 
 /// Instantiates a policy, from the saved state if it can read that. Also returns whether it did.
-fn successor(
+fn instantiate(
     component: Arc<PolicyComponent>,
     policy: &PolicyRef,
     seed: u64,
-    learnt: Option<&Snapshot>,
+    policy_state: Option<&Snapshot>,
 ) -> Result<(GuardedBalancer, bool), OpenError> {
     let reads = &component.descriptor().reads_schemas;
-    if let Some(learnt) = learnt.filter(|learnt| reads.contains(&learnt.schema)) {
-        match GuardedBalancer::restore(Arc::clone(&component), &policy.config, seed, learnt) {
+    if let Some(policy_state) =
+        policy_state.filter(|policy_state| reads.contains(&policy_state.schema))
+    {
+        match GuardedBalancer::restore(Arc::clone(&component), &policy.config, seed, policy_state) {
             Ok(guarded) => return Ok((guarded, true)),
             Err(error) => {
                 tracing::warn!(policy = policy.name, %error, "cannot restore policy state");
@@ -165,7 +172,7 @@ fn successor(
 struct Component(GuardedBalancer, bool);
 
 /// The native fallback in place of a component, and whether that component failed.
-struct StandIn(Box<dyn Guarded>, bool);
+struct NativeFallback(Box<dyn Guarded>, bool);
 
 impl Guarded for Component {
     fn balancer(&mut self) -> &mut dyn Balancer {
@@ -182,7 +189,7 @@ impl Guarded for Component {
     }
 }
 
-impl Guarded for StandIn {
+impl Guarded for NativeFallback {
     fn balancer(&mut self) -> &mut dyn Balancer {
         self.0.balancer()
     }

@@ -9,7 +9,7 @@ use quorate_types::plugin::{Manifest, PluginOrigin, Seal};
 use quorate_wasm::builtin::{self, World};
 use quorate_wasm::check::world_of;
 
-use crate::state_file::NoteFile;
+use crate::state_file::StateFile;
 
 const UNSIGNED: &str = "the component is not signed; run `quorate plugin sign FILE --version 1.0.0`, or set `unsigned = \
  true` under [plugins] (a newer release's built-in plugins need neither once every node runs that \
@@ -20,38 +20,38 @@ const TOO_EARLY: &str = "trusted publishers need feature level 4; upgrade all no
 
 /// Verifies components against the node's config and the cluster's trusted publishers.
 #[derive(Clone)]
-pub(crate) struct Judge {
+pub(crate) struct TrustPolicy {
     /// Whether unsigned components are accepted.
     unsigned: bool,
     /// Built-in components, which need no signature.
-    shipped: Arc<BTreeSet<Digest>>,
+    builtins: Arc<BTreeSet<Digest>>,
     /// Built-in components of earlier binaries on this node, which may still be deployed in a slot.
     earlier: Arc<BTreeSet<Digest>>,
 }
 
 /// The provenance of an accepted component.
 #[derive(Default)]
-pub(crate) struct Judged {
+pub(crate) struct Provenance {
     /// The publisher and version, to be recorded in the log.
     pub(crate) origin: Option<PluginOrigin>,
     /// The signed manifest, if it is enforced.
     pub(crate) manifest: Option<Manifest>,
 }
 
-impl Judge {
+impl TrustPolicy {
     pub(crate) fn new(unsigned: bool) -> Self {
-        let shipped = builtin::all().iter().map(|one| Digest::of(one.bytes)).collect();
-        Self { unsigned, shipped: Arc::new(shipped), earlier: Arc::default() }
+        let builtins = builtin::all().iter().map(|one| Digest::of(one.bytes)).collect();
+        Self { unsigned, builtins: Arc::new(builtins), earlier: Arc::default() }
     }
 
-    /// Loads the earlier built-in digests from `notes`, and adds this binary's to the file.
-    pub(crate) fn with_notes(self, notes: &NoteFile) -> Self {
-        let kept = notes.read();
-        let (earlier, _torn) = kept.as_chunks::<32>();
+    /// Loads the earlier built-in digests from `state_file`, and adds this binary's to the file.
+    pub(crate) fn with_state_file(self, state_file: &StateFile) -> Self {
+        let stored = state_file.read();
+        let (earlier, _torn) = stored.as_chunks::<32>();
         let earlier: BTreeSet<Digest> = earlier.iter().copied().map(Digest).collect();
-        if !self.shipped.is_subset(&earlier) {
-            let all: Vec<u8> = earlier.union(&self.shipped).flat_map(|digest| digest.0).collect();
-            if let Err(error) = notes.write(&all) {
+        if !self.builtins.is_subset(&earlier) {
+            let all: Vec<u8> = earlier.union(&self.builtins).flat_map(|digest| digest.0).collect();
+            if let Err(error) = state_file.write(&all) {
                 tracing::warn!(%error, "cannot record the digests of the built-in plugins");
             }
         }
@@ -59,13 +59,13 @@ impl Judge {
     }
 
     /// Checks that a component may run in a slot of the given `world`.
-    pub(crate) fn judge(
+    pub(crate) fn verify(
         &self,
         world: &str,
         preparation: &Preparation,
         component: &[u8],
-    ) -> Result<Judged, Unfit> {
-        let denied = |why: String| Err(Unfit::Denied(why));
+    ) -> Result<Provenance, Unfit> {
+        let denied = |reason: String| Err(Unfit::Denied(reason));
         if let Ok(found) = world_of(component)
             && found.name() != world
         {
@@ -80,21 +80,21 @@ impl Judge {
             ));
         }
         let digest = &preparation.digest;
-        let ships = self.shipped.contains(digest)
+        let is_builtin = self.builtins.contains(digest)
             || preparation.is_agreed() && self.earlier.contains(digest);
         let Some(trust) = &preparation.trust else {
             // Before publishers exist, components already in use stay, and new ones need an
             // exemption.
-            let taken = self.unsigned || ships || preparation.is_agreed();
-            return if taken { Ok(Judged::default()) } else { denied(TOO_EARLY.to_owned()) };
+            let accepted = self.unsigned || is_builtin || preparation.is_agreed();
+            return if accepted { Ok(Provenance::default()) } else { denied(TOO_EARLY.to_owned()) };
         };
         let manifest = match quorate_proof::open(component) {
             Ok(manifest) => manifest,
             Err(error) => return denied(error.to_string()),
         };
         let Some(manifest) = manifest else {
-            return if self.unsigned || ships {
-                Ok(Judged::default())
+            return if self.unsigned || is_builtin {
+                Ok(Provenance::default())
             } else {
                 denied(UNSIGNED.to_owned())
             };
@@ -104,7 +104,7 @@ impl Judge {
         }
         // The component would be accepted without its signature, so the manifest is not enforced.
         if self.unsigned {
-            return Ok(Judged { origin: trust.check(&manifest).ok(), manifest: None });
+            return Ok(Provenance { origin: trust.check(&manifest).ok(), manifest: None });
         }
         let origin = if preparation.is_agreed() {
             trust.check_agreed(&manifest).map(|()| None)
@@ -112,12 +112,12 @@ impl Judge {
             trust.check(&manifest).map(Some)
         };
         let origin = origin.map_err(Unfit::Denied)?;
-        Ok(Judged { origin, manifest: Some(manifest) })
+        Ok(Provenance { origin, manifest: Some(manifest) })
     }
 
     /// Returns the signature status of a component that the config file names.
-    pub(crate) fn seal(&self, component: &[u8]) -> Result<Seal, String> {
-        if self.unsigned || self.shipped.contains(&Digest::of(component)) {
+    pub(crate) fn signature(&self, component: &[u8]) -> Result<Seal, String> {
+        if self.unsigned || self.builtins.contains(&Digest::of(component)) {
             return Ok(Seal::Needless);
         }
         let manifest = quorate_proof::open(component).map_err(|error| error.to_string())?;
@@ -135,14 +135,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_shipped_with_an_earlier_program_stays_where_it_is_and_comes_nowhere_else() {
+    fn earlier_builtin_is_accepted_only_where_deployed() {
         let dir = tempfile::tempdir().expect("a folder");
-        let notes = |dir: &Path| NoteFile::of(dir, "shipped");
+        let state_file = |dir: &Path| StateFile::of(dir, "shipped");
         let earlier = Digest::of(b"another build of it");
-        notes(dir.path()).write(&earlier.0).expect("written");
-        let judge = || Judge::new(false).with_notes(&notes(dir.path()));
-        let component = builtin::find("least-used").expect("it ships").bytes;
-        let judged = |judge: &Judge, rehearsal: Option<Rehearsal>| {
+        state_file(dir.path()).write(&earlier.0).expect("written");
+        let trust_policy = || TrustPolicy::new(false).with_state_file(&state_file(dir.path()));
+        let component = builtin::find("least-used").expect("built in").bytes;
+        let provenance = |trust_policy: &TrustPolicy, rehearsal: Option<Rehearsal>| {
             let preparation = Preparation {
                 slot: "balancer".to_owned(),
                 digest: earlier,
@@ -151,13 +151,16 @@ mod tests {
                 rehearsal,
                 in_use: BTreeSet::new(),
             };
-            judge.judge("balancer", &preparation, component).is_ok()
+            trust_policy.verify("balancer", &preparation, component).is_ok()
         };
         // The second start reads the file that the first one wrote.
-        for judge in [judge(), judge()] {
-            assert!(judged(&judge, None), "a deployed component stays");
-            assert!(!judged(&judge, Some(Rehearsal::default())), "a new deployment is denied");
+        for trust_policy in [trust_policy(), trust_policy()] {
+            assert!(provenance(&trust_policy, None), "a deployed component stays");
+            assert!(
+                !provenance(&trust_policy, Some(Rehearsal::default())),
+                "a new deployment is denied"
+            );
         }
-        assert!(!judged(&Judge::new(false), None), "an unknown digest is denied");
+        assert!(!provenance(&TrustPolicy::new(false), None), "an unknown digest is denied");
     }
 }

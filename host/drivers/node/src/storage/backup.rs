@@ -21,6 +21,7 @@ const BLOBS: &str = "blobs";
 
 /// The content of a backup and the results of its checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+// RENAME: BackupReport
 pub struct BackedUp {
     /// The backup's header.
     #[serde(flatten)]
@@ -40,12 +41,14 @@ pub struct BackedUp {
 impl BackedUp {
     /// Returns the first failed check that prevents a restore. Missing blobs do not: no node had
     /// them, so a restored cluster is no worse off.
+    // RENAME: fatal_check
     pub fn unsound(&self) -> Option<&Check> {
         self.checks.iter().find(|check| !check.sound && check.what != BLOBS)
     }
 }
 
 /// Reads and verifies a whole backup.
+// RENAME: inspect_backup
 pub fn look_at_backup(file: &Path) -> Result<BackedUp, BackupError> {
     let (mut reader, head) = BackupReader::open(BufReader::new(File::open(file)?))?;
     let layout = Layout::new(head.shards).unwrap_or(Layout::ONE);
@@ -92,10 +95,10 @@ pub(crate) fn read_group(
 ) -> Result<Ledger, String> {
     let empty = Ledger::of(layout, group.group, &Faults::none());
     let ledger = Ledger::restore(empty, body).map_err(|error| error.to_string())?;
-    let anew = ledger.recompute_digest();
-    if anew != group.digest || ledger.digest() != anew {
+    let recomputed = ledger.recompute_digest();
+    if recomputed != group.digest || ledger.digest() != recomputed {
         return Err(format!(
-            "the stated digest is {}, but the computed digest is {anew}",
+            "the stated digest is {}, but the computed digest is {recomputed}",
             group.digest
         ));
     }
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_is_not_sound_is_told_also_where_a_blob_is_missing() {
+    fn corrupt_state_is_reported_despite_missing_blob() {
         let lost = || Check::of(BLOBS, Err::<String, _>("one is missing"));
         assert_eq!(found(vec![lost()]).unsound(), None);
         let state = || Check::of("group g0", Err::<String, _>("another digest"));

@@ -21,6 +21,8 @@ pub struct Check {
     /// The item checked.
     pub what: String,
     /// Whether the check passed.
+    #[serde(rename = "sound")]
+    // RENAME: valid
     pub sound: bool,
     /// A summary of the item, or the problem and its remedy.
     pub found: String,
@@ -54,9 +56,9 @@ pub fn verify(root: &Path) -> Borrowed<'_, Result<Vec<Check>, InspectError>> {
         let Identity { cluster, node, directory, .. } = &identity;
         let found = format!("{node} of `{cluster}`, directory {directory}");
         checks.push(Check::of("identity", Ok::<_, InspectError>(found)));
-        checks.push(Check::of("life", lives(&disk).await.map(|lives| format!("{lives} so far"))));
+        checks.push(Check::of("life", lives(&disk).await.map(|count| format!("{count} so far"))));
         let others = Directories::open(disk.clone()).await;
-        checks.push(Check::of("directories", others.map(|_sound| "of peers".to_owned())));
+        checks.push(Check::of("directories", others.map(|_valid| "of peers".to_owned())));
         let log = LogSurvey::take(&disk, &LogOptions::new(*directory)).await.map_err(read_error)?;
         checks.push(check_log(&log));
         let files = Snapshots::as_they_lie(disk.clone()).list().await.map_err(read_error)?;
@@ -137,7 +139,7 @@ fn check_groups(
     let groups = recovered.groups.iter().filter(|(group, _found)| **group != GroupId::COUNCIL);
     for (group, found) in groups {
         let newest = ledgers.iter().filter(|(of, ..)| of == group).max_by_key(|(_, at, _)| *at);
-        let begin = match newest {
+        let start = match newest {
             Some((_, at, ledger)) => Some((*at, ledger.clone())),
             None if found.purged.is_none() => {
                 Some((Index(0), Ledger::of(layout, *group, &Faults::none())))
@@ -145,7 +147,7 @@ fn check_groups(
             None => None,
         };
         let what = format!("group {group}");
-        let checked = match begin {
+        let checked = match start {
             Some((at, ledger)) => replay(log, *group, found, at, ledger),
             None => Err("the log was purged and no valid snapshot covers it".to_owned()),
         };
@@ -182,10 +184,10 @@ fn replay(
         }
         applied = index;
     }
-    let (kept, anew): (Digest, Digest) = (ledger.digest(), ledger.recompute_digest());
-    if kept != anew {
+    let (incremental, recomputed): (Digest, Digest) = (ledger.digest(), ledger.recompute_digest());
+    if incremental != recomputed {
         return Err(format!(
-            "at {applied} the incremental digest is {kept}, but the recomputed digest is {anew}"
+            "at {applied} the incremental digest is {incremental}, but the recomputed digest is {recomputed}"
         ));
     }
     Ok(format!("{} entries; {} at {applied}", found.entries, digest_of(&ledger)))

@@ -15,7 +15,7 @@ pub enum AdmissionError {
          old directory back under `data_dir`, or {}",
         join_anew(.node)
     )]
-    VotedElsewhere {
+    OtherDirectory {
         /// This node.
         node: NodeId,
         /// The rejecting peer.
@@ -49,7 +49,7 @@ pub enum AdmissionError {
          node {witness}. Stop one of them and remove its copy; to run both, {}",
         join_anew(.node)
     )]
-    Elsewhere {
+    DuplicateProcess {
         /// This node.
         node: NodeId,
         /// The rejecting peer.
@@ -63,7 +63,7 @@ pub enum AdmissionError {
          is no longer a member, use `quorate cluster member add NEW@ADDRESS --peer PEER`",
         join_anew(.node)
     )]
-    EarlierEra {
+    EarlierGeneration {
         /// This node.
         node: NodeId,
         /// The rejecting peer.
@@ -81,7 +81,7 @@ pub enum AdmissionError {
          no node is serving, stop all nodes, empty every `data_dir` and restore them into one \
          generation: pass the value that the first `quorate cluster restore` prints to the others \
          as `--generation`",
-        places(.others), join_anew(.node)
+        describe_peers(.others), join_anew(.node)
     )]
     Outnumbered {
         /// This node.
@@ -126,7 +126,8 @@ pub enum AdmissionError {
     Disk(Arc<DiskError>),
 }
 
-fn places(others: &[(NodeId, Era)]) -> String {
-    let place = |(node, era): &(NodeId, Era)| format!("node {node} in generation {era}");
-    others.iter().map(place).collect::<Vec<_>>().join(", ")
+fn describe_peers(others: &[(NodeId, Era)]) -> String {
+    let describe =
+        |(node, generation): &(NodeId, Era)| format!("node {node} in generation {generation}");
+    others.iter().map(describe).collect::<Vec<_>>().join(", ")
 }

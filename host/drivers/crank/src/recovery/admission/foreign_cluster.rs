@@ -8,11 +8,11 @@
 //!   one with the wrong cluster id in its config file.
 //! * A node of a later generation notifies earlier ones once it is part of a quorum, which a sole
 //!   survivor is immediately. The notified node stops, unless it has been in a quorum of its own
-//!   for [`SETTLED`], which shows that the quorum was never lost. It then durably rejects the later
-//!   generation, so that a restart does not reopen the question, and replies. Both sides continue
-//!   and log an error, since only an operator can decide whose writes to discard.
+//!   for [`STABLE_AFTER`], which shows that the quorum was never lost. It then durably rejects the
+//!   later generation, so that a restart does not reopen the question, and replies. Both sides
+//!   continue and log an error, since only an operator can decide whose writes to discard.
 //! * A rejection applies to the whole generation, so it is forwarded to all members. A node that
-//!   was down or has just started may not know of it, and waits [`VOUCHED_WITHIN`] for it before
+//!   was down or has just started may not know of it, and waits [`CHALLENGE_TIMEOUT`] for it before
 //!   stopping. Raft frames are fenced meanwhile, so an abandoned cluster acknowledges nothing.
 //! * Abandoned members that return therefore stop when they meet the new generation, even as a
 //!   majority.
@@ -26,100 +26,109 @@ use quorate_storage::{DataDir, Life, Verdict, disown_era, disowned_eras};
 use quorate_types::quorum::majority;
 use quorate_types::{Disk, Era, NodeId, Wire};
 
-use super::message::Word;
-use super::{AdmissionError, Desk, Inner, lock};
-use crate::generation::OwnEra;
+use super::message::Message;
+use super::{AdmissionError, AdmissionState, Desk, lock};
+use crate::generation::LocalGeneration;
 
 /// A quorum is stable after lasting this long without an equally long gap. A returning node meets
 /// the others well within this time.
-pub(super) const SETTLED: Duration = Duration::from_secs(10);
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Running members connect within two seconds and send a heartbeat immediately.
-pub(super) const VOUCHED_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-const _: () = assert!(VOUCHED_WITHIN.as_secs() < SETTLED.as_secs());
+const _: () = assert!(CHALLENGE_TIMEOUT.as_secs() < STABLE_AFTER.as_secs());
 
 /// The cluster or generation of a foreign peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Elsewhere {
+enum ForeignOrigin {
     Cluster(String),
-    Era(Era),
+    Generation(Era),
 }
 
 /// A peer reported a quorum in a later generation, and no member has rejected that generation yet.
 #[derive(Clone, Copy)]
-struct Doubt<I> {
+struct Challenge<I> {
     witness: NodeId,
     later: Era,
     until: I,
 }
 
 /// This node's generation and the foreign peers that it has met.
-pub(super) struct Places<I> {
-    era: OwnEra,
-    others: BTreeMap<NodeId, Elsewhere>,
+pub(super) struct ForeignPeers<I> {
+    generation: LocalGeneration,
+    others: BTreeMap<NodeId, ForeignOrigin>,
     /// The initial voters of a node with a new directory.
-    founders: BTreeSet<NodeId>,
+    initial_voters: BTreeSet<NodeId>,
     /// The first and the latest time at which this node was part of a quorum.
     quorum: Option<(I, I)>,
     /// Later generations that this one has rejected.
-    disowned: BTreeSet<Era>,
+    rejected: BTreeSet<Era>,
     /// Raft frames are fenced while this is set.
-    doubt: Option<Doubt<I>>,
+    challenge: Option<Challenge<I>>,
     /// Peers of surviving generations that have already been logged.
     surviving: BTreeSet<NodeId>,
 }
 
-impl<I: Instant> Places<I> {
-    pub(super) fn new(era: OwnEra) -> Self {
-        let (others, founders) = (BTreeMap::new(), BTreeSet::new());
-        let (disowned, surviving) = (BTreeSet::new(), BTreeSet::new());
-        Self { era, others, founders, quorum: None, disowned, doubt: None, surviving }
+impl<I: Instant> ForeignPeers<I> {
+    pub(super) fn new(generation: LocalGeneration) -> Self {
+        let (others, initial_voters) = (BTreeMap::new(), BTreeSet::new());
+        let (rejected, surviving) = (BTreeSet::new(), BTreeSet::new());
+        Self {
+            generation,
+            others,
+            initial_voters,
+            quorum: None,
+            rejected,
+            challenge: None,
+            surviving,
+        }
     }
 
-    pub(super) fn disowned(&self) -> BTreeSet<Era> {
-        self.disowned.clone()
+    pub(super) fn rejected(&self) -> BTreeSet<Era> {
+        self.rejected.clone()
     }
 
-    pub(super) fn is_in_doubt(&self) -> bool {
-        self.doubt.is_some()
+    pub(super) fn is_challenged(&self) -> bool {
+        self.challenge.is_some()
     }
 
     /// Records that this generation continues beside a later one.
-    fn disown(&mut self, later: Era) {
-        self.disowned.insert(later);
-        self.doubt = self.doubt.filter(|doubt| doubt.later != later);
+    fn reject(&mut self, later: Era) {
+        self.rejected.insert(later);
+        self.challenge = self.challenge.filter(|challenge| challenge.later != later);
     }
 
-    pub(super) fn begin_among(&mut self, voters: BTreeSet<NodeId>) {
-        self.founders = voters;
+    pub(super) fn set_initial_voters(&mut self, voters: BTreeSet<NodeId>) {
+        self.initial_voters = voters;
     }
 
-    pub(super) fn note_quorum(&mut self, now: I, is_of_one: bool) {
+    pub(super) fn record_quorum(&mut self, now: I, has_quorum: bool) {
         // Time spent under a challenge does not count towards stability.
-        if is_of_one && !self.is_in_doubt() {
-            let since = self.quorum.filter(|(_, last)| now < *last + SETTLED);
+        if has_quorum && !self.is_challenged() {
+            let since = self.quorum.filter(|(_, last)| now < *last + STABLE_AFTER);
             self.quorum = Some((since.map_or(now, |(since, _)| since), now));
         }
     }
 
-    fn has_settled(&self, now: I) -> bool {
-        self.quorum.is_some_and(|(since, last)| last >= since + SETTLED && now < last + SETTLED)
+    fn is_stable(&self, now: I) -> bool {
+        self.quorum
+            .is_some_and(|(since, last)| last >= since + STABLE_AFTER && now < last + STABLE_AFTER)
     }
 
     /// Records a peer's generation. For a foreign peer, returns its origin and whether that is new.
-    fn meet(&mut self, peer: NodeId, theirs: Option<Era>) -> Option<(Elsewhere, bool)> {
+    fn observe(&mut self, peer: NodeId, theirs: Option<Era>) -> Option<(ForeignOrigin, bool)> {
         let before = self.others.get(&peer).cloned();
-        if let Some(Elsewhere::Cluster(_)) = before {
-            return before.map(|place| (place, false));
+        if let Some(ForeignOrigin::Cluster(_)) = before {
+            return before.map(|origin| (origin, false));
         }
-        let Some(theirs) = theirs.filter(|theirs| self.era.is_apart(Some(*theirs))) else {
+        let Some(theirs) = theirs.filter(|theirs| self.generation.is_foreign(Some(*theirs))) else {
             self.others.remove(&peer);
             return None;
         };
-        let place = Elsewhere::Era(theirs);
-        let is_news = before.as_ref() != Some(&place);
-        self.others.insert(peer, place.clone());
-        Some((place, is_news))
+        let origin = ForeignOrigin::Generation(theirs);
+        let is_new = before.as_ref() != Some(&origin);
+        self.others.insert(peer, origin.clone());
+        Some((origin, is_new))
     }
 
     /// Forgets a disconnected peer. It may return with another directory or a corrupt log. Its
@@ -130,13 +139,13 @@ impl<I: Instant> Places<I> {
     }
 
     /// Records a peer's cluster id. Returns whether the peer is newly found to be foreign.
-    fn meet_cluster(&mut self, peer: NodeId, own: &str, theirs: &str) -> bool {
+    fn record_cluster(&mut self, peer: NodeId, own: &str, theirs: &str) -> bool {
         if own != theirs {
-            let place = Elsewhere::Cluster(theirs.to_owned());
-            let before = self.others.insert(peer, place.clone());
-            return before != Some(place);
+            let origin = ForeignOrigin::Cluster(theirs.to_owned());
+            let before = self.others.insert(peer, origin.clone());
+            return before != Some(origin);
         }
-        if let Some(Elsewhere::Cluster(_)) = self.others.get(&peer) {
+        if let Some(ForeignOrigin::Cluster(_)) = self.others.get(&peer) {
             self.others.remove(&peer);
         }
         false
@@ -145,32 +154,33 @@ impl<I: Instant> Places<I> {
 
 impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     /// Returns the directory's generation, or the first generation if none is known yet.
+    // RENAME: generation
     pub fn era(&self) -> Era {
-        self.0.own.era.get().unwrap_or_default()
+        self.0.own.generation.get().unwrap_or_default()
     }
 
     /// Returns a callback that sets the former members: nodes of an earlier generation that are not
     /// in this one. They are notified of the new generation but never accepted, even with a
     /// matching generation (after rejoining and being removed again). The callback may outlive
     /// `self`.
-    pub fn note_formers(&self) -> Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync> {
-        let formers = Arc::clone(&self.0.formers);
-        Box::new(move |newest| *lock(&formers) = newest)
+    pub fn former_members_callback(&self) -> Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync> {
+        let former = Arc::clone(&self.0.former);
+        Box::new(move |newest| *lock(&former) = newest)
     }
 
     pub(super) fn is_former(&self, peer: NodeId) -> bool {
-        lock(&self.0.formers).contains(&peer)
+        lock(&self.0.former).contains(&peer)
     }
 
-    pub(super) fn is_elsewhere(&self, peer: NodeId) -> bool {
-        lock(&self.0.places).others.contains_key(&peer)
+    pub(super) fn is_foreign(&self, peer: NodeId) -> bool {
+        lock(&self.0.foreign).others.contains_key(&peer)
     }
 
     /// Handles a peer's cluster id.
-    pub(super) fn hear_cluster(&self, from: NodeId, theirs: &str) {
+    pub(super) fn handle_cluster_id(&self, from: NodeId, theirs: &str) {
         lock(&self.0.unanswered).insert(from);
         let own = &self.0.own.cluster;
-        if lock(&self.0.places).meet_cluster(from, own, theirs) {
+        if lock(&self.0.foreign).record_cluster(from, own, theirs) {
             tracing::error!(
                 peer = %from, %theirs, %own,
                 "ignoring a peer that is configured for another cluster; correct `id` under \
@@ -181,68 +191,68 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 
     /// Returns whether a claim comes from this generation, and notifies a foreign peer if needed.
-    pub(super) fn meets(&self, from: NodeId, era: Option<Era>, claim: Life) -> bool {
+    pub(super) fn is_local(&self, from: NodeId, generation: Option<Era>, claim: Life) -> bool {
         let own = self.era();
-        let Some((place, is_news)) = lock(&self.0.places).meet(from, era) else {
+        let Some((origin, is_new)) = lock(&self.0.foreign).observe(from, generation) else {
             return !self.is_former(from);
         };
         lock(&self.0.accepted).remove(&from);
         if let Some(error) = self.0.outnumbered() {
-            self.0.end(error);
+            self.0.fail(error);
             return false;
         }
-        let Elsewhere::Era(theirs) = place else { return false };
-        if is_news && theirs.number == own.number {
+        let ForeignOrigin::Generation(theirs) = origin else { return false };
+        if is_new && theirs.number == own.number {
             tracing::error!(
                 peer = %from, %theirs, %own,
                 "a member is in a sibling generation: the cluster was restored or recovered \
                  twice. Choose one generation and permanently stop the nodes of the other"
             );
-        } else if is_news {
+        } else if is_new {
             tracing::warn!(peer = %from, %theirs, %own, "a member belongs to another generation of the cluster");
         }
-        let outlives = theirs.number < own.number && self.0.is_of_quorum();
-        if outlives || lock(&self.0.places).disowned.contains(&theirs) {
+        let outlives = theirs.number < own.number && self.0.has_quorum();
+        if outlives || lock(&self.0.foreign).rejected.contains(&theirs) {
             let (boot, verdict) = (claim.boot, Verdict::OtherEra);
-            self.0.say(from, Word::Heard { boot, verdict, known: claim });
+            self.0.send_to(from, Message::Response { boot, verdict, known: claim });
         }
         false
     }
 
     /// Returns whether an accepting peer shares this node's generation. A joining node adopts it.
-    pub(super) async fn learns(&self, era: Option<Era>) -> bool {
-        let own = &self.0.own.era;
-        match (own.get(), era) {
-            (Some(own), Some(era)) => own == era,
+    pub(super) async fn adopt_generation(&self, generation: Option<Era>) -> bool {
+        let own = &self.0.own.generation;
+        match (own.get(), generation) {
+            (Some(own), Some(generation)) => own == generation,
             (Some(_), None) | (None, None) => true,
-            (None, Some(era)) => {
+            (None, Some(generation)) => {
                 let directories = self.0.directories.lock().await;
-                if let Err(error) = DataDir::learn_era(directories.disk(), era).await {
-                    tracing::error!(%error, %era, "cannot persist the cluster generation; retrying");
+                if let Err(error) = DataDir::learn_era(directories.disk(), generation).await {
+                    tracing::error!(%error, %generation, "cannot persist the cluster generation; retrying");
                     return false;
                 }
-                tracing::info!(%era, "adopted the cluster's generation");
-                own.learn(era);
+                tracing::info!(%generation, "adopted the cluster's generation");
+                own.learn(generation);
                 true
             }
         }
     }
 
     /// Handles a peer's report that its generation has a quorum.
-    pub(super) async fn meets_survivor(&self, witness: NodeId, era: Option<Era>) {
-        let (Some(own), Some(theirs)) = (self.0.own.era.get(), era) else { return };
-        if own.number < theirs.number && !self.goes_on_beside(theirs).await {
-            return self.0.doubt(witness, theirs);
+    pub(super) async fn handle_survivor(&self, witness: NodeId, generation: Option<Era>) {
+        let (Some(own), Some(theirs)) = (self.0.own.generation.get(), generation) else { return };
+        if own.number < theirs.number && !self.continues_beside(theirs).await {
+            return self.0.challenge(witness, theirs);
         }
-        let is_news = own.number != theirs.number && lock(&self.0.places).surviving.insert(witness);
-        if is_news && own.number < theirs.number {
+        let is_new = own.number != theirs.number && lock(&self.0.foreign).surviving.insert(witness);
+        if is_new && own.number < theirs.number {
             tracing::error!(
                 peer = %witness, %theirs, %own,
                 "split brain: a member was restored or recovered although this cluster kept its \
                  quorum. This cluster continues. Stop that node permanently, copy its `data_dir` \
                  aside if you need its writes, and run `quorate cluster member replace` here"
             );
-        } else if is_news {
+        } else if is_new {
             tracing::error!(
                 peer = %witness, %theirs, %own,
                 "split brain: the cluster that this node was restored or recovered from kept its \
@@ -254,39 +264,41 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 
     /// Whether this generation is known to have had a quorum when it met the later one.
-    async fn goes_on_beside(&self, later: Era) -> bool {
-        let (is_noted, has_settled) = {
-            let places = lock(&self.0.places);
-            (places.disowned.contains(&later), places.has_settled(RT::Instant::now()))
+    async fn continues_beside(&self, later: Era) -> bool {
+        let (is_rejected, is_stable) = {
+            let foreign = lock(&self.0.foreign);
+            (foreign.rejected.contains(&later), foreign.is_stable(RT::Instant::now()))
         };
-        if !is_noted && has_settled {
-            self.disown(later).await;
+        if !is_rejected && is_stable {
+            self.reject(later).await;
         }
-        is_noted || has_settled
+        is_rejected || is_stable
     }
 
     /// Handles a peer's report that its generation has rejected a later one.
-    pub(super) async fn is_told_to_go_on(&self, peer: NodeId, era: Option<Era>, later: Era) {
-        let is_here = era.is_some() && era == self.0.own.era.get() && !self.is_elsewhere(peer);
-        if is_here && !lock(&self.0.places).disowned.contains(&later) {
-            self.disown(later).await;
+    pub(super) async fn handle_continues(&self, peer: NodeId, generation: Option<Era>, later: Era) {
+        let is_here = generation.is_some()
+            && generation == self.0.own.generation.get()
+            && !self.is_foreign(peer);
+        if is_here && !lock(&self.0.foreign).rejected.contains(&later) {
+            self.reject(later).await;
         }
     }
 
-    async fn disown(&self, later: Era) {
+    async fn reject(&self, later: Era) {
         if let Err(error) = disown_era(self.0.directories.lock().await.disk(), later).await {
             tracing::error!(%error, "cannot persist a rejected generation; a restart may stop this node");
         }
-        lock(&self.0.places).disown(later);
-        self.0.ring();
+        lock(&self.0.foreign).reject(later);
+        self.0.notify();
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> AdmissionState<RT, D, W> {
     /// Loads the generations that earlier incarnations rejected.
-    pub(super) async fn recall(&self) {
+    pub(super) async fn load_rejected(&self) {
         match disowned_eras(self.directories.lock().await.disk()).await {
-            Ok(noted) => noted.into_iter().for_each(|later| lock(&self.places).disown(later)),
+            Ok(noted) => noted.into_iter().for_each(|later| lock(&self.foreign).reject(later)),
             Err(error) => {
                 tracing::warn!(%error, "cannot read the rejected generations");
             }
@@ -294,15 +306,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
     }
 
     /// Fences this node until a member of its generation rejects the later one.
-    fn doubt(&self, witness: NodeId, later: Era) {
-        let until = RT::Instant::now() + VOUCHED_WITHIN;
-        let is_news = {
-            let mut places = lock(&self.places);
-            let is_news = !places.is_in_doubt();
-            places.doubt.get_or_insert(Doubt { witness, later, until });
-            is_news
+    fn challenge(&self, witness: NodeId, later: Era) {
+        let until = RT::Instant::now() + CHALLENGE_TIMEOUT;
+        let is_new = {
+            let mut foreign = lock(&self.foreign);
+            let is_new = !foreign.is_challenged();
+            foreign.challenge.get_or_insert(Challenge { witness, later, until });
+            is_new
         };
-        if is_news {
+        if is_new {
             tracing::warn!(
                 peer = %witness, %later,
                 "the cluster was restored or recovered without this node; stopping unless a \
@@ -312,21 +324,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
     }
 
     /// Stops this node if no member has rejected the later generation in time.
-    pub(super) fn end_if_nobody_goes_on(&self, now: RT::Instant) {
-        let doubt = lock(&self.places).doubt.filter(|doubt| now >= doubt.until);
-        if let Some(Doubt { witness, later, .. }) = doubt {
-            let (node, own) = (self.own.node, self.own.era.get().unwrap_or_default());
-            self.end(AdmissionError::EarlierEra { node, witness, own, now: later });
+    pub(super) fn fail_if_challenge_expired(&self, now: RT::Instant) {
+        let challenge = lock(&self.foreign).challenge.filter(|challenge| now >= challenge.until);
+        if let Some(Challenge { witness, later, .. }) = challenge {
+            let (node, own) = (self.own.node, self.own.generation.get().unwrap_or_default());
+            self.fail(AdmissionError::EarlierGeneration { node, witness, own, now: later });
         }
     }
 
     fn voters(&self) -> BTreeSet<NodeId> {
         let known = (self.own.voters)();
-        if known.is_empty() { lock(&self.places).founders.clone() } else { known }
+        if known.is_empty() { lock(&self.foreign).initial_voters.clone() } else { known }
     }
 
     /// Whether a quorum of voters, counting this node if it is one, has accepted this node.
-    pub(super) fn is_of_quorum(&self) -> bool {
+    pub(super) fn has_quorum(&self) -> bool {
         let voters = self.voters();
         let accepted = lock(&self.accepted);
         let here = |voter: &&NodeId| **voter == self.own.node || accepted.contains(voter);
@@ -336,27 +348,31 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inner<RT, D, W> {
     /// Returns an error if so many voters are foreign that the rest is no quorum.
     fn outnumbered(&self) -> Option<AdmissionError> {
         let (voters, up) = (self.voters(), lock(&self.up).clone());
-        let places = lock(&self.places);
-        let met = places.others.iter().map(|(peer, place)| (*peer, place));
-        let away: Vec<_> =
+        let foreign = lock(&self.foreign);
+        let met = foreign.others.iter().map(|(peer, origin)| (*peer, origin));
+        let foreign_voters: Vec<_> =
             met.filter(|(peer, _)| voters.contains(peer) && up.contains(peer)).collect();
-        if away.is_empty() || voters.len() - away.len() >= majority(voters.len()) {
+        if foreign_voters.is_empty()
+            || voters.len() - foreign_voters.len() >= majority(voters.len())
+        {
             return None;
         }
-        let (node, own) = (self.own.node, places.era.get().unwrap_or_default());
+        let (node, own) = (self.own.node, foreign.generation.get().unwrap_or_default());
         let mut others = Vec::new();
-        for (witness, place) in away {
-            match place {
-                Elsewhere::Era(era) => others.push((witness, *era)),
-                Elsewhere::Cluster(theirs) => {
+        for (witness, origin) in foreign_voters {
+            match origin {
+                ForeignOrigin::Generation(generation) => others.push((witness, *generation)),
+                ForeignOrigin::Cluster(theirs) => {
                     let (own, theirs) = (self.own.cluster.clone(), theirs.clone());
                     return Some(AdmissionError::OtherCluster { node, witness, own, theirs });
                 }
             }
         }
         match others.first().copied() {
-            Some((witness, now)) if others.iter().all(|(_, era)| era.number > own.number) => {
-                Some(AdmissionError::EarlierEra { node, witness, own, now })
+            Some((witness, now))
+                if others.iter().all(|(_, generation)| generation.number > own.number) =>
+            {
+                Some(AdmissionError::EarlierGeneration { node, witness, own, now })
             }
             Some(_) | None => Some(AdmissionError::Outnumbered { node, own, others }),
         }

@@ -11,116 +11,120 @@ use quorate_types::Era;
 use crate::discovery;
 
 /// Magic prefix and version. As CBOR, the first byte would start a four-byte string.
-const HEAD: [u8; 4] = *b"dir2";
+const MAGIC: [u8; 4] = *b"dir2";
 /// The prefix of frames that carry a generation.
-const HEAD_OF_ERA: [u8; 4] = *b"dir3";
+const MAGIC_WITH_GENERATION: [u8; 4] = *b"dir3";
 /// The prefix of a frame that carries the sender's cluster id.
-const HEAD_OF_CLUSTER: [u8; 5] = discovery::head_of(discovery::CLUSTER);
-const ERA_BYTES: usize = 4 + 16;
+const CLUSTER_PREFIX: [u8; 5] = discovery::frame_prefix(discovery::CLUSTER);
+const GENERATION_BYTES: usize = 4 + 16;
 /// The generation number sent by a joining node that has not learned one yet.
 const UNKNOWN: u32 = u32::MAX;
-const LIFE_BYTES: usize = 16 + 3 * 8;
-const HERE_BYTES: usize = HEAD.len() + ERA_BYTES + 1 + LIFE_BYTES;
-pub(super) const WORD_BYTES_MAX: usize = HERE_BYTES + 8 + 1;
+const CLAIM_BYTES: usize = 16 + 3 * 8;
+const CLAIM_FRAME_BYTES: usize = MAGIC.len() + GENERATION_BYTES + 1 + CLAIM_BYTES;
+pub(super) const MESSAGE_BYTES_MAX: usize = CLAIM_FRAME_BYTES + 8 + 1;
 
-pub(super) fn write_cluster(id: &str) -> Bytes {
-    [&HEAD_OF_CLUSTER[..], id.as_bytes()].concat().into()
+pub(super) fn encode_cluster(id: &str) -> Bytes {
+    [&CLUSTER_PREFIX[..], id.as_bytes()].concat().into()
 }
 
 /// Returns the cluster id, if the frame carries one.
-pub(super) fn read_cluster(frame: &[u8]) -> Option<&str> {
-    std::str::from_utf8(frame.strip_prefix(&HEAD_OF_CLUSTER)?).ok()
+pub(super) fn decode_cluster(frame: &[u8]) -> Option<&str> {
+    std::str::from_utf8(frame.strip_prefix(&CLUSTER_PREFIX)?).ok()
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum Message {
     /// The sender's claim about its data directory.
-    Here(Life),
+    Claim(Life),
     /// The verdict on the claim of process `boot`, with the record that it was checked against.
-    Heard { boot: u64, verdict: Verdict, known: Life },
+    Response { boot: u64, verdict: Verdict, known: Life },
     /// Tells members that their generation continues beside this later one.
-    GoesOn { beside: Era },
+    Continues { beside: Era },
 }
 
 /// A message and its sender's generation, which a joining node may not know yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Said {
-    pub(super) era: Option<Era>,
-    pub(super) word: Word,
+pub(super) struct Envelope {
+    pub(super) generation: Option<Era>,
+    pub(super) message: Message,
 }
 
-impl Said {
+impl Envelope {
     pub(super) fn write(self) -> Bytes {
-        let mut out = BytesMut::with_capacity(WORD_BYTES_MAX);
-        match self.era {
-            Some(Era::FIRST) => out.put_slice(&HEAD),
+        let mut out = BytesMut::with_capacity(MESSAGE_BYTES_MAX);
+        match self.generation {
+            Some(Era::FIRST) => out.put_slice(&MAGIC),
             named => {
-                out.put_slice(&HEAD_OF_ERA);
-                put_era(&mut out, named.unwrap_or(Era { number: UNKNOWN, mark: 0 }));
+                out.put_slice(&MAGIC_WITH_GENERATION);
+                put_generation(&mut out, named.unwrap_or(Era { number: UNKNOWN, mark: 0 }));
             }
         }
-        match self.word {
-            Word::Here(life) => {
+        match self.message {
+            Message::Claim(claim) => {
                 out.put_u8(b'?');
-                put_life(&mut out, &life);
+                put_claim(&mut out, &claim);
             }
-            Word::Heard { boot, verdict, known } => {
+            Message::Response { boot, verdict, known } => {
                 out.put_u8(b'!');
-                put_life(&mut out, &known);
+                put_claim(&mut out, &known);
                 out.put_u64(boot);
                 out.put_u8(number(verdict));
             }
-            Word::GoesOn { beside } => {
+            Message::Continues { beside } => {
                 out.put_u8(b'=');
-                put_era(&mut out, beside);
+                put_generation(&mut out, beside);
             }
         }
         out.freeze()
     }
 
     pub(super) fn read(frame: &[u8]) -> Option<Self> {
-        let (of, rest) = match frame.strip_prefix(&HEAD) {
+        let (of, rest) = match frame.strip_prefix(&MAGIC) {
             Some(rest) => (Some(Era::FIRST), rest),
             None => {
-                let rest = frame.strip_prefix(&HEAD_OF_ERA)?;
-                let (mut named, rest) = rest.split_at_checked(ERA_BYTES)?;
-                (Some(era(&mut named)).filter(|era| era.number != UNKNOWN), rest)
+                let rest = frame.strip_prefix(&MAGIC_WITH_GENERATION)?;
+                let (mut named, rest) = rest.split_at_checked(GENERATION_BYTES)?;
+                (
+                    Some(get_generation(&mut named))
+                        .filter(|generation| generation.number != UNKNOWN),
+                    rest,
+                )
             }
         };
         let (kind, mut rest) = rest.split_first()?;
-        let word = match (kind, rest.len()) {
-            (b'?', LIFE_BYTES) => Word::Here(life(&mut rest)),
-            (b'!', len) if len == LIFE_BYTES + 8 + 1 => {
-                let known = life(&mut rest);
+        let message = match (kind, rest.len()) {
+            (b'?', CLAIM_BYTES) => Message::Claim(get_claim(&mut rest)),
+            (b'!', len) if len == CLAIM_BYTES + 8 + 1 => {
+                let known = get_claim(&mut rest);
                 let boot = rest.get_u64();
-                Word::Heard { boot, verdict: verdict(rest.get_u8())?, known }
+                Message::Response { boot, verdict: verdict(rest.get_u8())?, known }
             }
-            (b'=', ERA_BYTES) => Word::GoesOn { beside: era(&mut rest) },
+            (b'=', GENERATION_BYTES) => Message::Continues { beside: get_generation(&mut rest) },
             _unknown => return None,
         };
-        Some(Self { era: of, word })
+        Some(Self { generation: of, message })
     }
 }
 
-fn put_era(out: &mut BytesMut, era: Era) {
-    out.put_u32(era.number);
-    out.put_u128(era.mark);
+fn put_generation(out: &mut BytesMut, generation: Era) {
+    out.put_u32(generation.number);
+    out.put_u128(generation.mark);
 }
 
 /// The caller has checked the length.
-fn era(rest: &mut &[u8]) -> Era {
+fn get_generation(rest: &mut &[u8]) -> Era {
     Era { number: rest.get_u32(), mark: rest.get_u128() }
 }
 
-fn put_life(out: &mut BytesMut, life: &Life) {
-    out.put_slice(&life.directory.0);
-    out.put_u64(life.life);
-    out.put_u64(life.boot);
-    out.put_u64(life.position);
+fn put_claim(out: &mut BytesMut, claim: &Life) {
+    out.put_slice(&claim.directory.0);
+    out.put_u64(claim.life);
+    out.put_u64(claim.boot);
+    out.put_u64(claim.position);
 }
 
 /// The caller has checked the length.
-fn life(rest: &mut &[u8]) -> Life {
+fn get_claim(rest: &mut &[u8]) -> Life {
     let mut directory = [0; 16];
     rest.copy_to_slice(&mut directory);
     Life {
@@ -158,26 +162,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_survive_the_wire_and_are_no_frames_of_the_kernel() {
+    fn messages_round_trip_and_differ_from_kernel_frames() {
         let known = Life { directory: DirectoryId([7; 16]), life: 3, boot: 1 << 63, position: 5 };
-        let heard = VERDICTS.map(|verdict| Word::Heard { boot: 9, verdict, known });
-        let goes_on = Word::GoesOn { beside: Era::FIRST.next(u128::MAX) };
-        let words = heard.into_iter().chain([Word::Here(known), goes_on]);
-        let eras = [Some(Era::FIRST), Some(Era::FIRST.next(5)), None];
-        for said in words.flat_map(|word| eras.map(|era| Said { era, word })) {
-            let frame = said.write();
-            assert!(frame.len() <= WORD_BYTES_MAX);
-            assert_eq!(Said::read(&frame), Some(said));
-            assert_eq!(Said::read(&frame[1..]), None);
-            assert_eq!(Said::read(&frame[..frame.len() - 1]), None);
+        let responses = VERDICTS.map(|verdict| Message::Response { boot: 9, verdict, known });
+        let continues = Message::Continues { beside: Era::FIRST.next(u128::MAX) };
+        let fragments = responses.into_iter().chain([Message::Claim(known), continues]);
+        let generations = [Some(Era::FIRST), Some(Era::FIRST.next(5)), None];
+        for envelope in fragments
+            .flat_map(|message| generations.map(|generation| Envelope { generation, message }))
+        {
+            let frame = envelope.write();
+            assert!(frame.len() <= MESSAGE_BYTES_MAX);
+            assert_eq!(Envelope::read(&frame), Some(envelope));
+            assert_eq!(Envelope::read(&frame[1..]), None);
+            assert_eq!(Envelope::read(&frame[..frame.len() - 1]), None);
             assert!(
-                quorate_types::cbor::decode::<(u16, u8)>(&frame, WORD_BYTES_MAX).is_err(),
+                quorate_types::cbor::decode::<(u16, u8)>(&frame, MESSAGE_BYTES_MAX).is_err(),
                 "the kernel's frames are an array with a version"
             );
         }
-        assert_eq!(Said::read(b"dir2?short"), None);
-        let cluster = write_cluster("harbour");
-        assert_eq!((read_cluster(&cluster), Said::read(&cluster)), (Some("harbour"), None));
-        assert_eq!(read_cluster(b"mem1?harbour"), None);
+        assert_eq!(Envelope::read(b"dir2?short"), None);
+        let cluster = encode_cluster("harbour");
+        assert_eq!((decode_cluster(&cluster), Envelope::read(&cluster)), (Some("harbour"), None));
+        assert_eq!(decode_cluster(b"mem1?harbour"), None);
     }
 }

@@ -15,29 +15,38 @@ mod partition;
 const FIRST: DirectoryId = DirectoryId([1; 16]);
 const SECOND: DirectoryId = DirectoryId([2; 16]);
 
-type SimDesk = Desk<SimRuntime, MemoryDisk, Net>;
+type SimNode = Desk<SimRuntime, MemoryDisk, TestNet>;
 
 /// Runs a scenario with a fixed seed, in virtual time.
-fn play(scenario: impl Future<Output = ()>) {
+fn run(scenario: impl Future<Output = ()>) {
     SimRuntime::with_seed(3).block_on(scenario);
 }
 
-async fn pause(span: Duration) {
-    SimRuntime::sleep(span).await;
+async fn pause(limit: Duration) {
+    SimRuntime::sleep(limit).await;
 }
 
-fn presence(node: u64, directory: DirectoryId, life: u64, position: u64) -> Presence {
+fn local(node: u64, directory: DirectoryId, boot_count: u64, position: u64) -> LocalNode {
     // Boot ids are unique per process.
     let boot = BOOTS.fetch_add(1, Ordering::Relaxed);
-    let (cluster, era) = ("harbour".to_owned(), Some(Era::FIRST).into());
+    let (cluster, generation) = ("harbour".to_owned(), Some(Era::FIRST).into());
     let (position, voters) = (Box::new(move || position), Box::new(BTreeSet::<NodeId>::new));
-    Presence { node: NodeId(node), cluster, directory, life, boot, era, position, voters }
+    LocalNode {
+        node: NodeId(node),
+        cluster,
+        directory,
+        boot_count,
+        boot,
+        generation,
+        position,
+        voters,
+    }
 }
 
 static BOOTS: AtomicU64 = AtomicU64::new(1);
 
 #[test]
-fn every_quorum_that_a_voter_stands_in_has_a_witness() {
+fn every_quorum_includes_a_witness() {
     for voters in 2..=9 {
         let others = voters - 1;
         let witnesses = witnesses(voters);
@@ -49,31 +58,31 @@ fn every_quorum_that_a_voter_stands_in_has_a_witness() {
 }
 
 type Arrival = (NodeId, Lane, Bytes);
-type Ends = Arc<Table<BTreeMap<NodeId, Queue<Arrival>>>>;
+type Mesh = Arc<StdMutex<BTreeMap<NodeId, Queue<Arrival>>>>;
 type Passed = Queue<WireEvent>;
 
 /// Limit on frames in flight; each node sends only a few.
-const UNDER_WAY_MAX: usize = 1_000;
+const IN_FLIGHT_MAX: usize = 1_000;
 
 /// One node's endpoint. Nodes without an endpoint are disconnected.
 #[derive(Clone)]
-struct Net {
+struct TestNet {
     me: NodeId,
-    ends: Ends,
+    mesh: Mesh,
 }
 
-impl Wire for Net {
+impl Wire for TestNet {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        let ends = lock(&self.ends);
-        let end = ends.get(&to).ok_or(SendError::Unconnected)?;
+        let mesh = lock(&self.mesh);
+        let end = mesh.get(&to).ok_or(SendError::Unconnected)?;
         end.push((self.me, lane, frame)).map_err(|_full| SendError::Full)
     }
 }
 
 /// Collects the events that pass the filter.
-struct Inside(Passed);
+struct Collector(Passed);
 
-impl Inbox for Inside {
+impl Inbox for Collector {
     async fn deliver(&self, event: WireEvent) {
         self.0.push_always(event);
     }
@@ -81,36 +90,38 @@ impl Inbox for Inside {
 
 /// Starts a voter, and returns its admission state and the events that pass its filter. The newest
 /// process takes over the node's endpoint, as it would a connection.
-async fn voter(ends: &Ends, own: Presence, disk: &MemoryDisk) -> (SimDesk, Passed) {
+async fn voter(mesh: &Mesh, own: LocalNode, disk: &MemoryDisk) -> (SimNode, Passed) {
     let me = own.node;
-    let desk = Desk::new(own, Directories::open(disk.clone()).await.expect("sound"));
-    desk.open(Net { me, ends: Arc::clone(ends) });
-    let arrives = Queue::new(UNDER_WAY_MAX);
+    let admission = Desk::new(own, Directories::open(disk.clone()).await.expect("valid"));
+    admission.open(TestNet { me, mesh: Arc::clone(mesh) });
+    let arrives = Queue::new(IN_FLIGHT_MAX);
     let others: Vec<NodeId> = {
-        let mut ends = lock(ends);
-        if let Some(former) = ends.insert(me, arrives.clone()) {
+        let mut mesh = lock(mesh);
+        if let Some(former) = mesh.insert(me, arrives.clone()) {
             former.close();
         }
-        ends.keys().copied().filter(|other| *other != me).collect()
+        mesh.keys().copied().filter(|other| *other != me).collect()
     };
     for other in others {
-        desk.peer_up(other);
+        admission.peer_up(other);
     }
-    let passed = Queue::new(UNDER_WAY_MAX);
-    let porch = Porch { desk: desk.clone(), inside: Inside(passed.clone()) };
+    let passed = Queue::new(IN_FLIGHT_MAX);
+    let filter = AdmissionFilter { admission: admission.clone(), inner: Collector(passed.clone()) };
     drop(SimRuntime::spawn(async move {
         while let Some((from, lane, frame)) = arrives.pop().await {
-            porch.deliver(WireEvent::Frame { from, lane, frame }).await;
+            filter.deliver(WireEvent::Frame { from, lane, frame }).await;
         }
     }));
-    (desk, passed)
+    (admission, passed)
 }
 
 /// Connects the given nodes to each other.
-fn connect(desks: &[&SimDesk]) {
-    for desk in desks {
-        let others = desks.iter().map(|other| other.0.own.node);
-        others.filter(|other| *other != desk.0.own.node).for_each(|other| desk.peer_up(other));
+fn connect(nodes: &[&SimNode]) {
+    for admission in nodes {
+        let others = nodes.iter().map(|other| other.0.own.node);
+        others
+            .filter(|other| *other != admission.0.own.node)
+            .for_each(|other| admission.peer_up(other));
     }
 }
 
@@ -118,8 +129,8 @@ fn three() -> BTreeSet<NodeId> {
     (1..=3).map(NodeId).collect()
 }
 
-async fn admit(desk: &SimDesk) -> Result<(), String> {
-    desk.admit(&three(), || Listing::Unknown).await.map_err(|error| error.to_string())
+async fn admit(admission: &SimNode) -> Result<(), String> {
+    admission.admit(&three(), || Listing::Unknown).await.map_err(|error| error.to_string())
 }
 
 fn own(at: u8) -> DirectoryId {
@@ -127,60 +138,60 @@ fn own(at: u8) -> DirectoryId {
 }
 
 /// Three admitted voters, each with boot count 1 and log position 100.
-struct Begun {
-    ends: Ends,
+struct Cluster {
+    mesh: Mesh,
     disks: [MemoryDisk; 3],
-    desks: Vec<SimDesk>,
+    nodes: Vec<SimNode>,
     passed: Vec<Passed>,
 }
 
-async fn begun() -> Begun {
-    let ends = Ends::default();
+async fn cluster() -> Cluster {
+    let mesh = Mesh::default();
     let disks = [MemoryDisk::new(), MemoryDisk::new(), MemoryDisk::new()];
-    let (mut desks, mut passed) = (Vec::new(), Vec::new());
+    let (mut nodes, mut passed) = (Vec::new(), Vec::new());
     for (at, disk) in (1..).zip(&disks) {
-        let (desk, inside) = voter(&ends, presence(at.into(), own(at), 1, 100), disk).await;
-        desks.push(desk);
-        passed.push(inside);
+        let (admission, inner) = voter(&mesh, local(at.into(), own(at), 1, 100), disk).await;
+        nodes.push(admission);
+        passed.push(inner);
     }
-    let begun = futures::join!(admit(&desks[0]), admit(&desks[1]), admit(&desks[2]));
-    assert_eq!(begun, (Ok(()), Ok(()), Ok(())));
-    connect(&desks.iter().collect::<Vec<_>>());
-    Begun { ends, disks, desks, passed }
+    let cluster = futures::join!(admit(&nodes[0]), admit(&nodes[1]), admit(&nodes[2]));
+    assert_eq!(cluster, (Ok(()), Ok(()), Ok(())));
+    connect(&nodes.iter().collect::<Vec<_>>());
+    Cluster { mesh, disks, nodes, passed }
 }
 
-impl Begun {
+impl Cluster {
     /// Ends node 2 so that its port refuses connections.
     fn end_two(&mut self) {
-        self.desks.truncate(1);
+        self.nodes.truncate(1);
         self.passed.truncate(1);
-        for desk in &self.desks {
-            desk.peer_gone(NodeId(2), Gone::Refused);
+        for admission in &self.nodes {
+            admission.peer_gone(NodeId(2), Gone::Refused);
         }
-        lock(&self.ends).remove(&NodeId(3));
+        lock(&self.mesh).remove(&NodeId(3));
     }
 }
 
 #[test]
-fn a_cluster_begins_and_later_starts_wait_for_nobody() {
-    play(async {
-        let begun = begun().await;
-        lock(&begun.ends).clear();
-        let disk = begun.disks[1].crash();
-        let (again, _) = voter(&begun.ends, presence(2, own(2), 2, 100), &disk).await;
+fn restart_does_not_wait_for_peers() {
+    run(async {
+        let cluster = cluster().await;
+        lock(&cluster.mesh).clear();
+        let disk = cluster.disks[1].crash();
+        let (again, _) = voter(&cluster.mesh, local(2, own(2), 2, 100), &disk).await;
         let began = <SimRuntime as AsyncRuntime>::Instant::now();
         assert_eq!(admit(&again).await, Ok(()));
-        assert!(began.elapsed() <= ANSWER_WITHIN + ASK_EVERY, "{:?}", began.elapsed());
+        assert!(began.elapsed() <= REJECTION_WINDOW + RETRY_INTERVAL, "{:?}", began.elapsed());
         assert!(!again.is_accepted_by(NodeId(1)), "Raft frames are still fenced");
     });
 }
 
 #[test]
-fn who_was_removed_since_a_file_was_written_is_not_waited_for() {
-    play(async {
-        let begun = begun().await;
-        lock(&begun.ends).remove(&NodeId(3));
-        let (new, _) = voter(&begun.ends, presence(5, own(5), 1, 0), &MemoryDisk::new()).await;
+fn removed_members_are_not_awaited() {
+    run(async {
+        let cluster = cluster().await;
+        lock(&cluster.mesh).remove(&NodeId(3));
+        let (new, _) = voter(&cluster.mesh, local(5, own(5), 1, 0), &MemoryDisk::new()).await;
         let (file, long) = ((1..=5).map(NodeId).collect(), Duration::from_secs(60));
         let among = |members: &'static [u64]| {
             let listing = || Listing::Among(members.iter().copied().map(NodeId).collect());
@@ -194,145 +205,146 @@ fn who_was_removed_since_a_file_was_written_is_not_waited_for() {
 }
 
 #[test]
-fn a_key_of_another_id_is_refused_at_every_start_but_never_after_admission() {
-    play(async {
-        let begun = begun().await;
-        let (new, _) = voter(&begun.ends, presence(5, own(5), 1, 0), &MemoryDisk::new()).await;
+fn key_under_another_id_is_rejected_until_admitted() {
+    run(async {
+        let cluster = cluster().await;
+        let (new, _) = voter(&cluster.mesh, local(5, own(5), 1, 0), &MemoryDisk::new()).await;
         let (file, mistaken) = ([1, 2, 3, 5].map(NodeId).into(), || Listing::As(NodeId(4)));
         for _start in 0..2 {
-            let refused = new.admit(&file, mistaken).await;
-            assert!(matches!(refused, Err(AdmissionError::OtherId { .. })), "{refused:?}");
+            let rejection = new.admit(&file, mistaken).await;
+            assert!(matches!(rejection, Err(AdmissionError::OtherId { .. })), "{rejection:?}");
         }
-        begun.desks[0].admit(&three(), mistaken).await.expect("an outdated list is ignored");
+        cluster.nodes[0].admit(&three(), mistaken).await.expect("an outdated list is ignored");
     });
 }
 
 #[test]
-fn a_voter_without_its_directory_is_refused_for_good() {
-    play(async {
-        let begun = begun().await;
-        lock(&begun.ends).clear();
-        let disk = begun.disks[0].crash();
-        let (_one, _) = voter(&begun.ends, presence(1, own(1), 2, 100), &disk).await;
-        let emptied = presence(2, SECOND, 1, 0);
-        let (emptied, _) = voter(&begun.ends, emptied, &MemoryDisk::new()).await;
-        let said = admit(&emptied).await.expect_err("one witness is enough to refuse");
-        for words in [
+fn wiped_directory_is_rejected() {
+    run(async {
+        let cluster = cluster().await;
+        lock(&cluster.mesh).clear();
+        let disk = cluster.disks[0].crash();
+        let (_one, _) = voter(&cluster.mesh, local(1, own(1), 2, 100), &disk).await;
+        let emptied = local(2, SECOND, 1, 0);
+        let (emptied, _) = voter(&cluster.mesh, emptied, &MemoryDisk::new()).await;
+        let text = admit(&emptied).await.expect_err("one witness is enough to refuse");
+        for fragment in [
             own(2).to_string().as_str(),
             &SECOND.to_string(),
             "according to node n1",
             "data_dir",
             "quorate cluster member replace 2 NEW@ADDRESS",
         ] {
-            assert!(said.contains(words), "no `{words}` in: {said}");
+            assert!(text.contains(fragment), "no `{fragment}` in: {text}");
         }
     });
 }
 
 #[test]
-fn an_older_copy_is_refused_whatever_its_life() {
-    play(async {
-        for (life, position) in [(1, 100), (1, 5_000), (2, 99), (7, 0)] {
-            let mut begun = begun().await;
-            begun.end_two();
-            let copy = presence(2, own(2), life, position);
-            let (copy, _) = voter(&begun.ends, copy, &MemoryDisk::new()).await;
-            let said = admit(&copy).await.expect_err("refused");
-            assert!(said.contains("quorate cluster member replace 2 NEW@ADDRESS"), "{said}");
+fn stale_copy_is_rejected_at_any_boot_count() {
+    run(async {
+        for (boot_count, position) in [(1, 100), (1, 5_000), (2, 99), (7, 0)] {
+            let mut cluster = cluster().await;
+            cluster.end_two();
+            let copy = local(2, own(2), boot_count, position);
+            let (copy, _) = voter(&cluster.mesh, copy, &MemoryDisk::new()).await;
+            let text = admit(&copy).await.expect_err("refused");
+            assert!(text.contains("quorate cluster member replace 2 NEW@ADDRESS"), "{text}");
             assert!(!copy.is_accepted_by(NodeId(1)));
         }
-        let mut begun = begun().await;
-        begun.end_two();
-        let disk = begun.disks[1].crash();
-        let (sound, _) = voter(&begun.ends, presence(2, own(2), 2, 100), &disk).await;
-        assert_eq!(admit(&sound).await, Ok(()));
-        assert!(sound.is_accepted_by(NodeId(1)), "the original directory is accepted");
+        let mut cluster = cluster().await;
+        cluster.end_two();
+        let disk = cluster.disks[1].crash();
+        let (original, _) = voter(&cluster.mesh, local(2, own(2), 2, 100), &disk).await;
+        assert_eq!(admit(&original).await, Ok(()));
+        assert!(original.is_accepted_by(NodeId(1)), "the original directory is accepted");
     });
 }
 
 #[test]
-fn a_copy_beside_its_original_is_refused_and_the_original_stays() {
-    play(async {
-        let begun = begun().await;
+fn concurrent_copy_is_rejected_and_original_stays() {
+    run(async {
+        let cluster = cluster().await;
         // After node 2 has sent heartbeats, its restarted copy takes over the endpoint, as two
         // processes with one key take over each other's connections.
-        pause(SAY_EVERY * 2).await;
-        let disk = begun.disks[1].fork();
-        let (copy, _) = voter(&begun.ends, presence(2, own(2), 2, 100), &disk).await;
-        let said = admit(&copy).await.expect_err("both processes are running");
-        assert!(said.contains("another process runs as node n2"), "{said}");
-        assert!(begun.desks[1].failure().is_none(), "{:?}", begun.desks[1].failure());
+        pause(HEARTBEAT * 2).await;
+        let disk = cluster.disks[1].fork();
+        let (copy, _) = voter(&cluster.mesh, local(2, own(2), 2, 100), &disk).await;
+        let text = admit(&copy).await.expect_err("both processes are running");
+        assert!(text.contains("another process runs as node n2"), "{text}");
+        assert!(cluster.nodes[1].failure().is_none(), "{:?}", cluster.nodes[1].failure());
     });
 }
 
 #[test]
-fn a_life_that_follows_a_silent_one_is_accepted_though_nobody_saw_the_end() {
-    play(async {
-        let mut begun = begun().await;
-        pause(SAY_EVERY * 2).await;
+fn restart_after_power_loss_is_accepted() {
+    run(async {
+        let mut cluster = cluster().await;
+        pause(HEARTBEAT * 2).await;
         // Power loss: no connection is closed.
-        drop(begun.desks.remove(1));
-        let disk = begun.disks[1].crash();
-        let (next, _) = voter(&begun.ends, presence(2, own(2), 2, 100), &disk).await;
+        drop(cluster.nodes.remove(1));
+        let disk = cluster.disks[1].crash();
+        let (next, _) = voter(&cluster.mesh, local(2, own(2), 2, 100), &disk).await;
         assert_eq!(admit(&next).await, Ok(()));
-        pause(SAY_EVERY * 2).await;
+        pause(HEARTBEAT * 2).await;
         assert!(next.is_accepted_by(NodeId(1)) && next.is_accepted_by(NodeId(3)));
     });
 }
 
 #[test]
-fn an_original_whose_copy_went_on_is_told_while_it_runs() {
-    play(async {
-        let begun = begun().await;
+fn running_original_is_rejected_after_copy_advances() {
+    run(async {
+        let cluster = cluster().await;
         let newer = Life { directory: own(2), life: 5, boot: 999, position: 100 };
-        let known = begun.desks[0].0.directories.lock().await.settle(NodeId(2), newer).await;
-        assert_eq!(known.expect("kept"), Verdict::Sound);
-        pause(SAY_EVERY * 3).await;
-        let failure = begun.desks[1].failure().expect("the process must end");
+        let known = cluster.nodes[0].0.directories.lock().await.settle(NodeId(2), newer).await;
+        assert_eq!(known.expect("stored"), Verdict::Sound);
+        pause(HEARTBEAT * 3).await;
+        let failure = cluster.nodes[1].failure().expect("the process must end");
         assert!(
             matches!(failure, AdmissionError::Behind { known, .. } if known.life == 5),
             "{failure}"
         );
-        assert!(!begun.desks[1].is_accepted_by(NodeId(3)), "Raft frames are fenced");
+        assert!(!cluster.nodes[1].is_accepted_by(NodeId(3)), "Raft frames are fenced");
     });
 }
 
 #[test]
-fn a_new_directory_waits_until_enough_others_hold_it() {
-    play(async {
-        let ends = Ends::default();
-        let (one, _) = voter(&ends, presence(1, FIRST, 1, 0), &MemoryDisk::new()).await;
-        let (_two, _) = voter(&ends, presence(2, own(2), 1, 0), &MemoryDisk::new()).await;
+fn new_directory_waits_for_enough_witnesses() {
+    run(async {
+        let mesh = Mesh::default();
+        let (one, _) = voter(&mesh, local(1, FIRST, 1, 0), &MemoryDisk::new()).await;
+        let (_two, _) = voter(&mesh, local(2, own(2), 1, 0), &MemoryDisk::new()).await;
         let waits = SimRuntime::timeout(Duration::from_secs(60), admit(&one)).await;
         assert!(waits.is_err(), "both other voters must record the directory");
-        let (_three, _) = voter(&ends, presence(3, own(3), 1, 0), &MemoryDisk::new()).await;
+        let (_three, _) = voter(&mesh, local(3, own(3), 1, 0), &MemoryDisk::new()).await;
         assert_eq!(admit(&one).await, Ok(()));
     });
 }
 
 #[test]
-fn frames_of_the_log_pass_when_the_peer_has_accepted_and_others_always() {
-    play(async {
-        let ends = Ends::default();
-        let (desk, passed) = voter(&ends, presence(1, FIRST, 1, 0), &MemoryDisk::new()).await;
-        let sender = Net { me: NodeId(2), ends: Arc::clone(&ends) };
+fn only_raft_frames_are_fenced_until_accepted() {
+    run(async {
+        let mesh = Mesh::default();
+        let (admission, passed) = voter(&mesh, local(1, FIRST, 1, 0), &MemoryDisk::new()).await;
+        let sender = TestNet { me: NodeId(2), mesh: Arc::clone(&mesh) };
         let log = Bytes::from_static(b"a vote");
         sender.send(NodeId(1), Lane::Vote, log.clone()).expect("connected");
         for frame in [&b"dir2"[..], &[0x82; 45], b""] {
             let frame = Bytes::copy_from_slice(frame);
             sender.send(NodeId(1), Lane::Control, frame.clone()).expect("connected");
-            let event = passed.pop().await.expect("passed on");
+            let event = passed.pop().await.expect("forwarded");
             assert!(matches!(event, WireEvent::Frame { frame: got, .. } if got == frame));
         }
-        let fence = Fence::new(desk.clone(), Net { me: NodeId(1), ends: Arc::clone(&ends) });
-        let (two, _) = voter(&ends, presence(2, own(2), 1, 0), &MemoryDisk::new()).await;
+        let fence =
+            Fence::new(admission.clone(), TestNet { me: NodeId(1), mesh: Arc::clone(&mesh) });
+        let (two, _) = voter(&mesh, local(2, own(2), 1, 0), &MemoryDisk::new()).await;
         assert_eq!(fence.send(NodeId(2), Lane::Vote, log.clone()), Err(SendError::Unconnected));
-        desk.peer_up(NodeId(2));
-        let event = passed.pop().await.expect("passed on");
+        admission.peer_up(NodeId(2));
+        let event = passed.pop().await.expect("forwarded");
         assert!(matches!(event, WireEvent::PeerUp(NodeId(2))), "the peer is up once it accepts");
         fence.send(NodeId(2), Lane::Vote, log.clone()).expect("the peer has accepted");
         sender.send(NodeId(1), Lane::Vote, log).expect("connected");
-        let event = passed.pop().await.expect("passed on");
+        let event = passed.pop().await.expect("forwarded");
         assert!(matches!(event, WireEvent::Frame { lane: Lane::Vote, .. }), "{event:?}");
         drop(two);
     });

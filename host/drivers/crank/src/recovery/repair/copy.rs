@@ -7,28 +7,31 @@ use openraft_rt::{AsyncRuntime, Instant};
 use quorate_storage::{Anew, Record, SnapshotMeta};
 use quorate_types::{Disk, GroupId, Index, NodeId, Term, Wire};
 
-use super::{ASK_EVERY, Entry, Patient, Piece, RepairError, Standing, Word, recency};
+use super::{
+    Entry, LogStatus, RETRY_INTERVAL, RepairClient, RepairError, RepairMessage, SnapshotChunk,
+    recency,
+};
 
 /// A voter that does not report its status within this time may be gone permanently.
-const STANDING_WITHIN: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a chunk. The source reads a whole snapshot before the first, which takes seconds.
-const PIECE_WITHIN: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A copy in progress.
-pub(super) struct Copying<'a, RT, D, W> {
-    pub(super) patient: &'a Patient<RT, D, W>,
+pub(super) struct Transfer<'a, RT, D, W> {
+    pub(super) client: &'a RepairClient<RT, D, W>,
     pub(super) from: NodeId,
     pub(super) group: GroupId,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> Transfer<'_, RT, D, W> {
     /// Copies at least up to `last`, the end of the log in the voter's status. Returns `None` if
     /// the log no longer has that entry, changes meanwhile, or the voter stops responding.
     pub(super) async fn run(
         self,
         last: Option<(Index, Term)>,
     ) -> Result<Option<Anew>, RepairError> {
-        let Some(Standing { purged, .. }) = self.standing().await? else { return Ok(None) };
+        let Some(LogStatus { purged, .. }) = self.status().await? else { return Ok(None) };
         // Entries come first, because they may be purged during a slow snapshot transfer.
         let Some(records) = self.entries(purged, last).await? else { return Ok(None) };
         if let Some((index, term)) = purged {
@@ -42,27 +45,27 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
     }
 
     /// Requests the voter's status. Returns `None` on a timeout.
-    pub(super) async fn standing(&self) -> Result<Option<Standing>, RepairError> {
-        let (group, question) = (self.group, Word::Ask);
-        let standings = self
-            .ask(&question, STANDING_WITHIN, |word| {
-                let Word::Stand(_here, standings) = word else { return None };
-                Some(standings)
+    pub(super) async fn status(&self) -> Result<Option<LogStatus>, RepairError> {
+        let (group, request) = (self.group, RepairMessage::StatusRequest);
+        let statuses = self
+            .request(&request, STATUS_TIMEOUT, |message| {
+                let RepairMessage::Status(_cluster, statuses) = message else { return None };
+                Some(statuses)
             })
             .await?;
-        Ok(standings.into_iter().flatten().find(|standing| standing.group == group))
+        Ok(statuses.into_iter().flatten().find(|status| status.group == group))
     }
 
     /// Ensures that a local snapshot covers `index`.
     async fn snapshot(&self, index: Index) -> Result<Option<SnapshotMeta>, RepairError> {
         let group = self.group;
-        self.patient.snapshots.discard_damaged(group).await?;
-        let here = self.patient.snapshots.latest(group).await?;
+        self.client.snapshots.discard_damaged(group).await?;
+        let here = self.client.snapshots.latest(group).await?;
         if let Some((meta, _body)) = here.filter(|(meta, _)| meta.index >= index) {
             return Ok(Some(meta));
         }
         let Some((meta, body)) = self.fetch_snapshot(index).await? else { return Ok(None) };
-        self.patient.snapshots.write(group, meta.clone(), body).await?;
+        self.client.snapshots.write(group, meta.clone(), body).await?;
         Ok(Some(meta))
     }
 
@@ -73,30 +76,34 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
     ) -> Result<Option<(SnapshotMeta, Bytes)>, RepairError> {
         let group = self.group;
         let mut body = BytesMut::new();
-        let mut first: Option<Piece> = None;
+        let mut first: Option<SnapshotChunk> = None;
         loop {
             let wanted = u64::try_from(body.len()).unwrap_or(u64::MAX);
-            let question = Word::WantSnapshot { group, offset: wanted };
+            let request = RepairMessage::SnapshotRequest { group, offset: wanted };
             let found = self
-                .ask(&question, PIECE_WITHIN, |word| {
-                    let Word::Snapshot { group: of, offset, found } = word else { return None };
+                .request(&request, CHUNK_TIMEOUT, |message| {
+                    let RepairMessage::Snapshot { group: of, offset, found } = message else {
+                        return None;
+                    };
                     (of == group && offset == wanted).then_some(found)
                 })
                 .await?;
-            let Some(piece) = found.flatten() else { return Ok(None) };
-            let begun = first.get_or_insert_with(|| piece.clone());
-            if (begun.index, begun.total) != (piece.index, piece.total) || piece.index < index {
+            let Some(chunk) = found.flatten() else { return Ok(None) };
+            let first_chunk = first.get_or_insert_with(|| chunk.clone());
+            if (first_chunk.index, first_chunk.total) != (chunk.index, chunk.total)
+                || chunk.index < index
+            {
                 // The snapshot was replaced, or is too old.
                 return Ok(None);
             }
-            body.extend_from_slice(&piece.bytes);
+            body.extend_from_slice(&chunk.bytes);
             let received = u64::try_from(body.len()).unwrap_or(u64::MAX);
-            if received >= piece.total {
-                let Piece { index, term, membership, .. } = piece;
+            if received >= chunk.total {
+                let SnapshotChunk { index, term, membership, .. } = chunk;
                 let meta = SnapshotMeta { index, term, membership };
                 return Ok(Some((meta, body.freeze())));
             }
-            if piece.bytes.is_empty() {
+            if chunk.bytes.is_empty() {
                 return Ok(None);
             }
         }
@@ -110,20 +117,22 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
         last: Option<(Index, Term)>,
     ) -> Result<Option<Vec<Record>>, RepairError> {
         let group = self.group;
-        let (mut records, mut behind) = (Vec::new(), after);
-        while recency(behind) < recency(last) {
-            let question = Word::WantEntries { group, after: behind };
+        let (mut records, mut cursor) = (Vec::new(), after);
+        while recency(cursor) < recency(last) {
+            let request = RepairMessage::EntriesRequest { group, after: cursor };
             let found = self
-                .ask(&question, PIECE_WITHIN, |word| {
-                    let Word::Entries { group: of, after, found } = word else { return None };
-                    (of == group && after == behind).then_some(found)
+                .request(&request, CHUNK_TIMEOUT, |message| {
+                    let RepairMessage::Entries { group: of, after, found } = message else {
+                        return None;
+                    };
+                    (of == group && after == cursor).then_some(found)
                 })
                 .await?;
             let Some(found) = found.flatten().filter(|found| !found.is_empty()) else {
                 return Ok(None);
             };
             for Entry { index, term, payload } in found {
-                behind = Some((index, term));
+                cursor = Some((index, term));
                 records.push(Record { index, term, payload });
             }
         }
@@ -131,19 +140,19 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Copying<'_, RT, D, W> {
     }
 
     /// Repeats a request until a matching response arrives. Returns `None` on a timeout.
-    async fn ask<T>(
+    async fn request<T>(
         &self,
-        question: &Word,
-        within: Duration,
-        answer: impl Fn(Word) -> Option<T>,
+        request: &RepairMessage,
+        timeout: Duration,
+        response: impl Fn(RepairMessage) -> Option<T>,
     ) -> Result<Option<T>, RepairError> {
-        let silent_at = RT::Instant::now() + within;
-        while RT::Instant::now() < silent_at {
-            self.patient.say(self.from, question);
-            let until = RT::Instant::now() + ASK_EVERY;
-            while let Some((from, word)) = self.patient.hear(until).await? {
+        let deadline = RT::Instant::now() + timeout;
+        while RT::Instant::now() < deadline {
+            self.client.send(self.from, request);
+            let until = RT::Instant::now() + RETRY_INTERVAL;
+            while let Some((from, message)) = self.client.receive(until).await? {
                 if from == self.from
-                    && let Some(found) = answer(word)
+                    && let Some(found) = response(message)
                 {
                     return Ok(Some(found));
                 }

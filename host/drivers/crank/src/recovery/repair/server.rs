@@ -7,11 +7,11 @@ use quorate_raft::log_vote;
 use quorate_storage::{Log, SnapshotMeta, Snapshots};
 use quorate_types::{Disk, GroupId, Inbox, Index, Lane, NodeId, Term, Wire, WireEvent};
 
-use super::{Entry, PIECE_BYTES, Piece, Side, Standing, Word};
-use crate::generation::OwnEra;
+use super::{CHUNK_BYTES, ClusterIdentity, Entry, LogStatus, RepairMessage, SnapshotChunk};
+use crate::generation::LocalGeneration;
 use crate::groups::Groups;
 
-type Read = Option<(GroupId, SnapshotMeta, bytes::Bytes)>;
+type CachedSnapshot = Option<(GroupId, SnapshotMeta, bytes::Bytes)>;
 
 /// The operations that need running Raft groups.
 pub trait Replicas: Send + Sync + 'static {
@@ -34,85 +34,96 @@ impl<RT: AsyncRuntime, D: Disk> Replicas for Groups<RT, D> {
     }
 }
 
-struct Inner<RT: AsyncRuntime, D: Disk, W> {
+struct ServerState<RT: AsyncRuntime, D: Disk, W> {
     cluster: String,
-    era: OwnEra,
+    generation: LocalGeneration,
     log: Log<RT, D>,
-    wire: OnceLock<W>,
+    network: OnceLock<W>,
     snapshots: Snapshots<D>,
     replicas: OnceLock<Box<dyn Replicas>>,
     /// The last requested snapshot, cached because its chunks are requested in sequence.
-    read: RT::Mutex<Read>,
+    read: RT::Mutex<CachedSnapshot>,
 }
 
 /// Serves repair requests. Clones share state.
-pub struct Pharmacy<RT: AsyncRuntime, D: Disk, W>(Arc<Inner<RT, D, W>>);
+pub struct RepairServer<RT: AsyncRuntime, D: Disk, W>(Arc<ServerState<RT, D, W>>);
 
-impl<RT: AsyncRuntime, D: Disk, W> std::fmt::Debug for Pharmacy<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W> std::fmt::Debug for RepairServer<RT, D, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pharmacy").finish_non_exhaustive()
+        f.debug_struct("RepairServer").finish_non_exhaustive()
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W> Clone for Pharmacy<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W> Clone for RepairServer<RT, D, W> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairServer<RT, D, W> {
     /// Creates a server for the log of the given cluster and generation.
-    pub fn new((cluster, era): (String, OwnEra), log: Log<RT, D>, snapshots: Snapshots<D>) -> Self {
-        let (wire, replicas, read) = (OnceLock::new(), OnceLock::new(), RT::Mutex::new(None));
-        Self(Arc::new(Inner { cluster, era, log, wire, snapshots, replicas, read }))
+    pub fn new(
+        (cluster, generation): (String, LocalGeneration),
+        log: Log<RT, D>,
+        snapshots: Snapshots<D>,
+    ) -> Self {
+        let (network, replicas, read) = (OnceLock::new(), OnceLock::new(), RT::Mutex::new(None));
+        Self(Arc::new(ServerState { cluster, generation, log, network, snapshots, replicas, read }))
     }
 
     /// Starts serving once the groups run. Earlier requests go unanswered and are retried.
-    pub fn open(&self, wire: W, replicas: impl Replicas) {
+    pub fn open(&self, network: W, replicas: impl Replicas) {
         let fresh =
-            self.0.wire.set(wire).is_ok() && self.0.replicas.set(Box::new(replicas)).is_ok();
+            self.0.network.set(network).is_ok() && self.0.replicas.set(Box::new(replicas)).is_ok();
         assert!(fresh, "the server is opened only once");
     }
 
-    async fn serve(&self, from: NodeId, word: Word) {
-        let Some(wire) = self.0.wire.get() else { return };
-        if let Some(answer) = self.answer(word).await
-            && let Err(error) = wire.send(from, Lane::Blob, answer.write())
+    async fn serve(&self, from: NodeId, message: RepairMessage) {
+        let Some(network) = self.0.network.get() else { return };
+        if let Some(respond_to) = self.respond_to(message).await
+            && let Err(error) = network.send(from, Lane::Blob, respond_to.write())
         {
             tracing::debug!(%from, %error, "cannot send a repair response");
         }
     }
 
-    async fn answer(&self, word: Word) -> Option<Word> {
+    async fn respond_to(&self, message: RepairMessage) -> Option<RepairMessage> {
         let replicas = self.0.replicas.get()?.as_ref();
-        match word {
-            Word::Ask => {
+        match message {
+            RepairMessage::StatusRequest => {
                 let groups = self.0.log.groups().into_iter();
                 // A council member's log is specific to that member and useless to others.
                 let groups = groups.filter(|group| *group != GroupId::COUNCIL);
-                let standings = groups.map(|group| self.standing(group, replicas)).collect();
-                let side = Side { cluster: self.0.cluster.clone(), era: self.0.era.get() };
-                Some(Word::Stand(side, standings))
+                let statuses = groups.map(|group| self.status(group, replicas)).collect();
+                let origin = ClusterIdentity {
+                    cluster: self.0.cluster.clone(),
+                    generation: self.0.generation.get(),
+                };
+                Some(RepairMessage::Status(origin, statuses))
             }
-            Word::WantEntries { group, after } => {
-                Some(Word::Entries { group, after, found: self.entries(group, after) })
+            RepairMessage::EntriesRequest { group, after } => {
+                Some(RepairMessage::Entries { group, after, found: self.entries(group, after) })
             }
-            Word::WantSnapshot { group, offset } => {
-                Some(Word::Snapshot { group, offset, found: self.piece(group, offset).await })
-            }
-            Word::WantReach { group, index } => {
+            RepairMessage::SnapshotRequest { group, offset } => Some(RepairMessage::Snapshot {
+                group,
+                offset,
+                found: self.chunk(group, offset).await,
+            }),
+            RepairMessage::TakeSnapshot { group, index } => {
                 replicas.snapshot_upto(group, index);
                 None
             }
             // Late responses to this node's own repair.
-            Word::Stand(..) | Word::Entries { .. } | Word::Snapshot { .. } => None,
+            RepairMessage::Status(..)
+            | RepairMessage::Entries { .. }
+            | RepairMessage::Snapshot { .. } => None,
         }
     }
 
-    fn standing(&self, group: GroupId, replicas: &dyn Replicas) -> Standing {
+    fn status(&self, group: GroupId, replicas: &dyn Replicas) -> LogStatus {
         let log = &self.0.log;
         let vote = log.vote(group).and_then(|vote| log_vote(&vote).ok());
-        Standing {
+        LogStatus {
             group,
             term: vote.map_or(Term(0), |(term, ..)| term),
             last: log.last(group),
@@ -140,7 +151,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
         let fits = |record: &quorate_storage::Record| {
             let first = bytes == 0;
             bytes += record.payload.len() + 32;
-            first || bytes <= PIECE_BYTES
+            first || bytes <= CHUNK_BYTES
         };
         let entry = |record: quorate_storage::Record| Entry {
             index: record.index,
@@ -157,7 +168,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
         })
     }
 
-    async fn piece(&self, group: GroupId, offset: u64) -> Option<Piece> {
+    async fn chunk(&self, group: GroupId, offset: u64) -> Option<SnapshotChunk> {
         let mut read = self.0.read.lock().await;
         let is_read = match &*read {
             // The first chunk is requested repeatedly while a large snapshot is being read.
@@ -172,8 +183,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
         }
         let (_, meta, body) = read.as_ref()?;
         let at = usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
-        let bytes = body.slice(at..body.len().min(at + PIECE_BYTES));
-        let piece = Piece {
+        let bytes = body.slice(at..body.len().min(at + CHUNK_BYTES));
+        let chunk = SnapshotChunk {
             index: meta.index,
             term: meta.term,
             membership: meta.membership.clone(),
@@ -181,31 +192,31 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Pharmacy<RT, D, W> {
             offset,
             bytes,
         };
-        if at + piece.bytes.len() == body.len() {
+        if at + chunk.bytes.len() == body.len() {
             // Release the cache after the last chunk.
             *read = None;
         }
-        Some(piece)
+        Some(chunk)
     }
 }
 
 /// Inbound filter that consumes repair messages.
 #[derive(Debug)]
-pub struct Counter<I, RT: AsyncRuntime, D: Disk, W> {
+pub struct RepairFilter<I, RT: AsyncRuntime, D: Disk, W> {
     /// The receiver of repair messages.
-    pub pharmacy: Pharmacy<RT, D, W>,
+    pub server: RepairServer<RT, D, W>,
     /// The receiver of all other events.
-    pub inside: I,
+    pub inner: I,
 }
 
-impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Counter<I, RT, D, W> {
+impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Wire> Inbox for RepairFilter<I, RT, D, W> {
     async fn deliver(&self, event: WireEvent) {
         if let WireEvent::Frame { from, lane: Lane::Blob, frame } = &event
-            && let Some(word) = Word::read(frame)
+            && let Some(message) = RepairMessage::read(frame)
         {
             // Boxed so that the future of every frame is not as large as that of a disk read.
-            return Box::pin(self.pharmacy.serve(*from, word)).await;
+            return Box::pin(self.server.serve(*from, message)).await;
         }
-        self.inside.deliver(event).await;
+        self.inner.deliver(event).await;
     }
 }

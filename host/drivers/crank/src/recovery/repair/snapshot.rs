@@ -12,10 +12,10 @@ use quorate_raft::make_way_for_snapshot;
 use quorate_storage::{DamagedSnapshot, Log, SnapshotMeta};
 use quorate_types::{Disk, GroupId, Index, NodeId, Wire};
 
-use super::copy::Copying;
-use super::{ANEW_AFTER, Patient, RepairError, TELL_EVERY, Word};
+use super::copy::Transfer;
+use super::{LOG_INTERVAL, RESTART_DELAY, RepairClient, RepairError, RepairMessage};
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairClient<RT, D, W> {
     /// Replaces the `lost` snapshot and aligns `log` with the new one. Polls the currently `listed`
     /// members until one can provide it.
     ///
@@ -27,28 +27,28 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         log: &Log<RT, D>,
         listed: impl Fn() -> BTreeSet<NodeId>,
     ) -> Result<(), RepairError> {
-        let DamagedSnapshot { group, index, damage } = lost;
-        let mut tell_at = RT::Instant::now() + TELL_EVERY;
+        let DamagedSnapshot { group, index, damage: corruption } = lost;
+        let mut log_at = RT::Instant::now() + LOG_INTERVAL;
         loop {
             let (others, now) = (self.others(listed()), RT::Instant::now());
             if others.is_empty() {
-                return Err(damage.into());
+                return Err(corruption.into());
             }
             if let Some((meta, body)) = self.fetch_from_any(&others, group, index).await? {
                 let fitted = make_way_for_snapshot(log, (self.node, group), &meta).await;
-                fitted.map_err(RepairError::Fit)?;
+                fitted.map_err(RepairError::Align)?;
                 self.snapshots.write(group, meta, body).await?;
                 tracing::warn!(%group, "the snapshot was replaced with another member's");
                 return Ok(());
             }
-            if now >= tell_at {
-                tell_at = now + TELL_EVERY;
+            if now >= log_at {
+                log_at = now + LOG_INTERVAL;
                 tracing::warn!(
                     node = %self.node, %group, %index, ?others,
                     "waiting for an up-to-date member in order to replace the corrupt snapshot"
                 );
             }
-            RT::sleep(ANEW_AFTER).await;
+            RT::sleep(RESTART_DELAY).await;
         }
     }
 
@@ -63,7 +63,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         for from in others {
             match self.fetch_from(*from, group, index).await {
                 Ok(None) => {}
-                Err(RepairError::Elsewhere { peer, .. }) if left.iter().any(|one| *one != peer) => {
+                Err(RepairError::Foreign { peer, .. }) if left.iter().any(|one| *one != peer) => {
                     left.remove(&peer);
                 }
                 found_or_failed => return found_or_failed,
@@ -78,12 +78,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Patient<RT, D, W> {
         group: GroupId,
         index: Index,
     ) -> Result<Option<(SnapshotMeta, Bytes)>, RepairError> {
-        let copying = Copying { patient: self, from, group };
+        let transfer = Transfer { client: self, from, group };
         // Only the status response reveals a foreign peer.
-        if copying.standing().await?.is_none() {
+        if transfer.status().await?.is_none() {
             return Ok(None);
         }
-        self.say(from, &Word::WantReach { group, index });
-        copying.fetch_snapshot(index).await
+        self.send(from, &RepairMessage::TakeSnapshot { group, index });
+        transfer.fetch_snapshot(index).await
     }
 }

@@ -14,21 +14,21 @@ fn section(name: &str, slots: u32) -> AgentSection {
     toml::from_str(&text).expect("an agent's section")
 }
 
-struct House {
+struct Fixture {
     hosts: AgentHosts,
-    judge: Judge,
-    commons: Arc<Commons>,
+    trust_policy: TrustPolicy,
+    shared_env: Arc<SharedEnv>,
 }
 
-impl House {
+impl Fixture {
     fn new() -> Self {
         let hosts = AgentHosts::new(usize::MAX, None, None).expect("engines");
-        Self { hosts, judge: Judge::new(true), commons: Arc::default() }
+        Self { hosts, trust_policy: TrustPolicy::new(true), shared_env: Arc::default() }
     }
 
     fn agent(&self, slots: u32, others: &[HostedAgent]) -> Result<HostedAgent, String> {
         let section = section("indexer", slots);
-        HostedAgent::new(&section, &self.hosts, &self.judge, &self.commons, others)
+        HostedAgent::new(&section, &self.hosts, &self.trust_policy, &self.shared_env, others)
     }
 }
 
@@ -48,20 +48,20 @@ fn order() -> WorkOrder {
 }
 
 #[test]
-fn agents_of_one_kind_have_no_more_slots_together_than_there_are_places() {
-    let house = House::new();
-    let alone = house.agent(2_000, &[]).err().expect("too many");
+fn slots_of_one_class_must_fit_its_pool() {
+    let fixture = Fixture::new();
+    let alone = fixture.agent(2_000, &[]).err().expect("too many");
     assert!(alone.contains("2000 slots") && alone.contains("1092 instances"), "{alone}");
-    let first = house.agent(1_000, &[]).expect("the slots fit");
-    let second = house.agent(100, &[first]).err().expect("too many together");
+    let first = fixture.agent(1_000, &[]).expect("the slots fit");
+    let second = fixture.agent(100, &[first]).err().expect("too many together");
     assert!(second.contains("100 slots") && second.contains("other agents have 1000"), "{second}");
 }
 
 #[test]
-fn a_signed_agent_has_what_its_publisher_let_it_have_and_no_more() {
-    let house = House { judge: Judge::new(false), ..House::new() };
+fn signed_agent_is_limited_to_manifest_grants() {
+    let fixture = Fixture { trust_policy: TrustPolicy::new(false), ..Fixture::new() };
     let dir = tempfile::tempdir().expect("a folder");
-    let component = builtin::find("code-indexer").expect("it ships").bytes;
+    let component = builtin::find("code-indexer").expect("built in").bytes;
     let signed_with = |grants: &[&str]| {
         let manifest = Manifest {
             name: "code-indexer".to_owned(),
@@ -71,17 +71,18 @@ fn a_signed_agent_has_what_its_publisher_let_it_have_and_no_more() {
             publisher: PublisherKey::new([0; 32]),
         };
         let file = dir.path().join("indexer.wasm");
-        std::fs::write(&file, quorate_proof::seal(component, manifest, &[5; 32])).expect("ours");
+        std::fs::write(&file, quorate_proof::seal(component, manifest, &[5; 32]))
+            .expect("writable");
         let section = AgentSection { plugin: file.display().to_string(), ..section("indexer", 1) };
-        HostedAgent::new(&section, &house.hosts, &house.judge, &house.commons, &[])
+        HostedAgent::new(&section, &fixture.hosts, &fixture.trust_policy, &fixture.shared_env, &[])
     };
     let refused = signed_with(&[]).err().expect("an import is not granted");
     assert!(refused.contains("which it was not granted"), "{refused}");
     let all = ["log", "clock", "random", "blobs", "keys", "calls", "output", "http"];
-    let agent = signed_with(&all).unwrap_or_else(|why| panic!("{why}"));
+    let agent = signed_with(&all).unwrap_or_else(|reason| panic!("{reason}"));
 
     // No other publisher can take over the name, and so the keys, while this one is trusted.
-    let Seal::Signed(own) = &agent.seal else { panic!("it is signed") };
+    let Seal::Signed(own) = &agent.signature else { panic!("it is signed") };
     let publisher =
         Publisher { key: own.publisher, name: "acme".to_owned(), grants: BTreeSet::new() };
     let trusting = Trust { publishers: vec![publisher], ..Trust::default() };
@@ -92,47 +93,53 @@ fn a_signed_agent_has_what_its_publisher_let_it_have_and_no_more() {
 }
 
 #[tokio::test]
-async fn instances_that_wait_make_room_and_a_full_node_is_no_crash() {
-    let house = House::new();
-    let all = [1, 1].map(|slots| house.agent(slots, &[]).expect("hosted"));
+async fn full_pool_evicts_idle_instances_without_crash() {
+    let fixture = Fixture::new();
+    let all = [1, 1].map(|slots| fixture.agent(slots, &[]).expect("hosted"));
     let [first, second] = &all;
     let mut every = Vec::new();
     let full = loop {
-        let mut instance = first.begin(&first.own);
-        match instance.ready(READY_WITHIN_MS).await {
+        let mut instance = first.instantiate(&first.own);
+        match instance.ready(READY_TIMEOUT_MS).await {
             Ok(()) => every.push(instance),
             Err(fault) => break fault,
         }
     };
     assert_eq!(full, AgentFault::Full);
 
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let listens = Arc::clone(&heard);
-    let listener: Listener = Arc::new(move |word| {
-        listens.lock().expect("heard").push(word);
+    let updates = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&updates);
+    let listener: Listener = Arc::new(move |update| {
+        recorded.lock().expect("not poisoned").push(update);
         Ok(())
     });
     let work = || second.work(Arc::clone(&second.own), order(), Arc::clone(&listener), &all);
     let refused = fault_of(&work().await.expect_err("the pool is full"));
     assert!(refused.crowded && refused.again_after.is_some(), "{refused:?}");
     assert!(!refused.crashed, "{refused:?}");
-    assert!(heard.lock().expect("heard").is_empty(), "the work has not started");
+    assert!(updates.lock().expect("not poisoned").is_empty(), "the work has not started");
 
     first.idle().instances.extend(every.pop());
-    let answer = work().await.expect_err("there is nothing to index");
+    let answer = work().await.expect_err("the input is empty");
     assert!(matches!(answer, AgentFault::Invalid(_)), "{answer}");
-    assert_eq!(*heard.lock().expect("heard"), [Word::Begun]);
+    assert_eq!(*updates.lock().expect("not poisoned"), [Word::Begun]);
     assert!(first.idle().instances.is_empty(), "the idle instance was evicted");
 }
 
 #[tokio::test]
-async fn a_fresh_agent_keeps_no_instance_for_what_comes_next() {
-    let house = House::new();
+async fn isolated_agent_reuses_no_instance() {
+    let fixture = Fixture::new();
     for fresh in [false, true] {
         let section = AgentSection { fresh, ..section("indexer", 1) };
-        let agent = HostedAgent::new(&section, &house.hosts, &house.judge, &house.commons, &[]);
+        let agent = HostedAgent::new(
+            &section,
+            &fixture.hosts,
+            &fixture.trust_policy,
+            &fixture.shared_env,
+            &[],
+        );
         let all = [agent.expect("the slots fit")];
-        let listener: Listener = Arc::new(|_word| Ok(()));
+        let listener: Listener = Arc::new(|_update| Ok(()));
         let ended = all[0].work(Arc::clone(&all[0].own), order(), listener, &all).await;
         assert!(matches!(ended, Err(AgentFault::Invalid(_))), "there is nothing to index");
         assert_eq!(all[0].idle().instances.len(), usize::from(!fresh));
