@@ -1,3 +1,2 @@
-//! Tests that belong to no single room. See `tidy.rs`; the tests of real processes
-//! in `processes/` are targets of the cli package, since only there does cargo tell
-//! a test where the binary is.
+//! Workspace-wide tests; see `tidy.rs`. The tests in `processes/` are targets of the CLI package,
+//! because cargo gives the binary's path only to that package's tests.

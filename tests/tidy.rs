@@ -1,5 +1,5 @@
-//! The law as a test: layering, one room a foreign library, sizes, banned names,
-//! leftovers. What it forbids, it names with file and line.
+//! Repository rules: crate layering, ownership of external libraries, file sizes, banned names and
+//! leftovers. Each failure names the file and line.
 
 #![expect(clippy::expect_used, reason = "a test that cannot look has failed")]
 
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Which rooms each room may import.
+/// The crates that each crate may import.
 const ARROWS: &[(&str, &[&str])] = &[
     ("host/core/types", &[]),
     ("host/core/proof", &["types"]),
@@ -60,7 +60,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Foreign libraries, and the only rooms that may name them.
+/// External libraries, and the only crates that may depend on them.
 const FOREIGN: &[(&str, &[&str])] = &[
     ("openraft", &["raft"]),
     ("quorum-set", &["raft"]),
@@ -88,10 +88,10 @@ const FOREIGN: &[(&str, &[&str])] = &[
 const LINES_MAX: usize = 500;
 const BANNED: &[&str] =
     &["manager", "handler", "helper", "util", "utils", "common", "misc", "tracker", "processor"];
-/// libp2p calls what serves a connection its handler, and its traits must be named.
+/// libp2p's traits call a connection's state machine a handler, so this crate must too.
 const LIBP2P_ROOM: &str = "host/adapters/transport/";
 const TOP: &[&str] = &["Cargo.toml", "host", "wit", "plugins", "tests", "benches", "README.md"];
-/// Files that cargo, rustup and lawyers want at the top, beside the fixed ones and dot-files.
+/// Other top-level entries, besides the fixed ones and dot-files.
 const TOP_BESIDE: &[&str] = &["Cargo.lock", "LICENSE", "rust-toolchain.toml", "docs", "target"];
 
 fn root() -> PathBuf {
@@ -228,7 +228,7 @@ fn names_say_what_a_thing_is() {
     assert_none("names that say nothing", &offences);
 }
 
-/// Where in the sources one of these words stands.
+/// The source lines that contain any of these words.
 fn lines_with(words: &[&str]) -> Vec<String> {
     let mut found = Vec::new();
     for (name, text) in all_sources() {
@@ -243,7 +243,7 @@ fn lines_with(words: &[&str]) -> Vec<String> {
 
 #[test]
 fn nothing_is_left_over() {
-    // Spelled apart, so that this file does not find itself.
+    // Split, so that this file does not match itself.
     let leftovers = [concat!("tod", "o!("), concat!("unimpl", "emented!("), concat!("FIX", "ME")];
     assert_none("leftovers", &lines_with(&leftovers));
 }
@@ -269,7 +269,7 @@ fn every_ignored_test_belongs_to_a_soak_suite() {
     assert_none("ignored tests that no soak suite runs", &offences);
 }
 
-/// What we assert, we assert in what ships; the others are not even compiled for tests.
+/// Assertions must hold in production, and test builds omit debug assertions too.
 #[test]
 fn no_assertion_is_for_debugging_only() {
     let macros = ["", "_eq", "_ne"].map(|kind| format!("debug_assert{kind}!"));
@@ -277,7 +277,7 @@ fn no_assertion_is_for_debugging_only() {
     assert_none("assertions that no build has", &found);
 }
 
-/// Whoever writes a plugin has nothing else to go by.
+/// The WIT comments are a plugin author's only reference.
 #[test]
 fn every_function_of_the_contract_is_explained() {
     let mut files = Vec::new();

@@ -1,6 +1,6 @@
-//! Certificates put together from whatever was truly signed, and then changed at random. Of seven members two
-//! sign anything; the others have decided one thing, after a round in which they did not. Whatever else a
-//! certificate says that holds is a forgery.
+//! Fuzzes certificates assembled from real signatures and then mutated. Two of seven members sign
+//! anything; the others decided one value after a failed round. A valid certificate for anything
+//! else is a forgery.
 
 #![no_main]
 
@@ -20,7 +20,7 @@ const HONEST: u8 = 5;
 struct Chamber {
     members: Members,
     signers: Vec<Signer>,
-    /// What was decided, and what was not.
+    /// The decided value, and another one.
     bodies: [Bytes; 2],
     values: [Digest; 2],
 }
@@ -41,8 +41,7 @@ static CHAMBER: LazyLock<Chamber> = LazyLock::new(|| {
     Chamber { members, signers, bodies, values }
 });
 
-/// A member's signature below what the certificate says, where it would give that; else below something that
-/// it has signed.
+/// The member's signature of `wanted` if it would sign that, or else of another statement.
 fn signature(seat: u8, wanted: &Statement, other: u8) -> Signature {
     let Chamber { members, signers, values, .. } = &*CHAMBER;
     let (place, [decided, refused]) = (Seat(seat), *values);

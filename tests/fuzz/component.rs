@@ -1,4 +1,4 @@
-//! Any bytes as a component: read, judged, compiled and tried as a node does it.
+//! Fuzzes plugin loading: inspects, verifies, compiles and runs arbitrary bytes as a node does.
 
 #![no_main]
 
@@ -27,14 +27,14 @@ fuzz_target!(|component: &[u8]| {
     let outline = Outline::read(component);
     let policy = HOSTS.policies.admit(component);
     let agent = HOSTS.agents.admit(component, Grants::ALL);
-    // What cannot be read is nowhere taken, and what was changed is no longer signed.
+    // No host accepts an unparsable component, and a modified one fails signature verification.
     assert!(outline.is_ok() || policy.is_err() && agent.is_err());
     assert!(!matches!(signed, Ok(Some(_))) || outline.is_ok());
     if let Ok(policy) = policy
         && let Ok(mut opened) = policy.open(b"", 7)
     {
         use quorate_policy::Balancer as _;
-        // Whatever it answers, the host takes only what is in the pool.
+        // The host accepts only a choice that is in the pool.
         let slots = [3, 5, 9];
         let columns = vec![1; slots.len() * policy.descriptor().features.len()];
         if opened.replace(1, &slots, &columns).is_ok() {

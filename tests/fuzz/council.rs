@@ -1,5 +1,5 @@
-//! What one member of four may say: any bytes as a message, and any of its own statements, truly signed.
-//! Without two others nothing is decided, and nobody else is called a liar.
+//! Fuzzes the messages of one Byzantine member of four: arbitrary bytes, and arbitrary statements
+//! with valid signatures. Nothing may be decided, and no honest member may be accused.
 
 #![no_main]
 
@@ -29,7 +29,7 @@ static CHAMBER: LazyLock<Chamber> = LazyLock::new(|| {
     Chamber { members, signers }
 });
 
-/// A statement of the liar's, from eight bytes.
+/// Builds a statement of the Byzantine member from eight bytes.
 fn said(bytes: [u8; 8], values: &[Digest]) -> Signed {
     let [height, round, step, value, lock, ..] = bytes;
     let step = [Step::Propose, Step::Prevote, Step::Precommit][usize::from(step % 3)];

@@ -1,4 +1,4 @@
-//! Agents that live on: through another version of themselves, and through their own crashes.
+//! Hosted agents across upgrades, crashes and hostile behaviour.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use quorate_client::{CallRequest, Client, PolicySource, PolicyTerms};
 use quorate_types::door::Consistency;
 use quorate_types::{EventKind, Payload, TaskId, TaskSpec, TaskState};
 
-/// Says where it is, takes its time, and answers with one letter.
+/// An agent that reports progress, waits, and returns one letter.
 fn version(letter: u8, ms: u64) -> Vec<u8> {
     let handle = format!(
         "(call $progress (i32.const 500000) (i32.const 64) (i32.const 6))
@@ -33,7 +33,7 @@ impl House {
         Self::with_others(nodes, component, &[]).await
     }
 
-    /// Each node also hosts these agents, which ship with it.
+    /// Each node also hosts these built-in agents.
     async fn with_others(nodes: u8, component: &[u8], others: &[&str]) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let plugin = dir.path().join("digger.wasm");
@@ -100,10 +100,10 @@ async fn a_new_version_takes_over_and_work_in_hand_ends_as_it_began() {
     for task in begun {
         ends.push(house.result(task).await);
     }
-    // The first ones may have ended before the swap; none was begun again by the other version.
+    // Some tasks may finish before the upgrade, but the new version must rerun none.
     assert!(ends.iter().all(|end| end == b"a"), "{ends:?}");
 
-    // Who was away goes on with what the log has.
+    // A node that was down catches up from the log.
     house.cluster.kill_node(2).expect("it runs");
     house.cluster.start_node(2).expect("it starts");
     house.cluster.wait_ready(2, WITHIN).await.expect("it comes back");
@@ -150,11 +150,11 @@ async fn an_agent_that_crashes_in_a_row_is_restarted_and_the_events_say_why() {
     assert_eq!(incarnation.0, 2);
 }
 
-/// How it ends that an agent means harm.
+/// The errors that hostile agents cause.
 const LATE: &str = "deadline: 1 attempts at an agent";
 const TRAPPED: &str = "trapped and was ended";
 
-/// What it does with its work, how that ends, and what it imports for that.
+/// Each hostile agent's name, code, imports and expected error.
 const MISDEEDS: [(&str, &str, &[&str], &str); 7] = [
     ("loops for ever", LATE, &[], "(loop $more (br $more)) (unreachable)"),
     (
@@ -220,7 +220,7 @@ async fn hostile_agents_cost_no_other_work_and_no_leader() {
         let mut call = CallRequest::new("dig", "x");
         call.deadline = if end == LATE { Duration::from_millis(500) } else { WITHIN / 4 };
         let deadline = Instant::now() + WITHIN;
-        // A node may have the version before for a moment, or its agent wait after a crash.
+        // A node may briefly run the previous version, or be in its restart backoff.
         while let said = house.client.call(&call).await.map_err(|error| error.to_string())
             && !matches!(&said, Err(said) if said.contains(end))
         {

@@ -1,4 +1,4 @@
-//! A live cluster written to a file, and what the file is worth afterwards.
+//! Backing up a live cluster, and restoring from the backup.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -67,7 +67,7 @@ fn spec(number: usize) -> TaskSpec {
     TaskSpec { capabilities, idempotency_key: key, ..TaskSpec::default() }
 }
 
-/// Submits until told to stop.
+/// Submits tasks until stopped.
 async fn submit(client: Client, stop: Arc<AtomicBool>) -> Vec<TaskId> {
     let mut acked = Vec::new();
     while !stop.load(Ordering::Relaxed) {
@@ -93,7 +93,7 @@ async fn a_live_cluster_is_written_to_a_file_that_is_whole_or_refused() {
     for word in ["group g0", "group g1", "group g2", "all 3 of 2 shards", "1, each with"] {
         assert!(said.contains(word), "no `{word}` in: {said}");
     }
-    // Only what is whole has a name, and a name is given once.
+    // Only a complete backup gets its final name, and no file is overwritten.
     let names = fs::read_dir(stage.dir.path()).expect("ours");
     let parts = names.filter(|name| {
         let name = name.as_ref().expect("readable").file_name();
@@ -126,7 +126,7 @@ async fn a_live_cluster_is_written_to_a_file_that_is_whole_or_refused() {
 const SPACE: &str = "default";
 const KEYS: [&str; 4] = ["app/one", "other/one", "third/one", "fourth/one"];
 
-/// Gives every key this value, and takes a lock: its fencing token, and the last revision.
+/// Writes this value to every key and takes a lock. Returns its token and the last revision.
 async fn write(client: &Client, value: &str) -> (Token, Revision) {
     let link = client.connect_stream().await.expect("connected");
     let mut last = Revision::default();
@@ -173,7 +173,7 @@ async fn a_cluster_is_restored_where_it_was_and_no_number_comes_again() {
     }
     write(&client, "then").await;
     let file = stage.backup("then.backup");
-    // What happens behind the backup is what a restore goes back on.
+    // A restore discards the writes after the backup.
     let later = client.submit(spec(99)).await.expect("it serves").id;
     let (fence, seen) = write(&client, "later").await;
 
@@ -200,7 +200,7 @@ async fn a_cluster_is_restored_where_it_was_and_no_number_comes_again() {
     let said = stage.done(&stage.restore(1, &file, "-o json"));
     let begun: Value = serde_json::from_str(&said).expect("JSON");
     let era = begun["era"].as_str().expect("an era").to_owned();
-    // The mark names the backup, so an era of another one is refused.
+    // The mark identifies the backup, so another backup's generation is rejected.
     let (number, mark) = era.split_once(':').expect("a number and a mark");
     let first = if mark.starts_with('0') { '1' } else { '0' };
     let other = format!("--era {number}:{first}{}", &mark[1..]);
@@ -221,7 +221,7 @@ async fn a_cluster_is_restored_where_it_was_and_no_number_comes_again() {
     let gone = client.task(later, Consistency::Linearizable).await.expect_err("it came later");
     assert_eq!(gone.kind(), Some(ProblemKind::NotFound));
     client.get_blob(stored.sha256).await.expect("restored with its task");
-    // Whoever saw what came later holds no number that is given now.
+    // Tokens and revisions issued after the backup are not issued again.
     let link = client.connect_stream().await.expect("connected");
     let subject = Subject::Prefix("app/".to_owned());
     let watch = KvWatch { namespace: SPACE.to_owned(), subject, after: Some(seen) };
@@ -233,7 +233,7 @@ async fn a_cluster_is_restored_where_it_was_and_no_number_comes_again() {
     assert!(client.submit(spec(100)).await.expect("it serves").id.sequence() > later.sequence());
     stage.done("cluster status");
 
-    // A member comes back with the directory of before.
+    // A member returns with its old data directory.
     stage.cluster.kill_node(2).expect("it runs");
     fs::rename(stage.data(3), stage.data(3).with_extension("now")).expect("ours");
     fs::rename(stage.data(3).with_extension("before"), stage.data(3)).expect("ours");
@@ -264,7 +264,7 @@ async fn one_that_is_restored_beside_a_running_cluster_is_refused_and_writes_go_
     fs::rename(stage.data(3), stage.data(3).with_extension("lost")).expect("ours");
     let advice = ["a cluster runs", "quorate cluster member replace 3 NEW@ADDRESS"];
     stage.refused(&stage.restore(3, &file, ""), 4, &advice);
-    // Whoever names an era of this backup has restored others, and is believed; the cluster is not.
+    // The restore trusts a generation that matches the backup, but the running cluster does not.
     let digest = look_at_backup(&file).expect("sound").digest.to_string();
     let era = format!("1:{}00000000000000ab", &digest[..16]);
     stage.done(&stage.restore(3, &file, &format!("--era {era}")));

@@ -1,5 +1,4 @@
-//! Bad input: each is a clear error that names what, why and what to try; the node
-//! lives on and no task is lost.
+//! Bad input produces an error with the cause and a next step, and costs no node or task.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -16,19 +15,19 @@ use quorate_types::rollout::Plan;
 use quorate_types::view::TaskView;
 use quorate_types::{Payload, Retry, TaskSpec, TaskState, Timeouts};
 
-/// An agent that answers with its name.
+/// An agent that returns its name.
 const ANSWERS: &str = "(call $inline (i32.const 64) (i32.const 6))";
 const TRAPS: &str = "(unreachable)";
-/// Answers with the digest of what nobody has.
+/// Returns the digest of a blob that does not exist.
 const PROMISES: &str = "(memory.fill (i32.const 4096) (i32.const 97) (i32.const 64))
     (i32.store8 (i32.const 256) (i32.const 0)) (i32.store8 (i32.const 264) (i32.const 1))
     (i32.store (i32.const 272) (i32.const 4096)) (i32.store (i32.const 276) (i32.const 64))
     (i64.store (i32.const 280) (i64.const 9)) (i32.const 256)";
-/// Takes memory for as long as there is some, and then goes on as if it had more.
+/// Grows its memory to the limit, then accesses memory beyond it.
 const GROWS: &str = "(loop $more (br_if $more (i32.ne (memory.grow (i32.const 1)) (i32.const -1))))
     (unreachable)";
 
-/// Runs a command that must fail; its words.
+/// Runs a command that must fail, and returns its error output.
 #[track_caller]
 fn refused(args: &[&str], code: i32) -> String {
     let output = Command::new(QUORATE).args(args).output().expect("it starts");
@@ -59,7 +58,7 @@ fn edit(dir: &Path, from: &str, to: &str) {
     std::fs::write(node_file(dir), text.replace(from, to)).expect("writable");
 }
 
-/// An address in the node file, by the section that it stands in.
+/// The listen address in this section of the config file.
 fn listen(dir: &Path, section: &str) -> String {
     let text = std::fs::read_to_string(node_file(dir)).expect("laid out");
     let table: toml::Table = text.parse().expect("TOML");
@@ -95,7 +94,7 @@ fn a_cluster_cannot_begin_with_a_number_of_voters_that_it_could_not_change_to() 
         &node_run(dir.path()),
         &["[[member]]s", "odd number", "quorate cluster member add"],
     );
-    // One that has begun before may name others than voters.
+    // A node with existing data may list members that are not voters.
     let data = dir.path().join("node-1/data");
     std::fs::create_dir_all(&data).expect("ours");
     std::fs::write(data.join("identity"), "of another format").expect("ours");
@@ -186,7 +185,7 @@ fn a_demo_without_a_corpus_says_so() {
     assert_says(&said, &["is not a folder"]);
 }
 
-/// A running node that hosts a good agent for `dig`, and bad ones for their misdeeds.
+/// A running node with a good agent for `dig`, and the given bad agents.
 struct House {
     client: Client,
     cluster: LocalCluster,
@@ -204,7 +203,7 @@ impl House {
         }
         let mut cluster = lay_out(dir.path(), 1, vec![agents]);
         for (name, _handle) in bad {
-            // All of them say that they dig; what they are wanted for is their name.
+            // Every agent advertises `dig`, so use its name as its capability.
             let to = format!("[[agent]]\nname = \"{name}\"\ncapabilities = [\"{name}\"]");
             edit(dir.path(), &format!("[[agent]]\nname = \"{name}\""), &to);
         }
@@ -297,7 +296,7 @@ async fn a_policy_that_fails_at_work_is_answered_for_natively() {
     {
         let guest = PolicyGuest::named("round-robin").body("pick", body).body("pick-batch", body);
         let source = PolicySource::Component(guest.component().into(), misdeed.to_owned());
-        // Nobody watches it, or it would be gone before the figures are read.
+        // No soak period, or the policy would be rolled back before the metrics are read.
         let plan = Plan { soak_ms: 0, ..Plan::default() };
         let refused = house.client.apply_policy("balancer", source.clone(), plan.clone()).await;
         let refused = refused.expect_err("it has failed its rehearsal").to_string();

@@ -1,4 +1,4 @@
-//! A council of real nodes, of which one lies.
+//! A council of real nodes with one Byzantine member.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,15 +20,15 @@ use crate::stage::{
 };
 
 pub(crate) const FAULTY: &str = env!("CARGO_BIN_EXE_quorate-faulty");
-/// Who have something to be decided at once.
+/// Concurrent proposers.
 const CLIENTS: u64 = 32;
 
-/// Who is in a council.
+/// The size and the faults of a council.
 struct Cast {
     seats: u8,
-    /// The one that lies.
+    /// The Byzantine member.
     liar: usize,
-    /// One that is killed and comes back.
+    /// A member that is killed and restarted.
     killed: Option<usize>,
     quorum: usize,
 }
@@ -41,14 +41,14 @@ pub(crate) fn motion(client: u64, number: u64) -> Motion {
     Motion { topic: format!("of-{client}"), value, key: number.to_string() }
 }
 
-/// By what they are about, whatever the order in which they were decided.
+/// Sorts proposals by subject, to ignore the order of decision.
 pub(crate) fn sorted(motions: impl IntoIterator<Item = Motion>) -> Vec<Motion> {
     let mut motions: Vec<Motion> = motions.into_iter().collect();
     motions.sort_by(|one, other| (&one.topic, &one.key).cmp(&(&other.topic, &other.key)));
     motions
 }
 
-/// All that this node says to be decided, once it knows of this height.
+/// All proposals that this node reports as decided, once it reaches this height.
 pub(crate) async fn decided(client: &Client, last: u64) -> Vec<Decided> {
     let (mut all, mut after) = (Vec::new(), 0);
     let know = async {
@@ -63,7 +63,7 @@ pub(crate) async fn decided(client: &Client, last: u64) -> Vec<Decided> {
     all
 }
 
-/// Three of four vote in the log as well, and the one that lies does not.
+/// The three honest members are also Raft voters; the Byzantine member is not.
 #[tokio::test(flavor = "multi_thread")]
 async fn four_decide_although_one_lies() {
     decide(Cast { seats: 4, liar: 3, killed: None, quorum: 3 }).await;
@@ -75,7 +75,7 @@ async fn seven_decide_although_one_lies_and_another_is_killed() {
     decide(Cast { seats: 7, liar: 1, killed: Some(3), quorum: 5 }).await;
 }
 
-/// A slot takes what the council has decided, which every node checks, and nobody's word for it.
+/// Every node verifies the council's certificate before it changes a slot's policy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slot_takes_what_was_decided_and_no_forgery() {
     let dir = tempfile::tempdir().expect("a folder");
@@ -103,7 +103,7 @@ async fn a_slot_takes_what_was_decided_and_no_forgery() {
     let said = done("policy rollback");
     assert!(said.contains("default"), "what was there before was not decided: {said}");
 
-    // Somebody says that the council has decided on another one.
+    // Forge a decision for another policy.
     let chain = client.council_chain().await.expect("they tell");
     let mut forged: Decision = cbor::decode(&chain, chain.len()).expect("one decision");
     let mut batch = Batch::read(&forged.body).expect("a batch");
@@ -194,7 +194,7 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
     assert!(!checks_timing() || rate >= RATE_MIN, "only {rate:.0} decisions per second");
     assert!(all > before, "it goes on without the one that was killed");
 
-    // All that was acknowledged is decided once, and everywhere the same.
+    // Every acknowledged proposal is decided once, identically on every node.
     let there = decided(&client([urls[0].clone()], &token), last).await;
     let told = sorted(there.iter().map(|decided| decided.motion.clone()));
     let asked = sorted(
@@ -208,7 +208,7 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
         assert!(here == there, "{url} has decided something else");
     }
 
-    // Who has lied is named everywhere, and nobody else.
+    // Every honest node names the Byzantine member and no other.
     let mut standings = Vec::new();
     for url in &honest {
         standings.push(client([url.clone()], &token).council().await.expect("a status"));
@@ -227,7 +227,7 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
         return;
     };
 
-    // It goes by the proof alone. Another has a new key by the word of the operator.
+    // Evidence alone removes that member. The operator gives another member a new key.
     let run = |verb: String, word: &str| {
         let (code, said) = quorate(&verb, &honest, &token);
         assert!(code == Some(0) && said.contains(word), "{verb}: {code:?}: {said}");
@@ -255,7 +255,7 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
     run(format!("bft verify {files} --genesis {}", genesis.display()), "in epoch 2");
 }
 
-/// A certificate convinces whoever has the genesis, and a changed one nobody.
+/// A certificate verifies against the genesis, and a modified one does not.
 fn proves(
     (genesis, quorum): (&Path, usize),
     height: u64,

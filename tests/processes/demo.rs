@@ -1,5 +1,4 @@
-//! The demo as a test: the same program on a small made-up corpus, and the same
-//! with a planted bug, which it must find.
+//! Runs the demo on a small generated corpus, and checks that it detects injected bugs.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -8,10 +7,10 @@ use quorate_types::rng::Rng;
 use serde_json::Value;
 
 const FILES: u32 = 400;
-/// One run in five has a kill that nobody's work was hit by, on two busy processors.
+/// On two busy cores, the kill interrupts no work in one run out of five.
 const RUNS_MAX: u32 = 5;
 
-/// Files of words, most small and a few large.
+/// Writes text files, most small and a few large.
 fn corpus(dir: &Path) {
     let mut rng = Rng::new(7);
     for file in 0..FILES {
@@ -60,15 +59,14 @@ fn nor_do_they_where_shards_share_the_tasks() {
     loses_nothing(&["--shards", "2"]);
 }
 
-/// Three vote in the log, and a fourth makes them a council, to which it lies. On busy machines calls of
-/// some runs fail, for a reason that is not known yet: such a run says what it was,
-/// and another must do without.
+/// Three nodes are Raft voters, and a Byzantine fourth completes the council. On busy machines,
+/// calls fail in some runs for an unknown reason; such a run is reported and retried.
 #[test]
 fn nor_do_they_while_a_member_of_the_council_lies_and_is_caught() {
     assert!((0..2).any(|_run| lies_in_vain() == 0), "calls failed in both runs");
 }
 
-/// How many calls failed; nothing else may go wrong.
+/// Returns the number of failed calls, and asserts that nothing else went wrong.
 fn lies_in_vain() -> u64 {
     let output = demo(env!("CARGO_BIN_EXE_quorate"), &[], &["--chaos", "kill,lie"]);
     let summary = summary(&output);
@@ -94,8 +92,8 @@ fn lies_in_vain() -> u64 {
     failed
 }
 
-/// What the leader's agents had in hand may have ended by the time of the kill: word of it comes
-/// late where two processors do all. Such a run must lose nothing either, but shows less.
+/// On two cores, the leader's agents may finish their tasks before the kill. Such a run must lose
+/// nothing either, but proves less.
 fn loses_nothing(options: &[&str]) {
     let amid_work = (0..RUNS_MAX).any(|_run| requeued_and_lost_nothing(options) > 0);
     assert!(amid_work, "in none of {RUNS_MAX} runs was a lease taken back from a killed leader");

@@ -1,6 +1,5 @@
-//! Disks that fail under real nodes: the power goes, syncs fail or lie, there is no
-//! space, bits rot, a directory is put back from a copy. What was acknowledged is
-//! there afterwards, or the node refuses by name.
+//! Disk faults under real nodes: power loss, failed or lying syncs, full disks, bit rot and
+//! restored old directories. Acknowledged data survives, or the node reports the specific fault.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,7 +24,7 @@ use quorate_types::view::NodeView;
 use quorate_types::{Payload, TaskId, TaskSpec};
 use tokio::task::JoinSet;
 
-/// Who put keys while the power goes, each a few of its own.
+/// Concurrent writers during a power cut, each with its own keys.
 const WRITERS: usize = 8;
 
 fn cluster(dir: &Path, nodes: u8, program: &Path) -> LocalCluster {
@@ -78,24 +77,24 @@ async fn replicated(client: &Client) {
 /// The newest version of each key that was acknowledged, with its value.
 type Puts = Arc<Mutex<BTreeMap<String, (u64, String)>>>;
 
-/// Puts a few keys of its own again and again, for as long as it is let.
+/// Writes this writer's keys repeatedly until the task is aborted.
 async fn put(link: Link, writer: usize, life: u64, puts: Puts) {
     for nth in 0.. {
         let (key, value) = (format!("power/{writer}.{}", nth % 16), format!("{life}.{nth}"));
-        // What has no answer may have been done; nobody was told so.
+        // A failed put may have been applied, but was not acknowledged.
         if let Ok((_revision, version)) = link.put("default", &key, value.as_str().into()).await {
             puts.lock().expect("no panic").insert(key, (version, value));
         }
     }
 }
 
-/// Keys whose newest value is of this life of the cluster.
+/// The number of keys last written during this boot.
 fn put_in(life: u64, puts: &Puts) -> usize {
     let (puts, begins) = (puts.lock().expect("no panic"), format!("{life}."));
     puts.values().filter(|(_version, value)| value.starts_with(&begins)).count()
 }
 
-/// Every key is as it was acknowledged, or newer.
+/// Asserts that every key has its acknowledged version or a newer one.
 async fn assert_all_kept(client: &Client, puts: &Puts) {
     let link = client.connect_stream().await.expect("it serves");
     let puts = puts.lock().expect("no panic").clone();
@@ -121,7 +120,7 @@ async fn ready(cluster: &mut LocalCluster) {
     cluster.wait_all_ready(WITHIN).await.expect("ready");
 }
 
-/// Runs `quorate storage …`; its exit code and words.
+/// Runs `quorate storage …`, and returns its exit code and output.
 fn storage(verb: &str, dir: &Path) -> (Option<i32>, String) {
     let dir = dir.to_str().expect("UTF-8");
     let output = Command::new(QUORATE).args(["storage", verb, dir]).output().expect("it starts");
@@ -142,20 +141,20 @@ async fn what_was_acknowledged_survives_power_cuts_of_all_nodes_at_once() {
     let (mut acked, puts) = (Vec::new(), Puts::default());
     for cut in 1..=cuts {
         let mut cluster = cluster(&mount.point, 3, Path::new(QUORATE));
-        // Keys and node files are the operator's; their disk is not under test.
+        // Keys and config files are not under test.
         mount.sync();
         cluster.start().expect("started");
         ready(&mut cluster).await;
         let client = client(&cluster);
         assert_all_there(&client, &acked).await;
         assert_all_kept(&client, &puts).await;
-        // Keys are put until the power goes, and beyond.
+        // The puts continue through the power cut.
         let link = client.connect_stream().await.expect("it serves");
         let mut writing: JoinSet<()> =
             (0..WRITERS).map(|writer| put(link.clone(), writer, cut, Arc::clone(&puts))).collect();
         submit(&client, 2 * BATCHES, &mut acked).await;
         until("keys are written", || (put_in(cut, &puts) > WRITERS).then_some(()));
-        // A witness that the power really goes: it is written and not synced.
+        // An unsynced marker file proves that the power cut loses data.
         fs::write(mount.point.join("witness"), format!("{cut}")).expect("writable");
         for at in 0..3 {
             signal(cluster.pid(at).expect("it runs"), "STOP");
@@ -191,7 +190,7 @@ async fn a_failed_sync_ends_the_node_and_nothing_acknowledged_is_lost() {
     let dir = tempfile::tempdir().expect("a folder");
     let Some(tampered) = need("strace", Tampered::new(dir.path(), QUORATE)) else { return };
     let mut cluster = cluster(dir.path(), 1, &tampered.program);
-    // Late enough that it has begun to serve.
+    // Late enough for the node to be serving.
     tampered.inject(1, "fsync,fdatasync:error=EIO:when=60+");
     cluster.start().expect("started");
     ready(&mut cluster).await;
@@ -229,7 +228,7 @@ async fn a_node_whose_disk_lied_about_syncs_is_found_out_by_its_peers() {
     let client = client(&cluster);
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
-    // Its next life begins honestly; from then on nothing is synced that it says is.
+    // After the restart, the first syncs are real and all later ones are faked.
     cluster.kill_node(2).expect("it ran");
     tampered.inject(3, "fsync,fdatasync:retval=0:when=40+");
     cluster.start_node(2).expect("started");
@@ -251,7 +250,7 @@ async fn a_node_whose_disk_lied_about_syncs_is_found_out_by_its_peers() {
     assert_all_there(&client, &acked).await;
 }
 
-/// Takes all the room that there is; gives the file that has it.
+/// Fills the file system, and returns the filler file.
 fn fill(mount: &Mount) -> PathBuf {
     let ballast = mount.point.join("ballast");
     let file = fs::File::create(&ballast).expect("writable");
@@ -260,7 +259,7 @@ fn fill(mount: &Mount) -> PathBuf {
     ballast
 }
 
-/// What was decided goes from the log to an archive, which needs room of its own.
+/// Decisions move from the log to an archive, which needs its own space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_council_whose_disks_are_full_goes_on_when_they_are_freed() {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(400)) else { return };
@@ -272,7 +271,7 @@ async fn a_council_whose_disks_are_full_goes_on_when_they_are_freed() {
         cluster.urls().into_iter().map(|url| stage::client([url], cluster.token())).collect();
     let before = members[0].decide(&large(0)).await.expect("there is room").height;
     let ballast = fill(&mount);
-    // The logs have room left, so that it is decided.
+    // The logs still have preallocated space, so the proposal is decided.
     members[0].decide(&large(1)).await.expect("a quorum is up");
     members[0].decide(&large(2)).await.expect("a quorum is up");
     let shown = members[0].council_decisions(before, None, 1, 0).await.expect("it answers");
@@ -311,7 +310,7 @@ async fn a_full_disk_refuses_by_name_and_serves_again_when_freed() {
     let ClientError::Refused(problem) = &refused else { panic!("not a refusal: {refused}") };
     assert_eq!(problem.kind, ProblemKind::Busy, "{refused}");
     assert!(problem.detail.contains("disk is full"), "{refused}");
-    // The last that it asks is down, and has no reason to give.
+    // The last node that the client tries is down and gives no reason.
     let of_two = impatient_client(
         [cluster.urls(), vec!["http://127.0.0.1:1".to_owned()]].concat(),
         cluster.token(),
@@ -351,7 +350,7 @@ async fn an_old_copy_of_a_directory_is_refused_and_the_newest_goes_on() {
     let client = client(&cluster);
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
-    // An image of a directory in use, as a snapshot of a machine is.
+    // Copy the directory while it is in use, like a machine snapshot.
     let (data, copy) = (dir.path().join("node-2/data"), dir.path().join("copy"));
     signal(cluster.pid(1).expect("it runs"), "STOP");
     copy_tree(&data, &copy);
@@ -447,7 +446,7 @@ async fn rot_is_repaired(shards: u16) {
     bytes[5_000..5_600].iter_mut().for_each(|byte| *byte = !*byte);
     fs::write(&segment, &bytes).expect("writable");
     assert_eq!(storage("verify", &data).0, Some(7), "it is damaged");
-    // Without every other voter it waits, and changes nothing.
+    // Repair needs every other voter, so the node waits and changes nothing.
     cluster.kill_node(2).expect("it ran");
     cluster.start_node(1).expect("started");
     let log = cluster.log_file(1).to_owned();
@@ -456,17 +455,17 @@ async fn rot_is_repaired(shards: u16) {
     });
     assert_eq!(fs::read(&segment).expect("there"), bytes, "nothing is changed until then");
     cluster.start_node(2).expect("started");
-    // The one that was left alone had no quorum; now there is one, then all.
+    // The remaining node had no quorum; now the repair restores it.
     ready(&mut cluster).await;
     submit(&client, BATCHES, &mut acked).await;
     assert_all_there(&client, &acked).await;
-    // The repaired node and one other are a quorum that has everything.
+    // The repaired node and one other form a quorum with all the data.
     cluster.kill_node(0).expect("it ran");
     assert_all_there(&client, &acked).await;
     cluster.stop(WITHIN);
     let (code, said) = storage("verify", &data);
     assert_eq!(code, Some(0), "{said}");
-    // The system group has none of the work where there are shards, and is there all the same.
+    // With shards, the system group holds no tasks but must still be listed.
     let groups = said.lines().filter(|line| line.starts_with("group g")).count();
     assert_eq!(groups, if shards == 1 { 1 } else { usize::from(shards) + 1 }, "{said}");
     assert!(complained(&log, &["written anew from other voters"]), "it says what it did");
@@ -482,7 +481,7 @@ async fn a_rotten_snapshot_is_replaced_by_that_of_any_one_peer() {
     let client = client(&cluster);
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
-    // More than the 64 MiB of entries after which one is taken.
+    // Exceed the 64 MiB of entries that trigger a snapshot.
     let link =
         stage::client(cluster.urls(), cluster.token()).connect_stream().await.expect("connected");
     let value = Value::from("x".repeat(64_000).as_str());
@@ -506,7 +505,7 @@ async fn a_rotten_snapshot_is_replaced_by_that_of_any_one_peer() {
     until("it is repaired", || complained(&log, &["the snapshot was replaced"]).then_some(()));
     cluster.start_node(2).expect("started");
     ready(&mut cluster).await;
-    // The repaired node and one other are a quorum that has everything.
+    // The repaired node and one other form a quorum with all the data.
     cluster.kill_node(0).expect("it ran");
     assert_all_there(&client, &acked).await;
     cluster.stop(WITHIN);

@@ -1,5 +1,5 @@
-//! Keys, locks and elections on real processes: what a shell sees, what a kill of
-//! the leader leaves, and how fast a lock goes on when its holder is killed.
+//! Keys, locks and elections on real processes: the CLI, leader failures, and lock handover after
+//! the holder is killed.
 
 use std::process::{Command, Output};
 use std::sync::Arc;
@@ -56,7 +56,7 @@ fn code(output: &Output) -> Option<i32> {
     output.status.code()
 }
 
-/// Whether one waits for the only lock or election that there is.
+/// Whether the only lock or election has one waiter.
 fn one_waits(cluster: &LocalCluster, noun: &str) -> Option<()> {
     let listed = said(&quorate(cluster, &[noun, "ls", "-o", "jsonl"]));
     let seat: Value = serde_json::from_str(listed.lines().next()?).ok()?;
@@ -116,7 +116,7 @@ async fn a_command_runs_under_a_lock_with_a_token_that_grows() {
     assert!(!checks_timing() || killed.elapsed() < Duration::from_secs(20), "slow lock handover");
 }
 
-/// Starts `quorate` against a cluster, and gives the JSON that it prints, line by line.
+/// Starts `quorate` against a cluster, and returns a reader of its JSON lines.
 fn follow(
     cluster: &LocalCluster,
     dir: &std::path::Path,
@@ -244,7 +244,7 @@ async fn check_history_under(fault: LeaderFault) {
     assert!(judged.refuted.is_empty() && judged.given_up.is_empty(), "{judged:?}");
 }
 
-/// What clients were told, one after the other.
+/// Checks a sequential history of these operations.
 fn told(answers: &[(Asked, End)]) -> Judged {
     let mut history = History::default();
     for (at, (asked, end)) in (0..).zip(answers) {

@@ -1,6 +1,5 @@
-//! `kill -9`, ten times over. Acknowledgements are recorded outside the cluster, by
-//! an HTTP client that submits and an HTTP worker that completes; afterwards each
-//! acknowledged task must have been completed, and by one lease alone.
+//! Kills nodes ten times with SIGKILL while an HTTP client submits tasks and an HTTP worker
+//! completes them. Every acknowledged task must end up completed under exactly one lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +21,7 @@ const KILLS: usize = 10;
 const LEADER_KILLS_MIN: usize = 3;
 const IN_FLIGHT: usize = 50;
 
-/// What the outside knows.
+/// The tasks as clients observed them.
 #[derive(Default)]
 struct Record {
     acked: BTreeSet<TaskId>,
@@ -36,7 +35,7 @@ impl Record {
     }
 }
 
-/// Whoever waits for something in it hears of each change.
+/// A watch channel, so that waiters see each change.
 type Shared = Arc<watch::Sender<Record>>;
 
 async fn wait_for(shared: &Shared, is_so: impl FnMut(&Record) -> bool) {
@@ -51,7 +50,7 @@ fn client(cluster: &LocalCluster) -> Client {
     Client::new(options).expect("a client")
 }
 
-/// Submits, keeping somewhat more in flight than a kill needs.
+/// Submits tasks, keeping somewhat more in flight than a kill requires.
 async fn submit(client: Client, shared: Shared, stop: Arc<AtomicBool>) {
     let mut number = 0_u64;
     while !stop.load(Ordering::Relaxed) {
@@ -73,7 +72,7 @@ fn spec(number: u64) -> TaskSpec {
     }
 }
 
-/// An outside worker; registers again when the node it spoke through has died.
+/// An external worker, which registers again when its node dies.
 async fn work(client: Client, shared: Shared, stop: Arc<AtomicBool>) {
     let agent = Register {
         namespace: "default".to_owned(),
@@ -86,7 +85,7 @@ async fn work(client: Client, shared: Shared, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
             let wait = Duration::from_millis(500);
             let taken = client.take(registered.id, registered.incarnation, &[], 16, wait).await;
-            // Fenced, or nobody to ask: a new life.
+            // Fenced, or no node is reachable: register again.
             let Ok(leases) = taken else { break };
             for grant in leases {
                 let (task, token) = (grant.lease.task, grant.lease.token);
@@ -131,7 +130,7 @@ async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
     for kill in 0..KILLS {
         let leads = comes("a leader that all agree on", async || leader(&client).await).await;
         let leader_at = usize::try_from(leads.0 - 1).expect("few nodes");
-        // The last kills are the leader's as long as too few were.
+        // The last kills target the leader if too few have so far.
         let must = KILLS - kill <= LEADER_KILLS_MIN.saturating_sub(leaders);
         let drawn = usize::try_from(rng.below(3)).expect("few nodes");
         let victim = if must { leader_at } else { drawn };
@@ -146,7 +145,7 @@ async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
     stop_submitting.store(true, Ordering::Relaxed);
     submitting.await.expect("submitted to the end");
     let acked = shared.borrow().acked.clone();
-    // A completion whose acknowledgement died with its node is in the log all the same.
+    // A completion is in the log even if its acknowledgement was lost with its node.
     comes("the end of every acknowledged task", async || {
         let filter = TaskFilter {
             namespace: "default".to_owned(),

@@ -1,4 +1,4 @@
-//! Programs of two versions in one cluster, and the level that they agree on.
+//! Feature levels in a cluster that mixes two versions of the binary.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use quorate_ledger::FEATURE_LEVEL_KNOWN as NEWEST;
 use quorate_types::door::Consistency;
 use quorate_types::{TaskId, TaskSpec};
 
-/// A program that knows only the first level.
+/// A binary that can be limited to the first feature level.
 const OLDER: &str = env!("CARGO_BIN_EXE_quorate-faulty");
 
 async fn submit(client: &Client, count: usize, acked: &mut Vec<TaskId>) {
@@ -58,7 +58,7 @@ async fn a_level_is_raised_when_every_member_knows_it_and_older_programs_stay_ou
     assert!(said.contains("n3 runs a program that knows feature level 1 at most"), "{said}");
     done("status");
 
-    // It is updated in place, and the cluster agrees.
+    // Upgrade the node in place, which allows the level to be raised.
     drop(running);
     let (code, said) = ask(&format!("feature-level raise --to {NEWEST}"));
     assert_eq!(code, Some(4), "one that is silent may know anything: {said}");
@@ -77,7 +77,7 @@ async fn a_level_is_raised_when_every_member_knows_it_and_older_programs_stay_ou
     assert_eq!(code, Some(4), "{said}");
     assert!(said.contains("never lowered"), "{said}");
 
-    // The older program does not go on from what it cannot read, and spoils nothing.
+    // The older binary refuses data that it cannot read, and leaves it intact.
     cluster.kill_node(2).expect("it runs");
     let status = older().end();
     assert_eq!(status.code(), Some(1), "{}", fs::read_to_string(&log).unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Whoever lies among four real nodes, in whatever way, keeps the others from nothing.
+//! No Byzantine behaviour of one of four real nodes stops the others from deciding.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,11 +9,11 @@ use crate::council::{FAULTY, decided, motion, sorted};
 use crate::stage::{Program, QUORATE, WITHIN, client, comes, lay_out, quorate};
 
 const MEMBERS: usize = 4;
-/// The member that lies, and the node that was given its key.
+/// The Byzantine member, and the twin node that shares its key.
 const LIAR: usize = 3;
 const TWIN: usize = 4;
-/// Who have something to be decided at once, and how much each of them: more heights than there are members,
-/// so that the liar has led.
+/// Concurrent proposers, and proposals per proposer. There are more heights than members, so the
+/// Byzantine member gets to propose.
 const CLIENTS: u64 = 6;
 const EACH: u64 = 5;
 
@@ -21,14 +21,14 @@ fn folder(dir: &Path, at: usize) -> PathBuf {
     dir.join(format!("node-{}", at + 1)).join("council")
 }
 
-/// Runs a verb that needs no cluster: the last word that it says.
+/// Runs a command that needs no cluster, and returns the last word of its output.
 fn made(verb: &str) -> String {
     let (code, said) = quorate(verb, &[], "");
     assert_eq!(code, Some(0), "{verb}: {said}");
     said.split_whitespace().last().unwrap_or_default().to_owned()
 }
 
-/// A council by hand, as the README has it, and a fifth node with the key of the fourth.
+/// Sets up a council by hand as the manual does, plus a fifth node with the fourth's key.
 fn begin(dir: &Path) {
     let mut keys = Vec::new();
     for at in 0..=TWIN {
@@ -73,9 +73,9 @@ async fn no_liar_keeps_a_council_from_deciding() {
     let cluster_of = [("QUORATE_URL", urls[0].as_str()), ("QUORATE_TOKEN", &token)];
 
     let (mut asked, mut last) = (Vec::new(), 0);
-    // Twins come first: a cluster begins with all of its nodes.
+    // Twins run first, because bootstrapping needs every node.
     for (number, character) in (0..).zip(Character::ALL.into_iter().rev()) {
-        // Two honest programs with one key are a liar.
+        // Two honest nodes with one key act as one Byzantine member.
         let (last_node, lies) =
             if character == Character::Twin { (TWIN, None) } else { (LIAR, Some(character)) };
         let mut liars: Vec<Program> = (LIAR..=last_node).map(|at| start(at, lies)).collect();
@@ -108,7 +108,8 @@ async fn no_liar_keeps_a_council_from_deciding() {
             }
         }
         if character == Character::Equivocator {
-            // Somebody hears both of what it says, now or at another height, and tells all.
+            // Some member sees both conflicting votes, at this height or a later one, and reports
+            // them.
             let mut nth = EACH;
             for url in &urls {
                 let client = client([url.clone()], &token);
@@ -148,7 +149,7 @@ async fn no_liar_keeps_a_council_from_deciding() {
         assert!(!standing.liars.iter().any(|liar| honest(liar.key)), "{standing:?}");
         assert!(!standing.liars.is_empty(), "some of this can be proven");
     }
-    // The fifth has the fourth's key still, and hears now what that has said since.
+    // The fifth node still has the fourth's key, and now sees its later signatures.
     for file in fs::read_dir(folder(dir.path(), LIAR)).expect("ours") {
         let file = file.expect("readable").path();
         let name = file.file_name().expect("a file");
@@ -164,7 +165,7 @@ async fn no_liar_keeps_a_council_from_deciding() {
     believes_no_node(dir.path(), &urls, &token);
 }
 
-/// What a client wants is checked by its certificate, if he says with whom the council began.
+/// Given the genesis, a client verifies each decision by its certificate.
 fn believes_no_node(dir: &Path, urls: &[String], token: &str) {
     let genesis = dir.join("genesis.toml");
     let decide = |genesis: &Path| {

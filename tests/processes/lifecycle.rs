@@ -1,5 +1,5 @@
-//! How a node begins and ends: in order when it is told to, at once when it is told
-//! twice, and not at all where it would vote without its memory.
+//! Node startup and shutdown: graceful on one signal, immediate on a second, and no start for a
+//! voter that lost its data.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ fn node_file(dir: &Path) -> String {
     dir.join("node-1/node.toml").display().to_string()
 }
 
-/// Starts the one node of a laid-out cluster; its URL.
+/// Starts the only node of a cluster, and returns its URL.
 fn run_node(dir: &Path) -> (Program, String) {
     let file = node_file(dir);
     let arguments = ["node", "run", "-f", &file, "-o", "json"];
@@ -57,7 +57,7 @@ fn a_second_signal_does_not_wait_for_requests_under_way() {
         cluster.token()
     );
     slow.write_all(head.as_bytes()).expect("taken");
-    // An answer on a later connection: the one that came before has been accepted by then.
+    // A response on a later connection proves that the earlier one was accepted.
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(client([url.clone()], cluster.token()).metrics()).expect("it serves");
     node.signal("TERM");
@@ -91,7 +91,7 @@ async fn a_voter_that_lost_its_directory_is_refused_and_the_others_serve() {
     let spec = TaskSpec { capabilities: vec!["echo".to_owned()], ..TaskSpec::default() };
     others.submit(spec).await.expect("a majority serves");
 
-    // Only one node may have a directory at a time: the refused process is gone by now.
+    // The rejected process has exited and released its directory lock.
     std::fs::remove_dir_all(&data).expect("the new one");
     std::fs::rename(&kept, &data).expect("put back");
     cluster.start_node(1).expect("it starts");
@@ -110,7 +110,7 @@ fn dev_leaves_neither_processes_nor_directories_behind() {
             ("TMPDIR", temporary.to_str().expect("UTF-8")),
             ("QUORATE_CONTEXT", context.to_str().expect("UTF-8")),
         ];
-        // Another cluster was named before, and only one of them still runs.
+        // Two earlier contexts exist, and only one of their clusters still runs.
         let running = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = running.local_addr().expect("bound");
         let other = format!(r#"{{"urls":["http://{address}"],"token":"another"}}"#);
@@ -142,7 +142,7 @@ fn dev_leaves_neither_processes_nor_directories_behind() {
     }
 }
 
-/// Kills the process that was given this file.
+/// Kills the process that has this file as an argument.
 fn kill_whoever_runs(file: &Path) {
     let processes = std::fs::read_dir("/proc").expect("Linux").flatten();
     let runs = |process: &std::fs::DirEntry| {

@@ -1,5 +1,4 @@
-//! A cluster of real processes that grows, shrinks and replaces its dead while it
-//! takes tasks; and what it may not become.
+//! Growing, shrinking and repairing a cluster of real processes under load, and rejected changes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,7 +14,7 @@ use quorate_types::door::Consistency;
 use quorate_types::{NodeId, TaskId, TaskSpec};
 use serde_json::Value;
 
-/// A laid-out cluster, the nodes that joined it, and a client of all of them.
+/// A cluster and the nodes that joined it later.
 struct Stage {
     dir: tempfile::TempDir,
     cluster: LocalCluster,
@@ -24,7 +23,7 @@ struct Stage {
     shards: u16,
 }
 
-/// What a new node is, and how it is called in a verb.
+/// A joining node's config and CLI arguments.
 struct Newcomer {
     file: PathBuf,
     place: String,
@@ -50,7 +49,7 @@ impl Stage {
         client(self.urls.clone(), self.cluster.token())
     }
 
-    /// Runs a verb against the whole cluster: its exit code, and all that it said.
+    /// Runs a CLI command against the cluster. Returns its exit code and combined output.
     fn quorate(&self, verb: &str) -> (Option<i32>, String) {
         let output = Command::new(QUORATE)
             .args(verb.split_whitespace())
@@ -80,7 +79,7 @@ impl Stage {
         }
     }
 
-    /// How the file of `node` names a member.
+    /// The entry for `member` in the config file of `node`.
     fn entry(&self, node: u64, member: u64) -> String {
         let file = self.dir.path().join(format!("node-{node}/node.toml"));
         let text = std::fs::read_to_string(file).expect("laid out");
@@ -89,7 +88,7 @@ impl Stage {
         format!("[[member]]{}\n", entry.expect("a member").trim_end())
     }
 
-    /// Writes the file of a node that knows one member, besides itself.
+    /// Writes the config of a node that knows one other member.
     fn newcomer(&self, id: u64, knows: u64) -> Newcomer {
         let folder = self.dir.path().join(format!("node-{id}"));
         std::fs::create_dir_all(&folder).expect("a folder");
@@ -125,7 +124,7 @@ impl Stage {
         self.start(&new);
     }
 
-    /// Adds these nodes, and has them vote beside all that were before.
+    /// Adds these nodes as additional voters.
     async fn grow(&mut self, new: &[u64]) {
         new.iter().for_each(|id| self.join(*id));
         let all: Vec<u64> = (1..=*new.last().expect("some")).collect();
@@ -136,7 +135,7 @@ impl Stage {
 
     async fn until(&self, what: &str, mut look: impl AsyncFnMut(&Client) -> bool) {
         let client = self.client();
-        // Leaders spread after ten quiet seconds each, which a busy machine seldom has.
+        // Each leader move needs ten quiet seconds, which are rare on a busy machine.
         let deadline = Instant::now() + 3 * WITHIN;
         while !look(&client).await {
             assert!(Instant::now() < deadline, "{what}: {}", self.quorate("cluster status").1);
@@ -144,7 +143,7 @@ impl Stage {
         }
     }
 
-    /// Every one of these nodes says that these vote, and is in the leader's state.
+    /// Waits until these nodes report these voters and have the leader's state.
     async fn until_voters(&self, nodes: &[u64], voters: &[u64]) {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         let (nodes, voters) = (ids(nodes), ids(voters));
@@ -159,14 +158,14 @@ impl Stage {
     }
 }
 
-/// What whoever submits is told, and tells.
+/// State shared with the submitter.
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,
     acked: AtomicU64,
 }
 
-/// Submits until told to stop; the tasks that were acknowledged, and the longest wait for one.
+/// Submits until stopped. Returns the acknowledged tasks and the longest latency.
 async fn submit(client: Client, load: Arc<Load>) -> (Vec<TaskId>, Duration) {
     let (mut acked, mut longest) = (Vec::new(), Duration::ZERO);
     while !load.stop.load(Ordering::Relaxed) {
@@ -198,7 +197,7 @@ async fn a_cluster_grows_to_seven_and_shrinks_to_three_under_load() {
     stage.grow(&[6, 7]).await;
     stage.done("cluster leader transfer --to 7");
     stage.done("cluster leader transfer --to 2");
-    // The leader is among those that leave: it hands over and follows.
+    // The leader is among the removed voters, so it transfers leadership.
     stage.done("cluster voters set 1,3,5");
     stage.until_voters(&[1, 2, 3, 4, 5, 6, 7], &[1, 3, 5]).await;
     for node in [2, 4, 6, 7] {
@@ -214,7 +213,7 @@ async fn a_cluster_grows_to_seven_and_shrinks_to_three_under_load() {
     kept(&client, &acked).await;
     let members = client.members().await.expect("it answers");
     assert_eq!(members.iter().map(|member| member.node.0).collect::<Vec<_>>(), [1, 3, 5]);
-    // Who was removed is a stranger now, and says so.
+    // The removed node is now rejected as an unknown peer.
     let log = stage.dir.path().join("node-1/log.jsonl");
     stage.until("strangers", async |_| !said(&log, STRANGER).is_empty()).await;
 }
@@ -231,16 +230,16 @@ async fn a_dead_member_is_replaced_and_a_new_one_survives_its_restart() {
     stage.start(&new);
     stage.done(&format!("cluster member replace 2 {} --peer {}", new.place, new.peer));
     stage.until_voters(&[1, 3, 4], &[1, 3, 4]).await;
-    // It votes: with another one down, nothing is acknowledged without it.
+    // The new node votes: with another voter down, every commit needs it.
     stage.cluster.kill_node(0).expect("it runs");
     let before = load.acked.load(Ordering::Relaxed);
-    // The one that was under way may have been acknowledged by the three.
+    // The submission in flight may have been committed before the kill.
     let more = async |_: &Client| load.acked.load(Ordering::Relaxed) > before + 1;
     stage.until("an acknowledgement of the two that are left", more).await;
     load.stop.store(true, Ordering::Relaxed);
     let (acked, longest) = submitting.await.expect("it submits");
     println!("{} tasks acknowledged, the longest wait {longest:?}", acked.len());
-    // Everybody starts again, each from its own old file.
+    // Every node restarts with its original config file.
     stage.joined.clear();
     stage.cluster.kill_node(2).expect("it runs");
     stage.urls.truncate(3);
@@ -264,7 +263,7 @@ async fn who_was_away_while_all_others_were_replaced_comes_back_by_its_file() {
     stage.until_voters(&[4, 5], &[1, 4, 5]).await;
     stage.cluster.kill_node(1).expect("it runs");
     stage.cluster.kill_node(2).expect("it runs");
-    // Whoever runs node 1 adds a member to its file.
+    // The operator of node 1 adds a member to its config file.
     let file = stage.dir.path().join("node-1/node.toml");
     let known = std::fs::read_to_string(&file).expect("laid out");
     std::fs::write(&file, known + "\n" + &stage.entry(5, 5)).expect("writable");
@@ -287,7 +286,7 @@ async fn a_cluster_that_lost_its_quorum_goes_on_from_a_survivor() {
         let spec = TaskSpec { idempotency_key: key, ..TaskSpec::default() };
         acked.push(client.submit(spec).await.expect("it serves").id);
     }
-    // What the survivor holds is all that was acknowledged.
+    // The survivor holds every acknowledged task.
     stage
         .until("one state", async |client| {
             let Ok(views) = client.cluster().await else { return false };
@@ -302,7 +301,7 @@ async fn a_cluster_that_lost_its_quorum_goes_on_from_a_survivor() {
     }
     let data = |node: u64| stage.dir.path().join(format!("node-{node}/data"));
     std::fs::remove_dir_all(data(2)).expect("ours");
-    // The third is not destroyed, as it should be: it comes back later.
+    // The third node should have been destroyed, but returns later.
     let stands = ["g0", "g1", "g2", "n1,n2,n3", "nothing was done", "--accept-loss"];
     let (code, said) = stage::quorate(&recover, &[], "");
     assert_eq!(code, Some(4), "{said}");
@@ -312,7 +311,7 @@ async fn a_cluster_that_lost_its_quorum_goes_on_from_a_survivor() {
     let begun = stage.done(&format!("{recover} --accept-loss"));
     assert!(begun.contains("No other node of the era before may vote again"), "{begun}");
     assert!(data(1).with_extension("era-0").join("identity").exists(), "the old one lies aside");
-    // As it is where that was interrupted between the two names.
+    // Simulate a recovery interrupted between the two renames.
     std::fs::rename(data(1), data(1).with_extension("recovered")).expect("ours");
     let interrupted = "an interrupted `quorate cluster recover` has left";
     stage.refused(&format!("node run -f {file}"), 1, &[interrupted]);
@@ -338,7 +337,7 @@ async fn a_cluster_that_lost_its_quorum_goes_on_from_a_survivor() {
     stage.done("cluster voters set 1,4,5");
     stage.until_voters(&[1, 4, 5], &[1, 4, 5]).await;
 
-    // One of the era before comes back, and is told.
+    // A node of the previous generation returns and is rejected.
     stage.cluster.start_node(2).expect("it starts");
     let log = stage.cluster.log_file(2).to_owned();
     until("it ends", || stage.cluster.ended(2));
@@ -346,14 +345,14 @@ async fn a_cluster_that_lost_its_quorum_goes_on_from_a_survivor() {
     for told in ["error: ", "is of era 0", "begun anew as era 1:", "cluster member add"] {
         assert!(said.contains(told), "no `{told}` in {said}");
     }
-    // The new voters have everything: without the survivor they serve it.
+    // The new voters serve all the data without the survivor.
     stage.cluster.kill_node(0).expect("it runs");
     kept(&stage.client(), &acked).await;
     stage.client().submit(TaskSpec::default()).await.expect("they serve");
     stage.joined.clear();
 }
 
-/// How many groups each of the first three nodes leads, as it says itself.
+/// The number of groups that each of the first three nodes reports leading.
 async fn led(client: &Client) -> Vec<usize> {
     let views = client.cluster().await.unwrap_or_default();
     let count = |view: &quorate_types::view::NodeView| {
@@ -370,7 +369,7 @@ async fn leaders_of_several_groups_spread_over_the_nodes_by_themselves() {
     let submitting = tokio::spawn(submit(stage.client(), Arc::clone(&load)));
     let even = async |client: &Client| led(client).await == [1, 1, 1];
     stage.until("one each", even).await;
-    // One dies, another takes what it led, and it gets a group again when it is back.
+    // A killed node's group moves to another node, and it leads one again after its restart.
     stage.cluster.kill_node(1).expect("it runs");
     let taken = async |client: &Client| led(client).await.iter().sum::<usize>() == 3;
     stage.until("three led by two", taken).await;
@@ -394,14 +393,14 @@ async fn members_come_and_go_where_shards_have_leaders_of_their_own() {
     let submitting = tokio::spawn(submit(stage.client(), Arc::clone(&load)));
     stage.grow(&[4, 5]).await;
     stage.refused("cluster member remove 2", 4, &["votes in group", "set the voters without it"]);
-    // One shard alone still has it.
+    // The node is still a voter of one shard.
     stage.done("cluster voters set 1,3,4 --group 0");
     stage.done("cluster voters set 1,3,4 --group 1");
     stage.refused("cluster member remove 2", 4, &["votes in group g2"]);
     stage.done("cluster voters set 1,3,4 --group 2");
     stage.done("cluster member remove 2");
     stage.cluster.kill_node(1).expect("it ran");
-    // And one is replaced, dead, in every group.
+    // Replace a dead node in every group.
     stage.cluster.kill_node(2).expect("it runs");
     let new = stage.newcomer(6, 1);
     stage.start(&new);
@@ -412,7 +411,7 @@ async fn members_come_and_go_where_shards_have_leaders_of_their_own() {
     let (acked, longest) = submitting.await.expect("it submits");
     println!("{} tasks acknowledged, the longest wait {longest:?}", acked.len());
     assert!(acked.len() > 50, "{} tasks", acked.len());
-    // The new voters are a quorum of every group that has everything.
+    // The new voters form a quorum with all the data in every group.
     stage.cluster.kill_node(0).expect("it runs");
     kept(&stage.client(), &acked).await;
     stage.joined.clear();
@@ -437,18 +436,18 @@ async fn what_a_cluster_may_not_become_is_refused_with_the_next_step() {
     stage.done(&format!("cluster member add {} --peer {}", new.place, new.peer));
     stage.refused("cluster voters set 1,2,3,4", 2, &["odd number"]);
     stage.refused("cluster leader transfer --to 4", 4, &["not a voter"]);
-    // The last voter cannot go, however one asks.
+    // No command can remove the last voter.
     stage.done("cluster voters set 1");
     stage.refused("cluster member remove 1", 4, &["votes in group"]);
     stage.done("cluster voters set 1,2,3");
-    // An id is given once.
+    // IDs are never reused.
     stage.done("cluster member remove 4");
     stage.refused(
         &format!("cluster member add {} --peer {}", new.place, new.peer),
         4,
         &["given before", "n5"],
     );
-    // A member that does not answer is shown.
+    // The member list shows an unresponsive member.
     stage.cluster.kill_node(2).expect("it runs");
     stage.until("its silence is shown", async |_| shows_silence(&stage)).await;
     for node in ["node-1", "node-2"] {
@@ -496,7 +495,7 @@ async fn a_key_that_was_admitted_under_another_id_than_its_file_says_is_refused(
     assert!(!stage.joined[0].end().success());
     let said = std::fs::read_to_string(new.file.with_file_name("log.jsonl")).expect("a log");
     assert!(said.contains("admitted as node n4") && said.contains("member remove 4"), "{said}");
-    // What it advises works.
+    // The suggested command works.
     stage.urls.pop();
     stage.done("cluster member remove 4");
     stage.done(&format!("cluster member add {} --peer {}", new.place, new.peer));

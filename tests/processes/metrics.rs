@@ -1,4 +1,4 @@
-//! What `/metrics` says of a real node in this process.
+//! The `/metrics` page of a real in-process node.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -15,7 +15,7 @@ fn secret(file: &Path, text: &str) {
     std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600)).expect("ours");
 }
 
-/// A node that is a cluster by itself and hosts a searching agent.
+/// Starts a single-node cluster that hosts a search agent.
 async fn start(dir: &Path) -> Node {
     if !dir.join("key").exists() {
         secret(&dir.join("key"), &new_key());
@@ -135,7 +135,7 @@ async fn every_room_counts_and_the_page_keeps_its_conventions() {
     };
     assert_eq!(compiled(&after, "policy", "compiler"), 1.0, "the first policy");
     assert_eq!(compiled(&after, "agent", "compiler"), 1.0, "the searcher");
-    // Whoever has a door keeps the data directory in use.
+    // A service handle keeps the data directory locked.
     drop(door);
     node.stop().await;
 

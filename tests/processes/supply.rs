@@ -1,5 +1,4 @@
-//! Plugins of others: whose is taken, whose is not, and that each denial is on record on
-//! every node.
+//! Plugin trust: which plugins are accepted, and that every node records each denial.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,7 +14,7 @@ use quorate_types::rollout::Plan;
 
 const SEED: [u8; 32] = [5; 32];
 
-/// Three nodes that take nothing unsigned.
+/// Three nodes that require signed plugins.
 async fn strict(dir: &Path) -> (LocalCluster, Client) {
     let layout = Layout {
         nodes: 3,
@@ -44,7 +43,7 @@ fn manifest(version: &str, grants: &[&str]) -> Manifest {
 
 async fn apply(client: &Client, component: Vec<u8>) -> Result<(), ClientError> {
     let source = PolicySource::Component(component.into(), "guest".to_owned());
-    // Force makes up for a node that is not ready, never for trust.
+    // `force` overrides an unready node, but never a trust check.
     let plan = Plan { soak_ms: 0, ..Plan::default() };
     let terms = PolicyTerms { force: true, plan, ..PolicyTerms::default() };
     client.apply_policy("balancer", source, terms).await.map(drop)
@@ -77,14 +76,14 @@ async fn what_is_unsigned_tampered_older_or_wants_too_much_is_denied_on_record()
     apply(&client, signed("1.1.0", &[])).await.expect("it is theirs");
 
     let mut tampered = signed("1.2.0", &[]);
-    // Inside its name, which it tells in `describe`.
+    // Corrupt the name that `describe` returns.
     let name = tampered.windows(5).position(|five| five == b"guest").expect("it has a name");
     tampered[name] = b'G';
     denied(&client, tampered, "changed after it was signed").await;
     denied(&client, signed("1.0.9", &[]), "older than 1.1.0").await;
     denied(&client, signed("1.2.0", &["blobs"]), "asks for `blobs`").await;
 
-    // Every node has it on record, and says the same.
+    // Every node records the same denials.
     for url in cluster.urls() {
         let node = crate::stage::client([url], cluster.token());
         let denied = node.audit(100).await.expect("the audit").into_iter();
@@ -98,7 +97,7 @@ async fn what_is_unsigned_tampered_older_or_wants_too_much_is_denied_on_record()
     held_by_name(&cluster, dir.path(), &component);
 }
 
-/// The same by hand: signed, pushed, applied by its name, fetched again.
+/// The same through the CLI: sign, push, apply by name and fetch.
 fn held_by_name(cluster: &LocalCluster, dir: &Path, component: &[u8]) {
     let run = |line: &str| quorate(line, &cluster.urls(), cluster.token());
     let (file, key) = (dir.join("fewest.wasm"), dir.join("own.key"));
@@ -139,12 +138,12 @@ fn held_by_name(cluster: &LocalCluster, dir: &Path, component: &[u8]) {
     ] {
         let (code, said) = run(&line);
         let (wanted, word) = match line.as_str() {
-            // Which version is meant is not said.
+            // The version is ambiguous.
             "policy apply fewest" => (3, "next: quorate policy apply fewest@2.0.0"),
             line if line == impostor => (5, "which is another component"),
             "plugin ls" => (0, "2.0.0"),
             line if line == format!("plugin push {other}") => (4, "--version 2.0.1"),
-            // It keeps what it had.
+            // The publisher keeps its existing grants.
             line if line == format!("plugin trust {publisher} --name myself") => (0, "log"),
             "policy replay fewest@2.0.0" => (3, "no node has decided"),
             _sound => (0, ""),

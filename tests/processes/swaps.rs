@@ -1,5 +1,4 @@
-//! Policies that take each other's place on a live cluster: no request notices, and one that
-//! fails goes back by itself.
+//! Policy swaps on a live cluster: no request fails, and a failing policy is rolled back.
 //!
 //! `QUORATE_SWAPS` sets the number of swaps. Every tenth swap also kills a node.
 
@@ -24,8 +23,7 @@ const OWNERS: usize = 4;
 const CALLS_MIN: f64 = 1_000.0;
 const TASKS_MIN: f64 = 200.0;
 
-/// Those of odd epochs, and of even ones. Both have something to hand over, and neither reads what the other
-/// has learnt.
+/// The policies of odd and even epochs. Both export state, and neither can import the other's.
 const NAMES: [&str; 2] = ["peak-ewma", "round-robin"];
 
 struct House {
@@ -35,12 +33,12 @@ struct House {
 }
 
 impl House {
-    /// Three nodes, each with an agent that answers at once.
+    /// Three nodes, each with an agent that responds at once.
     async fn open() -> Self {
         Self::with_pauses([0; 3]).await
     }
 
-    /// The same, whose agents take so many milliseconds before they answer.
+    /// Three nodes whose agents wait this many milliseconds before responding.
     async fn with_pauses(pauses: [u64; 3]) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let mut agents = Vec::new();
@@ -70,19 +68,19 @@ impl House {
     }
 }
 
-/// What callers and an owner of tasks have seen.
+/// The observations of the callers and task submitters.
 #[derive(Default)]
 struct Seen {
     over: AtomicBool,
     answered: AtomicU64,
     submitted: AtomicU64,
-    /// The newest epoch that was asked for, and the newest that was said to be in the slot.
+    /// The latest requested epoch, and the latest acknowledged one.
     begun: AtomicU64,
     applied: AtomicU64,
 }
 
 impl Seen {
-    /// Where the test does not count them.
+    /// For tests that do not track epochs.
     fn of_any_epoch() -> Self {
         Self { begun: AtomicU64::new(u64::MAX), ..Self::default() }
     }
@@ -92,7 +90,7 @@ impl Seen {
     }
 }
 
-/// Calls without a pause. What the loss of a node can break is asked for again.
+/// Calls continuously, retrying the errors that a node failure can cause.
 async fn call(client: Client, seen: Arc<Seen>) {
     while seen.goes_on() {
         let mut request = CallRequest::new("dig", "x");
@@ -106,7 +104,7 @@ async fn call(client: Client, seen: Arc<Seen>) {
     }
 }
 
-/// Applies a policy that ships; where a node may be lost meanwhile, until somebody says that it is done.
+/// Applies a built-in policy. If a node may fail meanwhile, retries until acknowledged.
 async fn apply(client: Client, name: &'static str, plan: Plan, loses: bool) -> PolicyView {
     let deadline = Instant::now() + WITHIN;
     loop {
@@ -155,7 +153,7 @@ async fn policies_swap_under_load_and_no_request_fails() {
         seen.begun.store(swap, Ordering::Relaxed);
         let applying = tokio::spawn(apply(house.client.clone(), name, plan.clone(), loses));
         if loses {
-            // While it is on its way, to this node or another.
+            // Kill a node while the swap is in flight.
             house.cluster.kill_node(lost).expect("it runs");
         }
         let applied = applying.await.expect("it is applied");
@@ -222,7 +220,7 @@ async fn a_rollout_is_led_by_hand() {
     let (code, said) = quorate("policy promote", &house.cluster.urls(), house.cluster.token());
     assert!(code == Some(4) && said.contains("`least-used` was taken back"), "{code:?}: {said}");
 
-    // Who waits for the end of a watch is told that another came.
+    // A command that waits for the soak period reports that another policy replaced its own.
     let (urls, token) = (house.cluster.urls(), house.cluster.token().to_owned());
     let line = "policy apply least-used --soak 10m --wait";
     let waits = tokio::task::spawn_blocking(move || quorate(line, &urls, &token));
@@ -250,7 +248,7 @@ async fn what_was_decided_is_explained_and_another_policy_is_tried_on_it() {
     };
     let explained = run("policy explain --last 2");
     assert!(explained.contains("Ok after") && explained.contains("[dig]"), "{explained}");
-    // How many calls each agent would have had, the fewest first.
+    // The calls that each agent would have received, in ascending order.
     let shares = |policy: &str| {
         let verb = format!("policy replay --since 9m --candidate {policy} -o json");
         let replayed: serde_json::Value = serde_json::from_str(&run(&verb)).expect("JSON");
@@ -283,7 +281,7 @@ async fn hostile_policies_cost_no_request_and_no_leader() {
         let plan = Plan { soak_ms: 0, ..Plan::default() };
         match house.client.apply_policy("balancer", source.clone(), plan.clone()).await {
             Ok(_view) => {}
-            // What takes long to compile would do so again and again.
+            // A policy that compiles too slowly is rejected up front.
             Err(ClientError::Refused(_)) if misdeed.contains("compile") => refused += 1,
             Err(ClientError::Refused(_)) => {
                 refused += 1;
@@ -310,7 +308,7 @@ async fn hostile_policies_cost_no_request_and_no_leader() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: processes"]
 async fn one_that_is_slower_does_not_outlive_its_canary() {
-    // Whoever takes turns gives a third of the calls to the slow one.
+    // Round-robin sends a third of the calls to the slow agent.
     let house = House::with_pauses([1, 1, 250]).await;
     let trusted = Plan { soak_ms: 0, ..Plan::default() };
     let first = PolicySource::Builtin("peak-ewma".to_owned());
@@ -346,14 +344,14 @@ async fn one_that_is_slower_does_not_outlive_its_canary() {
 async fn one_that_traps_goes_back_by_itself() {
     let house = House::open().await;
     let first = PolicySource::Builtin("round-robin".to_owned());
-    // What is still watched is nothing to go back to.
+    // A policy that is still soaking is not a rollback target.
     let trusted = Plan { soak_ms: 0, ..Plan::default() };
     let applied = house.client.apply_policy("balancer", first, trusted).await;
     applied.expect("it is applied");
     let seen = Arc::new(Seen::of_any_epoch());
     let caller = tokio::spawn(call(house.client.clone(), Arc::clone(&seen)));
     let bad = || {
-        // Its rehearsal has pools of other sizes.
+        // The admission check uses other pool sizes, so it misses this trap.
         let misdeed = "(if (i32.eq (global.get $count) (i32.const 3)) (then (unreachable)))";
         let guest = PolicyGuest::named("round-robin");
         let guest = guest.before("pick", misdeed).before("pick-batch", misdeed);
@@ -362,7 +360,7 @@ async fn one_that_traps_goes_back_by_itself() {
     let shadow = Stage { share_ppm: 0, span_ms: 600_000 };
     for (plan, epoch) in [
         (Plan::default(), PolicyEpoch(3)),
-        // It is not even asked for what anybody gets.
+        // In a shadow stage, the policy routes no real request.
         (Plan { stages: vec![shadow], ..Plan::default() }, PolicyEpoch(3)),
     ] {
         let applied = house.client.apply_policy("balancer", bad(), plan).await;

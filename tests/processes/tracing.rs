@@ -1,5 +1,5 @@
-//! One trace id from the door over the log and the routing decision to the component,
-//! found in the log lines of real nodes.
+//! One trace ID follows a request from the API through the log and the routing decision to the
+//! plugin, as the logs of real nodes show.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const TASK_TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const CALL_TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-/// An agent that says who it is, in its log and as its answer.
+/// An agent that logs and returns its name.
 const SAYS_WHO: &str = "(call $log (i32.const 1) (i32.const 64) (i32.const 6))
     (call $inline (i32.const 64) (i32.const 6))";
 
@@ -44,7 +44,7 @@ impl Traced {
         Self { logs, urls: laid.urls(), token, _dev: dev, _dir: dir }
     }
 
-    /// Asks a node by HTTP with a `traceparent` of one's own.
+    /// Sends a POST with this `traceparent` to a node.
     async fn post(&self, node: usize, path: &str, trace: &str, body: Value) -> reqwest::Response {
         let response = stage::http()
             .post(format!("{}{path}", self.urls[node]))
@@ -59,7 +59,7 @@ impl Traced {
         response
     }
 
-    /// Waits until a node has logged a line with this trace from this target, and such a message.
+    /// Waits for a node to log a line with this trace, target and message.
     #[track_caller]
     fn heard(&self, node: usize, trace: &str, target: &str, message: &str) -> Value {
         until(&format!("node {node} logs `{message}` of {target} under {trace}"), || {
@@ -72,7 +72,7 @@ impl Traced {
     }
 }
 
-/// The trace ids of a line: its own, and those of the spans that it is in.
+/// The trace IDs of a log line and of its enclosing spans.
 fn traces(line: &Value) -> Vec<&str> {
     let spans = line["spans"].as_array().into_iter().flatten();
     let places = spans.chain([&line["fields"], &line["span"]]);

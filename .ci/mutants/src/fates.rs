@@ -1,5 +1,4 @@
-//! What became of the mutants of a package, kept in `target/mutants/`: a line each, for
-//! people, and for a run that only judges again what was missed.
+//! The outcome of each mutant, stored one per line in `target/mutants/` for reading and `--again`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,16 +9,16 @@ use anyhow::{Context as _, Result};
 
 use crate::list::Mutant;
 
-/// What became of a mutant.
+/// The outcome of testing a mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The compiler refuses it.
+    /// The mutant does not compile.
     Unviable,
     /// This test failed.
     Caught(String),
-    /// This test never ended.
+    /// This test timed out.
     Hung(String),
-    /// No test failed; so many came by it.
+    /// No test failed; this many reached the mutant.
     Missed(usize),
 }
 
@@ -49,10 +48,10 @@ fn path_of(root: &Path, package: &str) -> PathBuf {
     root.join("target/mutants").join(format!("{package}.fates"))
 }
 
-/// Fates by the mutants' numbers.
+/// Outcomes by mutant number.
 pub type Fates = BTreeMap<usize, Fate>;
 
-/// What the last run knew of these mutants and need not be judged again: all but the missed.
+/// The last run's outcomes that need no retest: all but the missed mutants.
 pub fn settled(root: &Path, package: &str, mutants: &[Mutant]) -> Result<Fates> {
     let path = path_of(root, package);
     let text = fs::read_to_string(&path)
@@ -67,7 +66,7 @@ pub fn settled(root: &Path, package: &str, mutants: &[Mutant]) -> Result<Fates> 
     Ok(numbered.filter_map(|(at, one)| Some((at, known.get(&*one.name)?.clone()))).collect())
 }
 
-/// Keeps what became of all of them.
+/// Stores the outcomes.
 pub fn keep(root: &Path, package: &str, mutants: &[Mutant], fates: &Fates) -> Result<()> {
     let mut lines = String::new();
     for (number, mutant) in (1..).zip(mutants) {

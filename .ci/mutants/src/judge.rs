@@ -1,6 +1,5 @@
-//! Runs the tests against mutants. A test that comes by no switch of a mutant cannot
-//! tell it, so only those that do are run until one fails: first those that told the
-//! mutants around it, then the quickest.
+//! Runs tests against mutants. Only tests that reach a mutant's switch can catch it, so only those
+//! run, until one fails: first those that caught nearby mutants, then the fastest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,25 +12,25 @@ use anyhow::{Context as _, Result, ensure};
 use crate::fates::Fate;
 use crate::tree::Built;
 
-/// Time that every test gets beside five times what it takes without a mutant.
+/// A test's timeout is this plus five times its baseline duration.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// So many tests that told a mutant last are tried first, where they are as quick as this.
+/// The number of recently successful tests that are tried first, and their maximum duration.
 const RECENT_MAX: usize = 6;
 const QUICK: Duration = Duration::from_millis(500);
 
-/// A test without a mutant.
+/// A test's run without a mutant.
 struct Sound {
     name: String,
     took: Duration,
 }
 
-/// A package's tests, and which mutants each comes by.
+/// A package's tests, and the mutants that each reaches.
 pub struct Tests {
     built: Built,
     tests: Vec<Sound>,
     by_mutant: BTreeMap<usize, Vec<usize>>,
-    /// Tests that told a mutant, the last first.
+    /// Tests that caught a mutant, most recent first.
     recent: Mutex<Vec<usize>>,
 }
 
@@ -48,7 +47,7 @@ impl Built {
             .current_dir(&self.package_dir)
             .envs(envs.iter().map(|(name, value)| (name, value)))
             .env("RUST_BACKTRACE", "0")
-            // The same histories for every mutant, and no search for a shorter one that fails too.
+            // Use the same cases for every mutant, and disable shrinking.
             .env("QUORATE_SCENARIOS_PERCENT", "1")
             .env("PROPTEST_RNG_SEED", "1")
             .env("PROPTEST_MAX_SHRINK_ITERS", "0")
@@ -87,8 +86,8 @@ impl Built {
 }
 
 impl Tests {
-    /// Runs every test alone and without a mutant; all must pass. Those with a skipped word in
-    /// their names are left out.
+    /// Runs each test alone without a mutant; all must pass. Skips names that contain a `skipped`
+    /// word.
     pub fn survey(built: Built, skipped: &[String]) -> Result<Self> {
         let seen = built.binary.with_extension("seen");
         let mut tests = Vec::new();
@@ -113,12 +112,12 @@ impl Tests {
         Ok(Self { built, tests, by_mutant, recent: Mutex::default() })
     }
 
-    /// How long all tests take one after the other.
+    /// The total duration of all tests.
     pub fn took(&self) -> Duration {
         self.tests.iter().map(|test| test.took).sum()
     }
 
-    /// The fate of a mutant that is in the binary.
+    /// Tests a mutant that has a switch in the binary.
     pub fn judge(&self, number: usize) -> Result<Fate> {
         let by = self.by_mutant.get(&number).map_or(&[][..], Vec::as_slice);
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -129,7 +128,7 @@ impl Tests {
         self.judge_by(&order, &self.built, number)
     }
 
-    /// The fate of a mutant that is a binary of its own.
+    /// Tests a mutant that was built separately.
     pub fn judge_alone(&self, built: &Built) -> Result<Fate> {
         let mut order: Vec<usize> = (0..self.tests.len()).collect();
         order.sort_by_key(|test| self.tests[*test].took);
@@ -153,7 +152,7 @@ impl Tests {
         Ok(Fate::Missed(order.len()))
     }
 
-    /// Mutants that some test comes by.
+    /// Mutants that some test reaches.
     pub fn reached(&self) -> BTreeSet<usize> {
         self.by_mutant.keys().copied().collect()
     }

@@ -1,5 +1,4 @@
-//! Which mutants there are. cargo-mutants says, by its rules and the exclusions of
-//! `.cargo/mutants.toml`; here they only get numbers.
+//! Lists and numbers the mutants that cargo-mutants finds, given `.cargo/mutants.toml`.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,31 +6,31 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
-/// One change of the program, as `cargo mutants --list --json` tells it.
+/// One mutation, as `cargo mutants --list --json` reports it.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Mutant {
-    /// File, place and change, for people.
+    /// A description with the file, position and change.
     pub name: String,
     /// The file, from the workspace's root.
     pub file: String,
-    /// What is replaced.
+    /// The replaced source range.
     pub span: Span,
-    /// By what.
+    /// The replacement text.
     pub replacement: String,
     /// The kind of change.
     pub genre: Genre,
 }
 
-/// From the first character to the one after the last.
+/// A half-open source range.
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Span {
-    /// The first.
+    /// The first character.
     pub start: Place,
-    /// The one after the last.
+    /// The character after the last.
     pub end: Place,
 }
 
-/// Counted from 1, in characters.
+/// A one-based position, in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Place {
     /// The line.
@@ -49,9 +48,9 @@ impl From<proc_macro2::LineColumn> for Place {
 /// The kinds of change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum Genre {
-    /// A function gives a fixed value at once.
+    /// A function returns a fixed value.
     FnValue,
-    /// One operator stands in place of another.
+    /// An operator is replaced by another.
     BinaryOperator,
     /// An operator is left out.
     UnaryOperator,
@@ -63,7 +62,7 @@ pub enum Genre {
     StructField,
 }
 
-/// The mutants of a package, in order; a mutant's number is its place here, from 1.
+/// The mutants of a package. A mutant's number is its one-based index.
 pub fn list(root: &Path, package: &str) -> Result<Vec<Mutant>> {
     let told = Command::new("cargo")
         .args(["mutants", "--list", "--json", "-p", package])

@@ -1,21 +1,18 @@
-//! Mutation testing that a working day has time for.
+//! Fast mutation testing.
 //!
-//! cargo-mutants names the mutants of a crate and would build the crate once for each,
-//! a quarter of a minute a mutant and thousands of them. Here all of a crate's mutants
-//! are built into one test binary, each behind a switch, and only the tests that come
-//! by a switch are run with it on. What has no switch, since the compiler evaluates it,
-//! is built one by one, as cargo-mutants would.
+//! cargo-mutants would build a crate once per mutant, at 15 seconds each for thousands of mutants.
+//! This tool builds all of them into one test binary, each behind a switch, and runs only the tests
+//! that reach the switch. Mutants in compile-time code have no switch and are built one by one.
 //!
-//! `.ci/mutants/run [PACKAGE…]` makes the table of `docs/testing.md`, and leaves each
-//! mutant's fate in `target/mutants/`. After tests were added, `--again` judges only what
-//! the last run missed. `--skip WORD` leaves out tests with that word in their names: slow
-//! twins of others, without which fewer mutants may be caught and none more. It changes
-//! nothing in the work tree.
+//! `.ci/mutants/run [PACKAGE…]` prints the table for `docs/testing.md` and stores each outcome in
+//! `target/mutants/`. `--again` retests only the mutants that the last run missed. `--skip WORD`
+//! skips tests with that word in their names, such as slow variants of other tests; this can only
+//! lower the score. The work tree is never modified.
 //!
-//! A package is judged by its unit tests, and the council by its scenarios, which are its tests.
+//! Packages are tested with their unit tests, and the BFT crate with its scenarios.
 //!
-//! Known differences from cargo-mutants: an operator's sides keep their own precedence
-//! when it is replaced, and a mutant that hangs a test counts as caught.
+//! Known differences from cargo-mutants: operands keep their precedence when an operator is
+//! replaced, and a mutant that hangs a test counts as caught.
 
 mod fates;
 mod judge;
@@ -45,13 +42,13 @@ const PACKAGES: [&str; 6] = [
     "quorate-bft",
 ];
 
-/// How to judge.
+/// Command-line options.
 struct Options {
-    /// Mutants at a time.
+    /// Mutants tested in parallel.
     jobs: usize,
-    /// Whether mutants without a switch are built one by one, or left unjudged.
+    /// Whether to build mutants without a switch one by one, or skip them.
     alone: bool,
-    /// Whether only what the last run missed is judged.
+    /// Whether to test only the mutants that the last run missed.
     again: bool,
     /// Tests with one of these in their names are left out.
     skipped: Vec<String>,
@@ -103,7 +100,7 @@ fn judge_package(root: &Path, package: &str, options: &Options) -> Result<String
     }
     let tests = Tests::survey(built, &options.skipped)?;
     eprintln!(
-        "{package}: {} mutants, {} to judge by switch; {} s in, the tests take {:.1} s; they come \
+        "{package}: {} mutants, {} to test by switch; {} s in, the tests take {:.1} s; they come \
          by {} of them",
         mutants.len(),
         inside.len(),
@@ -134,19 +131,19 @@ fn judge_switched(
             while let Some(number) = queue.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let fate = tests.judge(*number)?;
                 if let (Fate::Missed(by), Some(mutant)) = (&fate, mutants.get(number - 1)) {
-                    eprintln!("missed, {by} tests come by: {}", mutant.name);
+                    eprintln!("missed, {by} tests reach it: {}", mutant.name);
                 }
-                fates.lock().expect("no judge panics").insert(*number, fate);
+                fates.lock().expect("no worker panicked").insert(*number, fate);
             }
             Ok(())
         };
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().try_for_each(|worker| worker.join().expect("no judge panics"))
+        workers.into_iter().try_for_each(|worker| worker.join().expect("no worker panicked"))
     })?;
-    Ok(fates.into_inner().expect("no judge panics"))
+    Ok(fates.into_inner().expect("no worker panicked"))
 }
 
-/// Builds what has no switch one by one.
+/// Builds and tests the mutants without a switch, one by one.
 fn judge_alone(
     tree: &Tree,
     package: &str,
@@ -177,7 +174,7 @@ fn judge_alone(
     tree.unweave(mutants)
 }
 
-/// The source with the mutant in the place of what it replaces.
+/// The source with the mutation applied.
 fn replaced(source: &str, mutant: &Mutant) -> String {
     let mut out = String::new();
     for (line, text) in (1..).zip(source.split_inclusive('\n')) {
@@ -204,7 +201,7 @@ fn row(package: &str, mutants: &[Mutant], fates: &Fates, begun: Instant) -> Stri
     let viable = caught + missed;
     let percent = 100.0 * caught as f64 / viable.max(1) as f64;
     let unjudged = mutants.len() - fates.len();
-    eprintln!("{package}: {} s in all; {unjudged} not judged", begun.elapsed().as_secs());
+    eprintln!("{package}: {} s in all; {unjudged} not tested", begun.elapsed().as_secs());
     format!(
         "| {package} | {} | {unviable} | {viable} | {caught} | {missed} | {percent:.1} |",
         mutants.len()

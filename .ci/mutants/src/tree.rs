@@ -1,5 +1,5 @@
-//! A copy of the workspace to change, and its test binary. The compiler's own word
-//! decides which mutants are viable: those that it refuses are taken out, until none is.
+//! A mutable copy of the workspace, and its test binary. Mutants that cause compile errors are
+//! removed until the build succeeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +15,7 @@ use crate::weave::{Fixed, regions, switchboard, weave};
 /// Lints that would refuse a mutant which cargo-mutants would run.
 const LINTS: &str = "#![allow(warnings, arithmetic_overflow, unconditional_panic, clippy::all)]\n";
 
-/// A copy of the files that git knows, with what is not committed yet.
+/// A copy of the files that git tracks, including uncommitted changes.
 pub struct Tree {
     origin: PathBuf,
     root: PathBuf,
@@ -26,7 +26,7 @@ pub struct Tree {
 pub struct Built {
     /// The test binary.
     pub binary: PathBuf,
-    /// Where cargo would run it.
+    /// The directory in which cargo would run the tests.
     pub package_dir: PathBuf,
 }
 
@@ -52,12 +52,12 @@ impl Tree {
         Ok(tree)
     }
 
-    /// A file as it is at the origin.
+    /// A file's original content.
     pub fn original(&self, file: &str) -> Result<String> {
         fs::read_to_string(self.origin.join(file)).with_context(|| format!("cannot read {file}"))
     }
 
-    /// Gives a file its original content again, and its age: what was built of it stands.
+    /// Restores a file's content and modification time, so that cached builds stay valid.
     pub fn restore(&self, file: &str) -> Result<()> {
         let origin = self.origin.join(file);
         self.write(file, &fs::read(&origin)?)?;
@@ -66,7 +66,7 @@ impl Tree {
         Ok(restored.set_modified(modified)?)
     }
 
-    /// Gives a file this content.
+    /// Overwrites a file.
     pub fn write(&self, file: &str, content: &[u8]) -> Result<()> {
         let path = self.root.join(file);
         if fs::read(&path).is_ok_and(|there| there == content) {
@@ -78,7 +78,7 @@ impl Tree {
         fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Builds the tests that judge the package; the compiler's errors where it refuses.
+    /// Builds the package's tests, or returns the compiler's errors.
     pub fn build(&self, package: &str) -> Result<Result<Built, Vec<Value>>> {
         let output = Command::new("cargo")
             .args([
@@ -127,15 +127,15 @@ impl Tree {
         self.restore(&root_file(mutants)?)
     }
 
-    /// Lets a mutant be built that stands in the program without a switch.
+    /// Relaxes lints so that a mutant without a switch can be built.
     pub fn permit(&self, mutants: &[Mutant]) -> Result<()> {
         let root_file = root_file(mutants)?;
         let root = format!("{LINTS}{}", self.original(&root_file)?);
         self.write(&root_file, root.as_bytes())
     }
 
-    /// Puts all mutants but those of `without` into the package, and builds it. Those that
-    /// were put in and refused by the compiler join `without`; gives those that are in.
+    /// Inserts all mutants except `without` and builds the package. Adds mutants that do not
+    /// compile to `without`, and returns the remaining ones.
     pub fn weave(
         &self,
         package: &str,
@@ -178,22 +178,22 @@ impl Tree {
             for error in errors.iter().filter(|error| called_by_constant(error).is_none()) {
                 without.extend(blamed(error, &places));
             }
-            eprintln!("{package}: the compiler refuses {} more", without.len() - before.0);
+            eprintln!("{package}: {} more mutants do not compile", without.len() - before.0);
             if (without.len(), fixed.constant.len()) == before {
                 for error in errors {
-                    eprintln!("{}", error["rendered"].as_str().unwrap_or("(no words)"));
+                    eprintln!("{}", error["rendered"].as_str().unwrap_or("(no message)"));
                 }
                 if fixed.unboxed {
                     bail!("{package}: errors that no mutant is to blame for");
                 }
-                // A box is not `Send`, though what is in it may be.
+                // A boxed iterator is not `Send`, even if the original was.
                 fixed.unboxed = true;
             }
         }
     }
 }
 
-/// Which of a package's tests judge it.
+/// The cargo arguments that select a package's tests.
 fn suite(package: &str) -> &'static [&'static str] {
     match package {
         "quorate-bft" => &["--test", "council"],
@@ -208,14 +208,13 @@ fn root_file(mutants: &[Mutant]) -> Result<String> {
     Ok(format!("{folder}/src/lib.rs"))
 }
 
-/// The function that an error wants to be `const`.
+/// The function that must be `const` according to this error.
 fn called_by_constant(error: &Value) -> Option<String> {
     let words = error["message"].as_str().filter(|_| error["code"]["code"] == "E0015")?;
     words.split('`').nth(1).map(str::to_owned)
 }
 
-/// The innermost mutants that an error points to, by its main spans, or by others where
-/// those point to none.
+/// The innermost mutants at an error's primary spans, or else at its secondary spans.
 fn blamed(error: &Value, places: &BTreeMap<String, Vec<(usize, Place, Place)>>) -> BTreeSet<usize> {
     let mut blamed = [BTreeSet::new(), BTreeSet::new()];
     let children = error["children"].as_array().into_iter().flatten();

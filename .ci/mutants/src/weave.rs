@@ -1,10 +1,9 @@
-//! Puts mutants into a source file, each behind a switch that the tests' environment
-//! throws (mutant schemata: Untch, Offutt, Harrold, ISSTA 1993). `a + b` becomes
-//! `(if crate::__on(7) { a - b } else { a + b })`.
+//! Inserts mutants into a source file, each behind a switch set by an environment variable (mutant
+//! schemata: Untch, Offutt, Harrold, ISSTA 1993). `a + b` becomes `(if crate::__on(7) { a - b }
+//! else { a + b })`.
 //!
-//! What the compiler evaluates has no switch: constants, and the functions that they
-//! call. Those mutants are left out here and built one by one. Every other `const fn`
-//! loses its `const`, and an iterator of a hidden type goes into a box.
+//! Constants and the functions that they call cannot have switches, so their mutants are built
+//! separately. Every other `const fn` loses its `const`, and `impl Iterator` results are boxed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +18,8 @@ use syn::{BinOp, Block, Expr, ReturnType, Signature, Type, TypeParamBound, UnOp,
 
 use crate::list::{Genre, Mutant, Place};
 
-/// The switchboard, for the crate's root: which mutant is on, and, with none on, which
-/// of `count` mutants a test comes by.
+/// Code for the crate root that selects the active mutant or, if there is none, records which of
+/// the `count` mutants a test reaches.
 pub fn switchboard(count: usize) -> String {
     format!("const __COUNT: usize = {};{SWITCHBOARD}", count + 1)
 }
@@ -49,12 +48,12 @@ pub(crate) fn __on(mutant: usize) -> bool {
 }
 "#;
 
-/// What must stay as the compiler wants it.
+/// Constraints learned from compile errors.
 #[derive(Debug, Default)]
 pub struct Fixed {
-    /// Functions that constants call, by their paths in the compiler's words.
+    /// Functions that constants call, by the paths in the compiler's messages.
     pub constant: BTreeSet<String>,
-    /// Whether no iterator may go into a box.
+    /// Whether boxing iterators is disabled.
     pub unboxed: bool,
 }
 
@@ -67,11 +66,11 @@ impl Fixed {
     }
 }
 
-/// A file with its mutants in it.
+/// A file with its mutants inserted.
 pub struct Woven {
-    /// The file.
+    /// The new source.
     pub source: String,
-    /// The numbers of those that are in it.
+    /// The numbers of the inserted mutants.
     pub numbers: BTreeSet<usize>,
 }
 
@@ -92,7 +91,7 @@ pub fn weave(source: &str, mutants: &[(usize, &Mutant)], fixed: &Fixed) -> Resul
 
 struct Weaver<'f> {
     fixed: &'f Fixed,
-    /// The type whose `impl` this is.
+    /// The type of the enclosing `impl`.
     owner: Option<String>,
     places: BTreeMap<(Place, Genre), Vec<(usize, TokenStream)>>,
     numbers: BTreeSet<usize>,
@@ -140,7 +139,7 @@ impl Weaver<'_> {
     }
 }
 
-/// The bounds of the iterator that a function gives, where its type is hidden.
+/// The bounds of a function's `impl Iterator` result.
 fn hidden_iterator(sig: &Signature) -> Option<TokenStream> {
     let ReturnType::Type(_, given) = &sig.output else { return None };
     let Type::ImplTrait(hidden) = &**given else { return None };
@@ -156,7 +155,7 @@ fn hidden_iterator(sig: &Signature) -> Option<TokenStream> {
     bounds.iter().any(is_iterator).then(|| quote!(#bounds #lives))
 }
 
-/// Whether a function gives its value anywhere but at its end.
+/// Whether a function has an early return.
 fn returns_early(block: &Block) -> bool {
     struct Returns(bool);
     impl<'ast> Visit<'ast> for Returns {
@@ -170,7 +169,7 @@ fn returns_early(block: &Block) -> bool {
     returns.0
 }
 
-/// `original`, or where a switch is on, what it makes of it.
+/// An expression that evaluates to the active mutant, or else to `original`.
 fn switched(original: Expr, here: Here, make: impl Fn(TokenStream) -> TokenStream) -> Expr {
     if here.is_empty() {
         return original;
@@ -215,7 +214,7 @@ impl VisitMut for Weaver<'_> {
         }
     }
 
-    // What the compiler evaluates.
+    // Skip compile-time code.
     fn visit_item_const_mut(&mut self, _: &mut syn::ItemConst) {}
     fn visit_impl_item_const_mut(&mut self, _: &mut syn::ImplItemConst) {}
     fn visit_trait_item_const_mut(&mut self, _: &mut syn::TraitItemConst) {}
@@ -291,7 +290,7 @@ impl Weaver<'_> {
     }
 }
 
-/// Where the mutants of a woven file stand, to tell which of them the compiler refuses.
+/// The position of each inserted mutant, for attributing compile errors.
 pub fn regions(source: &str) -> Result<Vec<(usize, Place, Place)>> {
     let mut finder = Finder(Vec::new());
     finder.visit_file(&syn::parse_file(source).context("cannot parse what was woven")?);
@@ -316,7 +315,7 @@ impl<'ast> Visit<'ast> for Finder {
     }
 }
 
-/// Whether an operator with a side that binds cannot be another: a let chain is no `||`.
+/// Whether the mutant is in a let chain, where `&&` cannot become `||`.
 pub fn in_let_chain(source: &str, mutant: &Mutant) -> Result<bool> {
     struct Chains(Place, bool);
     impl<'ast> Visit<'ast> for Chains {

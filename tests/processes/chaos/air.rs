@@ -1,6 +1,5 @@
-//! The network between nodes: a switch of Ethernet frames in this process, with a TAP
-//! device in each node's namespace. Each link, one way, can be cut, lose a share of
-//! its frames, or deliver them late.
+//! The network between nodes: an in-process Ethernet switch with a TAP device in each node's
+//! namespace. Each directed link can be cut, lossy or delayed.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -20,30 +19,30 @@ use crate::space::Space;
 /// Large frames spare the switch most of its work.
 const MTU: usize = 9_000;
 const FRAME_BYTES_MAX: usize = MTU + 64;
-/// What all hardware addresses here begin with; the node's number ends them.
+/// The prefix of every MAC address; the last byte is the node's number.
 const MAC: [u8; 5] = [0x02, 0x51, 0, 0, 0];
 /// As `TUNSETIFF` in `linux/if_tun.h`.
 const TUNSETIFF: u32 = 0x4004_54ca;
-/// `IFF_TAP | IFF_NO_PI`: frames as they are.
+/// `IFF_TAP | IFF_NO_PI`: raw frames without a packet header.
 const TAP_PLAIN: u16 = 0x1002;
 
-/// What a link does to frames that go one way.
+/// The state of a directed link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
     Clear,
     Cut,
-    /// So many of a thousand are lost.
+    /// Drops this many frames per thousand.
     Lossy(u16),
-    /// Each comes so many milliseconds late.
+    /// Delays each frame by this many milliseconds.
     Late(u16),
 }
 
-/// A frame under way, first the one that is due first.
+/// A delayed frame, ordered by earliest delivery time.
 type Due = Reverse<(Instant, u64, usize, Vec<u8>)>;
 
 struct Switch {
     taps: Vec<File>,
-    /// By sender and receiver: lost of a thousand, and late by milliseconds.
+    /// Loss per thousand and delay in milliseconds, packed, by sender and receiver.
     ways: Vec<AtomicU32>,
 }
 
@@ -53,7 +52,7 @@ impl Switch {
     }
 
     fn deliver(&self, to: usize, frame: &[u8]) {
-        // As on any network, what does not fit is lost.
+        // Like a real network, the switch drops frames when a buffer is full.
         (&self.taps[to]).write_all(frame).ok();
     }
 }
@@ -65,7 +64,7 @@ pub(crate) struct Air {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// Where a node is in it; nodes are counted from 0, and numbered from 1.
+/// The IP address of the node at this zero-based index.
 pub(crate) fn address(node: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 66, 0, number(node))
 }
@@ -75,7 +74,7 @@ fn number(node: usize) -> u8 {
 }
 
 impl Air {
-    /// Namespaces for so many nodes, joined by a switch that delivers everything.
+    /// Creates one namespace per node, joined by healthy links.
     pub(crate) fn new(nodes: usize, seed: u64) -> Result<Self, String> {
         Space::sweep();
         let spaces = (0..nodes).map(|node| Space::new(node + 1)).collect::<Result<Vec<_>, _>>()?;
@@ -110,7 +109,7 @@ impl Air {
         &self.spaces
     }
 
-    /// Changes one link, one way.
+    /// Sets the state of a directed link.
     pub(crate) fn set(&self, from: usize, to: usize, way: Way) {
         let (lost, late) = match way {
             Way::Clear => (0, 0),
@@ -122,14 +121,14 @@ impl Air {
         self.switch.way(from, to).store(packed, Ordering::Relaxed);
     }
 
-    /// All links, each one way.
+    /// All directed links.
     pub(crate) fn links(&self) -> Vec<(usize, usize)> {
         let nodes = self.spaces.len();
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         pairs.filter(|(from, to)| from != to).collect()
     }
 
-    /// Clears all of them.
+    /// Heals every link.
     pub(crate) fn clear(&self) {
         for (from, to) in self.links() {
             self.set(from, to, Way::Clear);
@@ -139,7 +138,7 @@ impl Air {
 
 impl Drop for Air {
     fn drop(&mut self) {
-        // Who reads a device that is gone is told so.
+        // Deleting a device ends the thread that reads it.
         for space in &self.spaces {
             space.ip("link del net0").ok();
         }
@@ -149,7 +148,7 @@ impl Drop for Air {
     }
 }
 
-/// `struct ifreq` as far as it is read here.
+/// The fields of `struct ifreq` that `TUNSETIFF` reads.
 #[repr(C)]
 #[derive(Debug)]
 struct Wanted {
@@ -163,14 +162,14 @@ fn open_tap() -> std::io::Result<File> {
     let mut wanted = Wanted { name: [0; 16], flags: TAP_PLAIN, rest: [0; 22] };
     wanted.name[..4].copy_from_slice(b"net0");
     #[expect(unsafe_code, reason = "there is no other way to a TAP device")]
-    // SAFETY: this call reads a `struct ifreq`, which `Wanted` is in size and form.
+    // SAFETY: the call reads a `struct ifreq`, whose size and layout `IfReq` matches.
     unsafe {
         ioctl(&file, Setter::<TUNSETIFF, Wanted>::new(wanted))?;
     }
     Ok(file)
 }
 
-/// Takes the frames that one node sends, until its device is gone.
+/// Forwards one node's frames until its device is deleted.
 fn read(switch: &Switch, node: usize, late: &mpsc::Sender<Due>, mut rng: Rng) {
     let mut frame = vec![0; FRAME_BYTES_MAX];
     let mut sent = 0;
@@ -178,7 +177,7 @@ fn read(switch: &Switch, node: usize, late: &mpsc::Sender<Due>, mut rng: Rng) {
         let frame = &frame[..length];
         let receiver = (frame[..5] == MAC).then(|| usize::from(frame[5]).wrapping_sub(1));
         for to in 0..switch.taps.len() {
-            // What is for nobody here is for everybody.
+            // Frames to other MAC addresses are broadcast.
             if to == node || receiver.is_some_and(|one| one != to) {
                 continue;
             }
@@ -200,7 +199,7 @@ fn read(switch: &Switch, node: usize, late: &mpsc::Sender<Due>, mut rng: Rng) {
     }
 }
 
-/// Delivers late frames when they are due, until nobody sends any more.
+/// Delivers delayed frames when they are due, until all senders are gone.
 fn delay(switch: &Switch, frames: &mpsc::Receiver<Due>) {
     let mut waiting = BinaryHeap::<Due>::new();
     loop {

@@ -1,6 +1,6 @@
-//! A way into each namespace: a node's HTTP door listens on the loopback of its own
-//! namespace, and here at the same address stands somebody who passes bytes on. Who is
-//! stopped, killed or cut off looks from here as it would from a neighbour.
+//! TCP proxies into the namespaces. A node's HTTP API listens on its namespace's loopback, and a
+//! proxy at the same address outside forwards to it. A paused, killed or partitioned node looks as
+//! it would to a neighbouring host.
 
 use std::net::{SocketAddr, TcpListener};
 use std::thread::JoinHandle;
@@ -10,14 +10,14 @@ use tokio::sync::watch;
 
 use crate::space::Space;
 
-/// All of them, open until dropped.
+/// The proxies of all nodes, running until dropped.
 pub(crate) struct Doors {
     close: Option<watch::Sender<()>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Doors {
-    /// One for each node: its namespace, and where it serves there.
+    /// Starts one proxy per namespace and API address.
     pub(crate) fn open(spaces: &[Space], served: &[SocketAddr]) -> std::io::Result<Self> {
         let (close, closed) = watch::channel(());
         let mut threads = Vec::new();
@@ -56,7 +56,7 @@ fn stand(listener: TcpListener, at: SocketAddr, mut closed: watch::Receiver<()>)
     });
 }
 
-/// Until either side ends. Whoever asks a node that is not there finds the connection closed.
+/// Forwards until either side closes. If the node is down, the connection is closed at once.
 async fn pass(mut outside: TcpStream, at: SocketAddr) {
     let Ok(mut inside) = TcpStream::connect(at).await else { return };
     if outside.set_nodelay(true).is_ok() && inside.set_nodelay(true).is_ok() {

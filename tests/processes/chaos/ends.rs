@@ -1,6 +1,6 @@
-//! The end of a run: load has stopped and all is healed. Every acknowledged task must
-//! have been completed, under the one lease whose completion was acknowledged; every
-//! node must hold the same state, and its directory must be sound.
+//! Final checks, after the load has stopped and all faults are healed. Every acknowledged task must
+//! be completed under exactly one lease, all nodes must hold the same state, and their data
+//! directories must be valid.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,10 +19,10 @@ use crate::work::{Books, Record};
 
 const WITHIN: Duration = Duration::from_secs(120);
 const PAGE: u32 = 1_000;
-/// Who reads all keys at the end.
+/// Concurrent clients for the final read of all keys.
 const READERS: usize = 16;
 
-/// What came of the tasks.
+/// The result of the task checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tasks {
     pub(crate) acknowledged: usize,
@@ -31,18 +31,18 @@ pub(crate) struct Tasks {
     pub(crate) lost: Vec<String>,
     /// Completed more than once, or under another lease than the ledger has.
     pub(crate) twice: Vec<String>,
-    /// What the event stream owes.
+    /// Completions missing from the event stream.
     pub(crate) untold: Vec<String>,
 }
 
-/// What the ledger has of a task.
+/// A task as the ledger stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Kept {
     pub(crate) state: TaskState,
     pub(crate) result: Option<String>,
 }
 
-/// Waits until no task is left to be done, and compares.
+/// Waits for all tasks to complete, and checks them.
 pub(crate) async fn tasks(town: &Town, books: &Books) -> Result<Tasks, String> {
     let until = Instant::now() + WITHIN;
     loop {
@@ -80,7 +80,7 @@ async fn all_tasks(town: &Town) -> Result<BTreeMap<TaskId, Kept>, String> {
     }
 }
 
-/// The outside's book against the ledger.
+/// Compares the clients' record with the ledger.
 pub(crate) fn compare(record: &Record, kept: &BTreeMap<TaskId, Kept>) -> Tasks {
     let mut tasks = Tasks {
         acknowledged: record.acked.len(),
@@ -114,7 +114,7 @@ pub(crate) fn compare(record: &Record, kept: &BTreeMap<TaskId, Kept>) -> Tasks {
     tasks
 }
 
-/// Reads every key that was ever asked for, as one more part of the history.
+/// Reads every key in the history, and appends the reads to it.
 pub(crate) async fn read_all(town: &Town, begun: Instant, history: &mut History) {
     let keys: Vec<String> = history.by_key().into_keys().map(str::to_owned).collect();
     let mut running = JoinSet::new();
@@ -142,7 +142,7 @@ pub(crate) async fn read_all(town: &Town, begun: Instant, history: &mut History)
     }
 }
 
-/// What is wrong with the directories of nodes that have stopped, as `quorate` itself says.
+/// Errors from `quorate storage verify` on the stopped nodes' directories.
 pub(crate) fn directories(town: &Town) -> Vec<String> {
     let verify = |directory: &PathBuf| {
         let (code, said) = quorate(&format!("storage verify {}", directory.display()), &[], "");
@@ -151,7 +151,7 @@ pub(crate) fn directories(town: &Town) -> Vec<String> {
     town.directories().iter().filter_map(verify).collect()
 }
 
-/// Panics that nodes have written down, whatever became of them.
+/// Panics in the nodes' logs.
 pub(crate) fn panics(town: &Town) -> Vec<String> {
     let mut found = Vec::new();
     for at in 0..town.nodes {
@@ -165,7 +165,7 @@ pub(crate) fn panics(town: &Town) -> Vec<String> {
     found
 }
 
-/// The state that all nodes hold once they have applied the same.
+/// Waits until all nodes have applied the same index, and returns their common state digest.
 pub(crate) async fn one_state(town: &Town) -> Result<(Index, Digest), String> {
     let until = Instant::now() + WITHIN;
     loop {

@@ -1,5 +1,5 @@
-//! What befalls the cluster, done to it and undone. Each act gives the moment it
-//! began, or why it could not be done; afterwards every node runs, if not yet ready.
+//! Fault injection. Each fault returns its start time, or the reason it could not be injected.
+//! Afterwards every node is running, though perhaps not yet ready.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -16,32 +16,32 @@ use crate::stage::{WITHIN, said};
 use crate::town::Town;
 use crate::work::Workers;
 
-/// How late frames are on half of the links.
+/// The delay on half of the links.
 const LATE_MS: u16 = 500;
-/// How many of a thousand frames are lost.
+/// Frames lost per thousand.
 const LOST: u16 = 100;
-/// What is left free on a full disk is less than a node needs for anything.
+/// The write size for filling a disk; a smaller remainder is useless to a node.
 const FILL_BYTES: usize = 1 << 20;
 /// A value that uses up a segment in a few hundred puts, below `KV_VALUE_BYTES_MAX`.
 const LARGE_BYTES: usize = 60 << 10;
-/// So long they may take.
+/// The time limit for those puts.
 const USE_UP_MAX: Duration = Duration::from_secs(10);
-/// What a node says when it finds no space: for its log, or for a snapshot.
+/// The log messages for a full disk: one for the Raft log, one for snapshots.
 const FULL: [&str; 2] = [
     "the disk is full: work is refused until there is space again",
     "the disk is full; it is tried again",
 ];
-/// So many put it at the same time.
+/// Concurrent writers of the large value.
 const FILLERS: usize = 8;
 
-/// A connection is given up after two pings of two seconds without an answer, a second apart; a
-/// lease ends after ten seconds.
+/// A connection is dropped after two unanswered two-second pings, one second apart. A lease expires
+/// after ten seconds.
 const LONG_MIN: Duration = Duration::from_secs(6);
 const LONG_MORE_MS: u64 = 6_000;
 
 type Done = Result<Instant, String>;
 
-/// Does it, for a while that is drawn, and undoes it.
+/// Injects a fault for a random duration, then heals it.
 pub(crate) async fn befall(
     town: &mut Town,
     workers: &mut Workers,
@@ -155,7 +155,7 @@ async fn kill(town: &mut Town, victims: &[usize], dwell: Duration) -> Done {
     at.ok_or_else(|| "nobody to kill".to_owned())
 }
 
-/// Kills whoever leads, again and again, down to the smallest quorum.
+/// Kills successive leaders, down to the smallest quorum.
 async fn cascade(town: &mut Town, dwell: Duration) -> Done {
     let most = (town.nodes - 1) / 2;
     if most < 2 {
@@ -207,7 +207,7 @@ async fn ended(town: &mut Town, at: usize) -> Result<std::process::ExitStatus, S
     }
 }
 
-/// A tracer of a running process that turns its system calls into something else.
+/// An `strace` process that injects results into a running process's system calls.
 struct Tracer(Child);
 
 impl Tracer {
@@ -226,19 +226,19 @@ impl Tracer {
 
 impl Drop for Tracer {
     fn drop(&mut self) {
-        // Told so, it lets go of what it traces.
+        // On SIGTERM, strace detaches.
         signal(self.0.id(), "TERM");
         self.0.wait().ok();
     }
 }
 
-/// Whether somebody watches this process, within some seconds.
+/// Waits a few seconds for a tracer to attach to this process.
 async fn is_traced(pid: u32) -> bool {
     let until = Instant::now() + Duration::from_secs(5);
     loop {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
-        // One that has ended was traced: nothing else ends it.
+        // A process that exited was traced, because nothing else ends it.
         if tracer.is_none_or(|tracer| tracer.trim() != "0") {
             return true;
         }
@@ -249,7 +249,7 @@ async fn is_traced(pid: u32) -> bool {
     }
 }
 
-/// A node whose sync failed must say so and end, and is as good as new when it starts again.
+/// Makes a node's syncs fail. The node must exit with an error and recover on restart.
 async fn sync_fails(town: &mut Town, rng: &mut Rng) -> Done {
     let victim = below(rng, town.nodes);
     let at = Instant::now();
@@ -264,15 +264,15 @@ async fn sync_fails(town: &mut Town, rng: &mut Rng) -> Done {
         }
         return Err("nothing could make its syncs fail".to_owned());
     }
-    // It is asked for a thousand syncs a second, and none has worked.
+    // The load causes a thousand syncs per second, and all have failed.
     let status = status.unwrap_or_else(|why| panic!("while no sync worked, {why}"));
     assert!(!status.success(), "after a failed sync node {} ended as if well", victim + 1);
     start(town, victim);
     Ok(at)
 }
 
-/// No longer than until the node finds that there is no space: what it had allocated before is
-/// used up by one large value, put again and again.
+/// Fills a node's disk until the node notices. Repeated puts of a large value use up its
+/// preallocated space.
 async fn disk_full(town: &mut Town, dwell: Duration) -> Done {
     let last = town.nodes - 1;
     let log = town.cluster.log_file(last).to_owned();
@@ -281,7 +281,7 @@ async fn disk_full(town: &mut Town, dwell: Duration) -> Done {
     let ballast = town.small.point.join("ballast");
     let at = Instant::now();
     let file = std::fs::File::create(&ballast).map_err(|error| error.to_string())?;
-    // Again and again: what the node's log gives back would do for a while.
+    // Refill repeatedly, because the node frees old log segments.
     let fill_up = || {
         let full = loop {
             if let Err(error) = std::io::Write::write_all(&mut &file, &[7; FILL_BYTES]) {
@@ -297,7 +297,7 @@ async fn disk_full(town: &mut Town, dwell: Duration) -> Done {
         while noticed() == before && at.elapsed() < USE_UP_MAX {
             fill_up();
             for _put in 0..8 {
-                // Refused or not: the log says when it is enough.
+                // The result is irrelevant: the node's log shows when the disk is full.
                 let _end: End = caller.ask("filler/large", &large).await;
             }
         }
@@ -312,7 +312,7 @@ async fn disk_full(town: &mut Town, dwell: Duration) -> Done {
     if noticed() == before { Err("the node did not notice".to_owned()) } else { Ok(at) }
 }
 
-/// What was not synced is gone from the node on the image, which starts again.
+/// Discards the unsynced writes of the node on the disk image, and restarts it.
 fn cut_power(town: &mut Town) -> Result<(), String> {
     let victim = town.nodes - 2;
     std::fs::write(town.image.point.join("witness"), at_random()).expect("writable");
@@ -327,8 +327,8 @@ fn cut_power(town: &mut Town) -> Result<(), String> {
     Ok(())
 }
 
-/// A disk that says it has synced, and has not when the power goes: the others know better than
-/// the node what it had, refuse it, and another takes its place.
+/// Cuts the power after syncs that falsely reported success. Peers must detect the node's lost
+/// entries and reject it, and a new node replaces it.
 async fn sync_lies(town: &mut Town, dwell: Duration) -> Done {
     let victim = town.nodes - 2;
     let log = town.cluster.log_file(victim).to_owned();
@@ -353,7 +353,7 @@ async fn sync_lies(town: &mut Town, dwell: Duration) -> Done {
     Err("the node neither served nor ended".to_owned())
 }
 
-/// Words that no earlier witness had.
+/// Unique content for the marker file.
 fn at_random() -> String {
     format!("{:?}", std::time::SystemTime::now())
 }

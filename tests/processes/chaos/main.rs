@@ -1,14 +1,12 @@
-//! Real nodes, real workers and everything that befalls them: each node in a network
-//! namespace of its own, clients that write down what they asked and were told, and a
-//! schedule of faults drawn from a seed. At the end all is healed, and then what was
-//! told must have one order (Herlihy and Wing), nothing that was acknowledged may be
-//! missing, no task may have been completed twice, and all nodes must hold one state.
+//! Chaos test of real nodes and workers. Each node runs in its own network namespace, clients
+//! record their operations, and a seed determines the fault schedule. After all faults are healed,
+//! the history must be linearizable (Herlihy and Wing), no acknowledged write or task may be
+//! missing, no task may be completed twice, and all nodes must hold the same state.
 //!
-//! As a test it runs for a minute. The long run is
-//! `cargo test --release -p quorate-cli --test chaos -- --minutes 10`; besides it takes
-//! `--nodes`, `--seed`, `--seconds`, `--clients`, `--workers`, `--tasks`,
-//! `--only KIND,KIND`, and `--fault NAME`: nodes with a bug that the simulator knows,
-//! which such a run must find as well.
+//! The default run takes a minute. For a long run, use `cargo test --release -p quorate-cli --test
+//! chaos -- --minutes 10`. Other flags are `--nodes`, `--seed`, `--seconds`, `--clients`,
+//! `--workers`, `--tasks`, `--only KIND,KIND` and `--fault NAME`, which enables one of the
+//! simulator's injected bugs for the run to find.
 
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
 #![allow(clippy::print_stdout, reason = "what it prints is its result")]
@@ -46,14 +44,14 @@ use tokio::time::sleep;
 use town::Town;
 use work::{Books, WORKER, Workers};
 
-/// Keys at a time, and how long the same ones.
+/// The size of the active key set, and how often it rotates.
 const KEYS: u64 = 64;
 const TURN: Duration = Duration::from_secs(3);
-/// From a cluster that is whole to the next fault: ten rounds of all kinds go into ten minutes.
+/// The pause between recovery and the next fault. Ten rounds of all kinds fit into ten minutes.
 const BETWEEN: Duration = Duration::from_millis(500);
-/// A client waits so long for an answer, and then asks another node.
+/// The timeout after which a client tries another node.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// A node that is told to stop has stopped by then.
+/// The time limit for a graceful shutdown.
 const STOP_MAX: Duration = Duration::from_secs(20);
 
 fn main() {
@@ -66,7 +64,7 @@ fn main() {
     if words.iter().any(|word| word == "--list") {
         return println!("chaos: test");
     }
-    // A name that is asked for, as of any test.
+    // A test name filter, as libtest accepts.
     let named = words.first().filter(|word| !word.starts_with('-'));
     if named.is_some_and(|name| !"chaos".contains(name.as_str())) {
         return println!("\ntest result: ok. 0 passed; 0 failed; 0 ignored");
@@ -78,16 +76,16 @@ fn main() {
     std::process::exit(i32::from(!sound));
 }
 
-/// One run from the laying out to the verdict; whether everything held.
+/// Runs the plan, and returns whether all checks passed.
 async fn run(plan: &Plan) -> bool {
     println!("chaos: {plan:?}");
-    // It stays where something does not hold.
+    // The directory is kept if a check fails.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder").keep();
     let founded = Town::found(&dir, plan).await;
     let Some(mut town) = mounts::need("namespaces, TAP devices, mounts and strace", founded) else {
         return plan.brief;
     };
-    // Longer than the run, with all that comes after its faults.
+    // The margin covers the final checks.
     let meter = Arc::new(Meter::new(plan.span + Duration::from_secs(600)));
     let books = Books::new(Arc::clone(&meter));
     let recorder = Recorder::new(Arc::clone(&meter));
@@ -143,7 +141,7 @@ fn load(plan: &Plan) -> Load {
     Load { clients: plan.clients, keys: KEYS, turn: TURN, deletes: true, seed: plan.seed }
 }
 
-/// Two of three speak HTTP, the others the native stream.
+/// Two thirds of the clients use HTTP, and the others the native stream.
 async fn askers(town: &Town, count: u32) -> Vec<Asker> {
     let (urls, token) = (town.cluster.urls(), town.cluster.token());
     let mut askers = Vec::new();
@@ -162,17 +160,17 @@ async fn askers(town: &Town, count: u32) -> Vec<Asker> {
     askers
 }
 
-/// Faults until the time is over, each after the cluster is whole and the load is back.
+/// Injects faults until time is up, waiting for the cluster and the load to recover after each.
 async fn torment(town: &mut Town, workers: &mut Workers, plan: &Plan, meter: &Meter) -> Vec<Fault> {
     let mut rng = Rng::new(plan.seed);
     let mut schedule = Schedule::new(plan.kinds.clone());
     let (rate_min, mut faults) = (f64::from(plan.goal.rate), Vec::new());
-    // A window before the first.
+    // Measure one window before the first fault.
     sleep(WINDOW).await;
     let begun = Instant::now();
     while begun.elapsed() < plan.span {
         let waits = Instant::now() + plan.recovery_max;
-        // A new window for each: its load is the load after the fault before.
+        // Each fault needs its own measurement of the load.
         sleep(BETWEEN).await;
         while meter.rate(Instant::now(), WINDOW) < rate_min && Instant::now() < waits {
             sleep(Duration::from_millis(50)).await;
@@ -200,7 +198,7 @@ async fn torment(town: &mut Town, workers: &mut Workers, plan: &Plan, meter: &Me
     faults
 }
 
-/// All that must hold at the end while nodes serve; what does not.
+/// Runs the final checks that need live nodes, and returns the violations.
 async fn judge_all(
     plan: &Plan,
     town: &Town,

@@ -1,46 +1,44 @@
-//! How long, how many, and what befalls them in which order: all of it drawn from a
-//! seed.
+//! The command line, the fault kinds and their seeded schedule.
 
 use std::time::Duration;
 
 use quorate_types::rng::Rng;
 
-/// What the command line says.
+/// The parameters of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// So long faults come.
+    /// The duration of fault injection.
     pub(crate) span: Duration,
     pub(crate) nodes: u8,
     pub(crate) seed: u64,
-    /// Clients of keys.
+    /// The number of key-value clients.
     pub(crate) clients: u32,
-    /// Processes that work.
+    /// The number of worker processes.
     pub(crate) workers: usize,
-    /// Tasks submitted a second.
+    /// Tasks submitted per second.
     pub(crate) tasks: u64,
-    /// What may befall them.
+    /// The enabled fault kinds.
     pub(crate) kinds: Vec<Kind>,
-    /// A bug that the nodes have.
+    /// An injected bug for the nodes to run with.
     pub(crate) fault: Option<String>,
-    /// What must have counted for the run to say anything.
     pub(crate) goal: Goal,
-    /// Faults wait so long for the load to come back.
+    /// The longest wait for the load to recover before the next fault.
     pub(crate) recovery_max: Duration,
-    /// A minute, as part of all tests, which a machine without what it needs passes over.
+    /// Whether this is the one-minute run, which is skipped on machines without the prerequisites.
     pub(crate) brief: bool,
 }
 
-/// Without so many faults a run says nothing.
+/// The minimum fault coverage for a run to pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Goal {
-    /// A fault counts only where so many operations a second were served before it.
+    /// A fault counts only if it follows at least this many operations per second.
     pub(crate) rate: u32,
-    /// In all.
+    /// The total number of faults.
     pub(crate) faults: usize,
-    /// Of each of `kinds` kinds.
+    /// The number of faults of each of `kinds` kinds.
     pub(crate) of_each: usize,
     pub(crate) kinds: usize,
-    /// These must be among them.
+    /// Kinds that must reach that number.
     pub(crate) named: Vec<Kind>,
 }
 
@@ -63,14 +61,14 @@ impl Goal {
 }
 
 impl Plan {
-    /// A minute, as in the test command, where nothing else is said.
+    /// Parses the command line. The default is the one-minute run.
     pub(crate) fn read(words: &[String]) -> Self {
         let strange = words.iter().find(|word| {
             word.starts_with("--")
                 && !OWN.contains(&word.as_str())
                 && !THEIRS.contains(&word.as_str())
         });
-        // A minute of it minds no word that any test may be given.
+        // Without any chaos flag, unknown flags are libtest's and are ignored.
         let is_own = |word: &String| OWN.iter().any(|own| word.starts_with(own));
         let strange = strange.filter(|_word| words.iter().any(is_own));
         assert_eq!(strange, None, "chaos takes {}, each with a value behind it", OWN.join(" "));
@@ -105,7 +103,7 @@ impl Plan {
     }
 }
 
-/// What it takes, and what any test is given and this one has no use for.
+/// The chaos flags, followed by the libtest flags that are ignored.
 const OWN: [&str; 9] = [
     "--minutes",
     "--seconds",
@@ -120,9 +118,7 @@ const OWN: [&str; 9] = [
 const THEIRS: [&str; 6] =
     ["--nocapture", "--no-capture", "--quiet", "--exact", "--show-output", "--include-ignored"];
 
-/// A long run must have had so many kinds, and these among them: a third of the workers killed,
-/// half a second on half of the links, a tenth of all frames lost, leader after leader, and disks that
-/// fail, are full and forget.
+/// A long run needs this many fault kinds, including those in the list below.
 const KINDS_MIN: usize = 8;
 const NAMED: [Kind; 7] = [
     Kind::AgentsKilled,
@@ -134,47 +130,47 @@ const NAMED: [Kind; 7] = [
     Kind::PowerCut,
 ];
 const RATE_MIN: u32 = 1_000;
-/// A minute is run by programs that are not optimised, on a machine that may be busy (424 a second
-/// were seen): it must have had so many kinds, under so much load.
+/// The one-minute run has lower minimums, because it uses unoptimised binaries on a possibly busy
+/// machine (as low as 424 operations per second).
 const BRIEF_KINDS_MIN: usize = 3;
 const BRIEF_RATE_MIN: u32 = 100;
 
-/// What befalls a cluster.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
-    /// SIGKILL of one that does not lead.
+    /// SIGKILL of a follower.
     FollowerKilled,
     /// SIGKILL of the leader.
     LeaderKilled,
-    /// SIGKILL of one leader after the other, as many as leave a quorum.
+    /// SIGKILL of successive leaders, down to the smallest quorum.
     LeadersInCascade,
     /// SIGSTOP of the leader, then SIGCONT.
     LeaderPaused,
-    /// The same, until its peers have given up their connections and its leases have ended.
+    /// A pause long enough for connections to drop and leases to expire.
     LeaderPausedLong,
-    /// One way of one of the leader's links is cut.
+    /// One direction of one of the leader's links is cut.
     OneWay,
-    /// A node hears nobody and is heard by nobody.
+    /// A node is partitioned from all others.
     Isolated,
-    /// The same, until both sides have given up their connections and must dial again.
+    /// A partition long enough that both sides must reconnect.
     IsolatedLong,
-    /// Half of the links, each one way, are half a second late.
+    /// Half of the directed links are delayed by 500 ms.
     HalfLate,
     /// A tenth of all frames is lost.
     Lossy,
-    /// SIGKILL of three of ten workers.
+    /// SIGKILL of 30% of the workers.
     AgentsKilled,
     /// A sync fails with EIO.
     SyncFails,
     /// A node's disk is full.
     DiskFull,
-    /// A node's power goes: what it did not sync is gone.
+    /// A node loses power and its unsynced writes.
     PowerCut,
-    /// The same, after syncs that did nothing and said they had.
+    /// A power cut after syncs that falsely reported success.
     SyncLies,
-    /// Leadership is moved by command.
+    /// Leadership is transferred by command.
     LeaderMoved,
-    /// SIGTERM, and the node comes back.
+    /// SIGTERM, then a restart.
     Restarted,
 }
 
@@ -226,13 +222,13 @@ impl Kind {
     }
 }
 
-/// Those take ten seconds and more: in one round of so many.
+/// Kinds that take ten seconds or more, and so run in only some rounds.
 const LONG: [Kind; 3] = [Kind::SyncLies, Kind::LeaderPausedLong, Kind::IsolatedLong];
 const ROUNDS_A_LONG_ONE: usize = 4;
-/// A minute has time for one of them.
+/// Kinds left out of the one-minute run, which has time for only one slow fault.
 const LONG_RUN: [Kind; 2] = [Kind::SyncLies, Kind::LeaderPausedLong];
 
-/// What comes next: all kinds, shuffled, again and again, so that each comes equally often.
+/// The fault order: shuffled rounds of all kinds, so that each occurs equally often.
 pub(crate) struct Schedule {
     kinds: Vec<Kind>,
     left: Vec<Kind>,
@@ -254,21 +250,21 @@ impl Schedule {
             }
             self.rounds += 1;
             shuffle(&mut self.left, rng);
-            // The last is taken first: a short run has its long one.
+            // Faults are popped from the end, so even a short run gets its slow fault.
             self.left.sort_by_key(|kind| LONG.contains(kind));
         }
         self.left.pop()
     }
 }
 
-/// Puts them in an order that is drawn.
+/// A Fisher-Yates shuffle.
 pub(crate) fn shuffle<T>(all: &mut [T], rng: &mut Rng) {
     for at in (1..all.len()).rev() {
         all.swap(at, below(rng, at + 1));
     }
 }
 
-/// A number below this one.
+/// A random number below `bound`.
 pub(crate) fn below(rng: &mut Rng, bound: usize) -> usize {
     let bound = u64::try_from(bound).expect("small");
     usize::try_from(rng.below(bound)).expect("below a usize")

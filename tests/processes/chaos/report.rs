@@ -1,6 +1,5 @@
-//! Which faults counted, and the table that says so. A fault counts if the cluster was
-//! loaded when it came and an operation was under way at that moment; it is worth
-//! nothing where nobody could have noticed.
+//! The fault coverage report. A fault counts only if the cluster was under load and an operation
+//! was in flight when it started, because otherwise no client could have observed it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,18 +10,18 @@ use quorate_types::history::History;
 use crate::history::meter::Meter;
 use crate::plan::{Goal, Kind};
 
-/// What was served before a fault is looked at over this window.
+/// The window over which the load before a fault is measured.
 pub(crate) const WINDOW: Duration = Duration::from_secs(5);
-/// No operation is under way for longer.
+/// An upper bound on the duration of an operation.
 const OPERATION_MAX: Duration = Duration::from_secs(15);
 
-/// What was done, and when it began; or why not.
+/// A fault's start time, or the reason it was not injected.
 pub(crate) struct Fault {
     pub(crate) kind: Kind,
     pub(crate) at: Result<Instant, String>,
 }
 
-/// A kind's line.
+/// The table row of one fault kind.
 #[derive(Default)]
 struct Line {
     counted: usize,
@@ -31,7 +30,7 @@ struct Line {
     undone: Vec<String>,
 }
 
-/// How many counted, and of how many kinds.
+/// The faults that counted, in total and by kind.
 pub(crate) struct Tally {
     pub(crate) counted: usize,
     pub(crate) kinds: BTreeMap<Kind, usize>,
@@ -39,7 +38,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// What is missing for the run to say anything.
+    /// Describes the shortfall if the run injected too few faults.
     pub(crate) fn misses(&self, goal: &Goal) -> Option<String> {
         let Goal { faults, of_each, kinds, named, rate: _ } = goal;
         let counted = |kind: &Kind| self.kinds.get(kind).copied().unwrap_or(0);
@@ -56,7 +55,7 @@ impl Tally {
     }
 }
 
-/// Judges each fault by what was served before it and asked meanwhile.
+/// Classifies each fault by the preceding load and the operations in flight.
 pub(crate) fn tally(
     faults: &[Fault],
     rate_min: u32,
@@ -95,7 +94,7 @@ pub(crate) fn tally(
     Tally { counted: kinds.values().sum(), kinds, table }
 }
 
-/// Whether an operation had been asked and not answered. They lie in the order of their calls.
+/// Whether an operation was in flight at `at`. Operations are sorted by call time.
 fn under_way(history: &History, at: Time) -> bool {
     let operations = &history.operations;
     let end = operations.partition_point(|one| one.called < at);

@@ -1,5 +1,5 @@
-//! Network namespaces, one a node, made and taken away by `ip`. A thread that enters
-//! one stays there, so what must happen inside happens in a thread of its own.
+//! One network namespace per node, managed with `ip`. A thread cannot leave a namespace, so code
+//! that must run inside gets its own thread.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -9,17 +9,17 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::mounts::run;
 
-/// What the names of all of them begin with; the process that made them comes next.
+/// The prefix of all namespace names, followed by the creator's process ID.
 const PREFIX: &str = "quorate-";
 
-/// A namespace; it goes when this is dropped.
+/// A network namespace, deleted on drop.
 #[derive(Debug)]
 pub(crate) struct Space {
     name: String,
 }
 
 impl Space {
-    /// Makes the namespace of this node.
+    /// Creates a node's namespace.
     pub(crate) fn new(node: usize) -> Result<Self, String> {
         let space = Self { name: format!("{}{node}", Self::prefix()) };
         run("ip", &["netns", "add", &space.name])?;
@@ -27,12 +27,12 @@ impl Space {
         Ok(space)
     }
 
-    /// What the names of this run begin with.
+    /// The prefix of this run's namespace names.
     pub(crate) fn prefix() -> String {
         format!("{PREFIX}{}-", std::process::id())
     }
 
-    /// Takes away what runs that were killed have left.
+    /// Deletes namespaces left behind by killed runs.
     pub(crate) fn sweep() {
         let Ok(entries) = std::fs::read_dir("/run/netns") else { return };
         for entry in entries.flatten() {
@@ -45,13 +45,13 @@ impl Space {
         }
     }
 
-    /// Runs `ip` on what is in it.
+    /// Runs `ip` in the namespace.
     pub(crate) fn ip(&self, words: &str) -> Result<(), String> {
         let words: Vec<&str> = ["-n", &self.name].into_iter().chain(words.split(' ')).collect();
         run("ip", &words)
     }
 
-    /// Does something inside, in a thread that ends with it.
+    /// Runs a closure on a new thread inside the namespace.
     pub(crate) fn inside<T: Send + 'static>(
         &self,
         act: impl FnOnce() -> T + Send + 'static,

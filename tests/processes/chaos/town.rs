@@ -1,5 +1,5 @@
-//! A cluster of real nodes, each in a namespace of its own, one with its data on a file
-//! system whose power can be cut and one with it on a small one.
+//! A cluster of real nodes, each in its own namespace. One node stores its data on a file system
+//! that can lose power, and another on a small one that can be filled.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
@@ -21,31 +21,30 @@ use crate::plan::Plan;
 use crate::space::Space;
 use crate::stage::{QUORATE, WITHIN, quorate};
 
-/// A log, two snapshots and what lies between.
+/// Enough for a log, two snapshots and temporary files.
 const IMAGE_MEBIBYTES: u64 = 600;
-/// Small enough to be filled at once, and beyond what a log keeps.
+/// Small enough to fill quickly, and larger than a retained log.
 const SMALL_MEBIBYTES: u64 = 600;
-/// What one waits for a node to answer.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// The cluster with its surroundings.
+/// The cluster with its network and disks.
 pub(crate) struct Town {
     pub(crate) cluster: LocalCluster,
     _doors: Doors,
     pub(crate) air: Air,
     pub(crate) client: Client,
     pub(crate) nodes: usize,
-    /// The nodes' numbers, by place: whoever is replaced gets another.
+    /// Node IDs by index. A replacement node gets a new ID.
     ids: Vec<NodeId>,
     files: Vec<PathBuf>,
-    /// The data of the last node but one.
+    /// The second-to-last node's disk.
     pub(crate) image: Mount,
-    /// That of the last.
+    /// The last node's disk.
     pub(crate) small: Mount,
 }
 
 impl Town {
-    /// Lays it out and starts it; what the machine lacks is said.
+    /// Creates and starts the cluster. Fails with the reason if the machine lacks a prerequisite.
     pub(crate) async fn found(dir: &Path, plan: &Plan) -> Result<Self, String> {
         let nodes = plan.nodes;
         let air = Air::new(usize::from(nodes), plan.seed)?;
@@ -76,7 +75,7 @@ impl Town {
         Ok(Self { cluster, _doors: doors, air, client, nodes, ids, files, image, small })
     }
 
-    /// The node that leads, by its place, as all that answer say and more than half of all nodes.
+    /// The leader's index, if a majority responds and all responses agree.
     pub(crate) async fn leader(&self) -> Option<usize> {
         let views = self.client.cluster().await.ok()?;
         let leaders: Vec<NodeId> =
@@ -86,35 +85,35 @@ impl Town {
         if agreed { self.ids.iter().position(|id| *id == first) } else { None }
     }
 
-    /// What all nodes say of themselves; none while one is missing.
+    /// Every node's status, or `None` if one does not respond.
     pub(crate) async fn all(&self) -> Option<Vec<NodeView>> {
         let views = self.client.cluster().await.ok()?;
         (views.len() == self.nodes).then_some(views)
     }
 
-    /// How a node ended, if it has.
+    /// A node's exit status, if it has exited.
     pub(crate) fn ended(&mut self, at: usize) -> Option<ExitStatus> {
         self.cluster.ended(at)
     }
 
-    /// The process of a node that runs.
+    /// A running node's process ID.
     pub(crate) fn pid(&self, at: usize) -> u32 {
         self.cluster.pid(at).expect("it runs")
     }
 
-    /// The number of the node at this place.
+    /// The ID of the node at this index.
     pub(crate) fn id(&self, at: usize) -> NodeId {
         self.ids[at]
     }
 
-    /// Where each node's data lies.
+    /// Each node's data directory.
     pub(crate) fn directories(&self) -> Vec<PathBuf> {
         let config = |file: &PathBuf| NodeConfig::read(file).expect("as written");
         self.files.iter().map(|file| config(file).node.data_dir).collect()
     }
 
-    /// Puts a new node in the place of one that is refused for good: its key, number and directory
-    /// are new, and so is its port, as an address belongs to one member.
+    /// Replaces a permanently rejected node. The new node has a new key, ID and directory, and a
+    /// new port because an address belongs to one member.
     pub(crate) async fn replace(&mut self, at: usize) -> Result<(), String> {
         self.cluster.kill_node(at).ok();
         let old = self.ids[at];
@@ -134,22 +133,22 @@ impl Town {
         if code == Some(0) { Ok(()) } else { Err(format!("{old} was not replaced: {said}")) }
     }
 
-    /// Runs a verb against the whole cluster.
+    /// Runs a CLI command against the cluster.
     pub(crate) async fn quorate(&self, verb: String) -> (Option<i32>, String) {
         let (urls, token) = (self.cluster.urls(), self.cluster.token().to_owned());
         let ran = tokio::task::spawn_blocking(move || quorate(&verb, &urls, &token));
         ran.await.expect("no panic")
     }
 
-    /// Waits until every node serves.
+    /// Waits until every node is ready.
     pub(crate) async fn whole(&mut self) -> Result<(), String> {
         let ready = self.cluster.wait_all_ready(WITHIN).await;
         ready.map_err(|error| format!("{error:#}"))
     }
 }
 
-/// A program that is `quorate`, or has a bug, in the namespace of the node whose file it is given.
-/// `QUORATE_PROGRAM` may name another build of it.
+/// Writes a wrapper script that runs `quorate`, or its build with injected bugs, in the namespace
+/// of the node whose config it is given. `QUORATE_PROGRAM` selects another binary.
 fn inside(dir: &Path, fault: Option<&str>) -> PathBuf {
     let quorate = fault.map_or_else(
         || format!("'{}'", std::env::var("QUORATE_PROGRAM").as_deref().unwrap_or(QUORATE)),
@@ -167,7 +166,7 @@ fn inside(dir: &Path, fault: Option<&str>) -> PathBuf {
     program
 }
 
-/// Moves each node's peer address from loopback to its own; gives where they serve HTTP.
+/// Moves each peer address from loopback to the node's own IP. Returns the API addresses.
 fn settle(files: &[PathBuf]) -> Vec<SocketAddr> {
     let configs: Vec<NodeConfig> =
         files.iter().map(|file| NodeConfig::read(file).expect("laid out")).collect();
@@ -189,7 +188,7 @@ fn move_data(file: &Path, mount: &Path) {
     std::fs::write(file, words.replace("data_dir = \"data\"", &data)).expect("writable");
 }
 
-/// A member as node files name it.
+/// A member entry of a config file.
 struct Member {
     id: NodeId,
     peer: String,
@@ -203,7 +202,7 @@ fn member((id, file): (&NodeId, &PathBuf)) -> Member {
     Member { id: *id, peer, address: config.node.listen }
 }
 
-/// Makes a node's file that of a newcomer.
+/// Rewrites a config file for a node that joins the cluster.
 fn rewrite(file: &Path, at: usize, members: &[Member]) {
     let text = std::fs::read_to_string(file).expect("laid out");
     let mut table: toml::Table = text.parse().expect("laid out");

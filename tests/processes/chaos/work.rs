@@ -1,6 +1,5 @@
-//! Tasks: who submits them, the processes that do them, and what the outside knows of
-//! both. A worker is this program again; it prints each completion that the cluster
-//! has acknowledged, and may be killed at any moment.
+//! The task workload: a submitter, worker processes and the clients' record of both. A worker is
+//! this binary run again; it prints each acknowledged completion and may be killed at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -18,29 +17,29 @@ use tokio::time::MissedTickBehavior;
 use crate::history::meter::Meter;
 use crate::plan::shuffle;
 
-/// The first word of a worker's command line.
+/// The flag that starts this binary as a worker.
 pub(crate) const WORKER: &str = "--worker";
 /// Tasks submitted at once.
 const BATCH: u64 = 10;
 /// Leases that a worker holds at once.
 const SLOTS: u32 = 16;
-/// A worker asks another node sooner than the lease of its work ends.
+/// Short enough for a worker to try another node before its lease expires.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// What the outside knows.
+/// The tasks as clients observed them.
 #[derive(Default)]
 pub(crate) struct Record {
     /// Submissions that the cluster acknowledged.
     pub(crate) acked: BTreeSet<TaskId>,
-    /// Completions that it acknowledged, by task.
+    /// Acknowledged completions, by task.
     pub(crate) completed: BTreeMap<TaskId, BTreeSet<Token>>,
-    /// Completions that the event stream has told of, by task.
+    /// Completions seen on the event stream, by task.
     pub(crate) told: BTreeMap<TaskId, Vec<Option<Token>>>,
-    /// Why the stream ended, which goes on without a gap whatever happens to nodes.
+    /// The error that ended the event stream, which should survive every fault without a gap.
     pub(crate) broken: Option<String>,
 }
 
-/// What submitters and workers share.
+/// State shared by the submitter and the workers.
 #[derive(Clone)]
 pub(crate) struct Books {
     record: Arc<Mutex<Record>>,
@@ -57,7 +56,7 @@ impl Books {
     }
 }
 
-/// Submits at this pace until told to stop.
+/// Submits tasks at this rate until stopped.
 pub(crate) async fn submit(client: Client, books: Books, a_second: u64, stop: Arc<AtomicBool>) {
     let every = Duration::from_secs(BATCH) / u32::try_from(a_second.max(1)).expect("few");
     let mut pace = tokio::time::interval(every);
@@ -65,7 +64,7 @@ pub(crate) async fn submit(client: Client, books: Books, a_second: u64, stop: Ar
     while !stop.load(Ordering::Relaxed) {
         pace.tick().await;
         let specs = (0..BATCH).map(|_| spec()).collect();
-        // What has no answer may have been taken; nobody was told so.
+        // A failed submission may have been applied, but was not acknowledged.
         let Ok(answers) = client.submit_many(specs).await else { continue };
         let acked: Vec<TaskId> =
             answers.into_iter().flatten().map(|submitted| submitted.id).collect();
@@ -74,7 +73,7 @@ pub(crate) async fn submit(client: Client, books: Books, a_second: u64, stop: Ar
     }
 }
 
-/// Writes down what the event stream tells of completions, for ever.
+/// Records the completions on the event stream.
 pub(crate) async fn watch(mut events: EventStream, books: Books) {
     while let Some(seen) = events.next().await {
         match seen {
@@ -92,7 +91,7 @@ fn spec() -> TaskSpec {
     TaskSpec { capabilities: vec!["echo".to_owned()], ..TaskSpec::default() }
 }
 
-/// The processes that work.
+/// The worker processes.
 pub(crate) struct Workers {
     urls: String,
     token: String,
@@ -102,7 +101,6 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// Starts so many.
     pub(crate) fn start(urls: &[String], token: &str, books: Books, count: usize) -> Self {
         let running = BTreeMap::new();
         let mut workers =
@@ -111,7 +109,7 @@ impl Workers {
         workers
     }
 
-    /// Starts those that do not run.
+    /// Starts the workers that are not running.
     pub(crate) fn fill(&mut self) {
         for number in 0..self.count {
             if !self.running.contains_key(&number) {
@@ -144,7 +142,7 @@ impl Workers {
         child
     }
 
-    /// Kills three of ten, of those that are drawn.
+    /// Kills a random 30% of the workers.
     pub(crate) fn kill_some(&mut self, rng: &mut Rng) {
         let mut numbers: Vec<usize> = self.running.keys().copied().collect();
         shuffle(&mut numbers, rng);
@@ -167,9 +165,9 @@ fn end(mut child: Child) {
     child.wait().ok();
 }
 
-/// A worker's life: it registers, works, and registers again where it was given up.
+/// A worker's main loop: registers, completes tasks, and registers again after an error.
 pub(crate) async fn worker(number: &str) {
-    // It ends with whoever started it, which holds the other end.
+    // Exit with the parent, which holds the other end of stdin.
     std::thread::spawn(|| {
         std::io::stdin().lines().for_each(drop);
         std::process::exit(0);
@@ -190,11 +188,11 @@ pub(crate) async fn worker(number: &str) {
         loop {
             let wait = Duration::from_millis(500);
             let taken = client.take(registered.id, registered.incarnation, &[], SLOTS, wait).await;
-            // Fenced, or nobody to ask: a new life.
+            // Fenced, or no node is reachable: register again.
             let Ok(leases) = taken else { break };
             for grant in leases {
                 let (task, token) = (grant.lease.task, grant.lease.token);
-                // The result says under which lease it was made.
+                // The result names the lease that produced it.
                 let result = Payload::Inline(token.to_string().into());
                 if client.complete(task, token, result).await.is_ok() {
                     let line = format!("{task} {token}\n");

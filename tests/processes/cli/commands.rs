@@ -1,5 +1,4 @@
-//! The binary as a user meets it: what it prints, and how it ends. The cluster
-//! behind it is the toy of the HTTP door's scenarios.
+//! The CLI's output and exit codes, tested against the API scenarios' fake cluster.
 
 #[expect(dead_code, reason = "the toy serves other tests with more")]
 #[path = "../../../host/api/tests/scenarios/toy/mod.rs"]
@@ -26,14 +25,14 @@ use toy::Toy;
 
 const TOKEN: &str = "open sesame";
 
-/// A cluster, and a shell beside it.
+/// A cluster, and an environment for running commands against it.
 struct Shell {
     toy: Toy,
     url: String,
     folder: tempfile::TempDir,
 }
 
-/// How a command ended.
+/// A command's exit code and output.
 #[derive(Debug)]
 struct Ended {
     code: i32,
@@ -72,7 +71,7 @@ impl Shell {
         Self { toy, url, folder: tempfile::tempdir().expect("a folder") }
     }
 
-    /// A command that knows nothing but an empty home.
+    /// A command with an empty home directory and no cluster settings.
     fn bare(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args(arguments).env_clear().env("HOME", self.folder.path());
@@ -96,7 +95,7 @@ impl Shell {
         path.display().to_string()
     }
 
-    /// An outside worker that answers every task with its input, until the test ends.
+    /// Starts an external worker that echoes each task's input until the test ends.
     async fn employ(&self, capability: &str) {
         let options = ClientOptions::new([self.url.clone()], Some(TOKEN.to_owned()));
         let client = Client::new(options).expect("a sound address");
@@ -164,14 +163,14 @@ async fn a_task_that_does_not_complete_ends_its_watch_with_1() {
 async fn whoever_asks_for_what_no_agent_can_do_is_told_what_they_can() {
     let shell = Shell::open().await;
     shell.employ("echo").await;
-    // What it asks for is refused otherwise.
+    // Wait for the worker to poll, or the submission is rejected.
     let takes = |(asked, _): &(Request, u64)| matches!(asked, Request::Take { .. });
     shell.toy.until(|inside| inside.asked.iter().any(takes)).await;
     let mut hosted = shell.toy.inside().agents.values().next().cloned().expect("registered");
     (hosted.id, hosted.spec.hosted) = (AgentId(99), true);
     hosted.spec.capabilities = vec!["shout".to_owned()].into();
     shell.toy.inside().agents.insert(hosted.id, hosted);
-    // Workers outside take tasks only.
+    // External workers take tasks but not calls.
     for typed in ["shuot", "echo"] {
         shell.toy.refuse(Refusal::Unavailable("no agent can".to_owned()));
         shell.run(&["call", typed]).await.is(6).says("no agent can").says("known are: shout");

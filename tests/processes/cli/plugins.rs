@@ -1,4 +1,4 @@
-//! From nothing to work on a live node, in each language, with the language's real tools.
+//! Creates, builds and runs plugins on a live node with each language's real toolchain.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -16,10 +16,10 @@ use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Plan;
 use serde_json::Value;
 
-/// Where no language may be left out. The program under test does not read it.
+/// Makes a missing toolchain an error. The binary under test does not read this variable.
 const NO_SKIPS: &str = "QUORATE_CI";
 
-/// What cargo, clippy and llvm-cov set for this build, and a plugin's build must not see.
+/// Variables from cargo, clippy and llvm-cov that must not reach a plugin's build.
 const OUTER_BUILD: [&str; 6] = [
     "CARGO_ENCODED_RUSTFLAGS",
     "CARGO_TARGET_DIR",
@@ -38,7 +38,7 @@ fn program(dir: &Path, arguments: &[&str]) -> Command {
     OUTER_BUILD.iter().for_each(|name| {
         program.env_remove(name);
     });
-    // Tools are fetched, and the generator of Rust's bindings is built, once for all runs of the tests.
+    // All test runs share the downloaded tools and the Rust bindings generator.
     let kept = Path::new(env!("CARGO_TARGET_TMPDIR"));
     program.env("XDG_CACHE_HOME", kept).env("CARGO_BUILD_BUILD_DIR", kept.join("guests"));
     program.args(arguments).current_dir(dir);
@@ -51,7 +51,7 @@ fn done(dir: &Path, arguments: &[&str]) {
     assert!(output.status.success(), "quorate {}: {said}", arguments.join(" "));
 }
 
-/// Whether the language's programs are there; where nothing may be skipped, they must be.
+/// Whether these programs are installed. Panics instead if skipping is forbidden.
 fn has(programs: &[&[&str]]) -> bool {
     programs.iter().all(|words| {
         let run = Command::new(words[0]).args(&words[1..]).output();
@@ -65,7 +65,7 @@ fn has(programs: &[&[&str]]) -> bool {
     })
 }
 
-/// Whether packages can be had; where nothing may be skipped, they must be.
+/// Whether packages can be downloaded. Panics instead if skipping is forbidden.
 fn is_online() -> bool {
     let reached = || {
         let mut places = ("index.crates.io", 443).to_socket_addrs().ok()?;
@@ -78,7 +78,7 @@ fn is_online() -> bool {
     online
 }
 
-/// Makes a plugin in `folder`, runs its test, builds it, and gives the checks that it fails.
+/// Creates, tests and builds a plugin in `folder`, and returns the checks that it fails.
 fn failing(folder: &Path, lang: &str, world: &str) -> Vec<String> {
     done(folder, &["plugin", "new", world, "--lang", lang, "--world", world]);
     let dir = folder.join(world);
@@ -105,11 +105,10 @@ fn failing(folder: &Path, lang: &str, world: &str) -> Vec<String> {
     failed
 }
 
-/// Longer than three components of eighteen megabytes take to compile on a busy machine.
+/// Long enough to compile three 18 MB components on a busy machine.
 const WITHIN: Duration = Duration::from_secs(240);
 
-/// Makes a balancer and an agent in this language, checks both, and lets the one choose the other on a
-/// live node.
+/// Builds and checks a balancer and an agent in this language, and runs both on a live node.
 fn serves(lang: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     let failed = ["balancer", "agent"].map(|world| failing(folder.path(), lang, world));
@@ -124,8 +123,8 @@ fn serves(lang: &str) {
     runtime.block_on(works(lang, plugin, balancer));
 }
 
-/// `quorate plugin bench` has a balancer among those that ship, each beside its native reference, and
-/// knows what an agent's work takes.
+/// `quorate plugin bench` compares a balancer with the built-in ones and their native references,
+/// and times an agent's work.
 fn timed(balancer: &Path, agent: &Path) {
     let bench = |component: &Path| -> Value {
         let component = component.display().to_string();
@@ -185,18 +184,18 @@ async fn works(lang: &str, plugin: String, balancer: Vec<u8>) {
     assert!(matches!(fallbacks[..], [line] if line.ends_with(" 0")), "{fallbacks:?}");
 }
 
-/// A child that ends with the test.
+/// A child process, killed on drop.
 struct Child(std::process::Child);
 
 impl Drop for Child {
     fn drop(&mut self) {
-        // Both fail only where it has ended already.
+        // Both calls fail only if the process has already exited.
         self.0.kill().ok();
         self.0.wait().ok();
     }
 }
 
-/// A balancer is put to work, and again when a source of it changes.
+/// A balancer is applied, and applied again when its source changes.
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn one_at_work_while_it_is_written() {
@@ -228,14 +227,14 @@ fn one_at_work_while_it_is_written() {
     }
 }
 
-/// The balancer's main source, under another name.
+/// The balancer's main source, with the plugin's name changed.
 fn changed(folder: &Path) -> String {
     let text = fs::read_to_string(folder.join("mine/balancing.js")).expect("a source");
     assert!(text.contains("name: \"mine\""), "{text}");
     text.replace("name: \"mine\"", "name: \"mine-again\"")
 }
 
-/// Copies what is in `from` over what `plugin new` made, whose own sources go.
+/// Replaces the sources that `plugin new` created with those in `from`.
 fn replace_sources(from: &Path, to: &Path) {
     for file in fs::read_dir(to).expect("it was made").map(|file| file.expect("a file").path()) {
         let name = file.file_name().expect("a name").to_string_lossy().into_owned();
@@ -257,7 +256,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Serves these pages until the test ends, each with a tag, and counts whole answers.
+/// Serves these pages with ETags until the test ends, and counts full responses.
 fn serve<const N: usize>(pages: [(String, Vec<u8>); N]) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let (address, sent) = (listener.local_addr().expect("bound"), Arc::new(AtomicUsize::new(0)));
@@ -296,7 +295,7 @@ fn serve<const N: usize>(pages: [(String, Vec<u8>); N]) -> (SocketAddr, Arc<Atom
     (address, sent)
 }
 
-/// The three agents of `plugins/examples/retrieval`, built as its chapter says, answer from pages.
+/// The three agents of `plugins/examples/retrieval`, built as documented, answer from web pages.
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn a_pipeline_of_three_languages() {
@@ -370,7 +369,7 @@ async fn answers(folder: &Path) {
     assert!(refused.contains("127.0.0.1:9"), "{refused}");
 }
 
-/// As `wkg publish` leaves it: a manifest by tag, and two blobs by digest.
+/// The registry has the layout of `wkg publish`: a manifest by tag, and two blobs by digest.
 #[test]
 fn one_from_a_registry() {
     let folder = tempfile::tempdir().expect("a folder");

@@ -1,10 +1,10 @@
-//! `quorate sim` as a user meets it: a seed that fails prints the command that shows it again.
+//! `quorate sim`: its flags, and the replay command that a failing seed prints.
 
 use std::process::Command;
 
 use serde_json::Value;
 
-/// How a command ended: its code, what it printed, what it remarked.
+/// Returns the exit code, standard output and standard error.
 fn quorate(arguments: &[&str]) -> (i32, String, String) {
     let run = Command::new(env!("CARGO_BIN_EXE_quorate")).args(arguments).env_clear().output();
     let output = run.expect("it starts");

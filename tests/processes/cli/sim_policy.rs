@@ -1,12 +1,11 @@
-//! `quorate sim policy` as an author meets it: a component beside the built-in policies, and
-//! what is said where it cannot be tried.
+//! `quorate sim policy`: comparing a plugin with the built-in policies, and the errors.
 
 use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
 
-/// How a command ended: its code, what it printed, what it remarked.
+/// Returns the exit code, standard output and standard error.
 fn quorate(folder: &Path, arguments: &str) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(arguments.split(' ')).env_clear().current_dir(folder);

@@ -1,5 +1,5 @@
-//! Keys over plain HTTP with keep-alive: a request an operation, and nothing is sent
-//! twice, so that what was asked happens once or never.
+//! A key-value client over plain HTTP with keep-alive. It never retries, so each operation takes
+//! effect at most once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use quorate_types::kv::OpDone;
 use quorate_types::problem::{Problem, ProblemKind};
 use reqwest::{Method, RequestBuilder, Response};
 
-/// A node that keeps its deadline answers with a typed error, this much later at most.
+/// Extra time for a node to report its own timeout as a typed error.
 const GRACE: Duration = Duration::from_millis(300);
-/// Before the next node is asked, or where all refuse they would be asked without pause.
+/// The pause before trying the next node, which avoids a busy loop when all nodes fail.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A client that asks one node until that does not answer, and then the next.
+/// A client that uses one node until it fails, and then the next.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     http: reqwest::Client,
@@ -26,14 +26,14 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Asks the node at this place first, and waits so long for each answer.
+    /// Starts at node index `first`, with this timeout per request.
     pub(crate) fn new(urls: &[String], token: &str, first: usize, within: Duration) -> Self {
         let http = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(1);
         let http = http.build().expect("a client");
         Self { http, urls: urls.into(), token: token.into(), node: first, within }
     }
 
-    /// Asks once. What was answered, or `Failed` where it was surely not done.
+    /// Sends one request. Returns `Failed` only if the operation certainly had no effect.
     pub(crate) async fn ask(&mut self, key: &str, asked: &Asked) -> End {
         let request = match asked {
             Asked::Get => self.request(Method::GET, key),
@@ -53,7 +53,7 @@ impl Caller {
             self.node += 1;
             tokio::time::sleep(PAUSE).await;
         }
-        // A read that failed has changed nothing.
+        // A failed read has no effect.
         let lost = if *asked == Asked::Get { End::Failed } else { End::Unknown };
         end.unwrap_or(lost)
     }

@@ -1,5 +1,5 @@
-//! Whether what clients saw of keys is linearizable, each key being an object: by the
-//! simulator's checker, with the few rules that a key has written again.
+//! Checks each key's history for linearizability, using the simulator's checker with an independent
+//! model of a key.
 
 use std::collections::BTreeMap;
 
@@ -7,40 +7,40 @@ use quorate_sim::linear::{Model, Operation, check_within};
 use quorate_types::Time;
 use quorate_types::history::{self, Asked, End, History};
 
-/// A search that takes longer is given up, and counted as such.
+/// A longer search is abandoned and reported as inconclusive.
 const STEPS_MAX: u64 = 20_000_000;
-/// How many operations before the one that fits nowhere are shown.
+/// Operations of context shown before one that cannot be linearized.
 const SHOWN: usize = 6;
 
-/// What was judged.
+/// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Judged {
     pub(crate) keys: usize,
     pub(crate) operations: usize,
     /// Writes that were acknowledged.
     pub(crate) acknowledged: usize,
-    /// Writes of which nobody knows whether they were done.
+    /// Writes with an unknown outcome.
     pub(crate) unknown: usize,
-    /// Keys whose search was given up.
+    /// Keys whose search was abandoned.
     pub(crate) given_up: Vec<String>,
-    /// Keys that cannot have shown what they did, with what fits nowhere.
+    /// Keys that are not linearizable, with the offending operations.
     pub(crate) refuted: Vec<String>,
 }
 
-/// What a key holds, by number, and how often it was put since it came to be.
+/// A key's interned value and its version.
 type Cell = Option<(u64, u64)>;
 
 #[derive(Clone, Copy, Debug)]
 enum Act {
     Get(Cell),
-    /// The version that was told, if anything was.
+    /// The value, and the returned version if there was a response.
     Put(u64, Option<u64>),
     PutIf {
         version: u64,
         value: u64,
         told: Told,
     },
-    /// Whether there was such a key, if it was told.
+    /// Whether the key existed, if there was a response.
     Delete(Option<bool>),
 }
 
@@ -80,7 +80,7 @@ impl Model for Key {
     }
 }
 
-/// Judges each key's part of a history by itself.
+/// Checks each key's history separately.
 pub(crate) fn judge(history: &History) -> Judged {
     let mut judged = Judged::default();
     for (key, seen) in history.by_key() {
@@ -109,7 +109,7 @@ pub(crate) fn judge(history: &History) -> Judged {
     judged
 }
 
-/// None where it says nothing.
+/// Returns `None` for an operation that constrains nothing.
 fn operation<'a>(
     one: &'a history::Operation,
     numbers: &mut BTreeMap<&'a str, u64>,

@@ -1,11 +1,11 @@
-//! How many operations were served, and when.
+//! Throughput measurement over time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 const BIN: Duration = Duration::from_millis(100);
 
-/// Counts by tenths of a second; what comes after the span it was made for is not counted.
+/// Counts operations in 100 ms bins, and ignores those after its duration.
 #[derive(Debug)]
 pub(crate) struct Meter {
     begun: Instant,
@@ -13,20 +13,20 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// For so long from now on.
+    /// A meter that covers this duration from now.
     pub(crate) fn new(span: Duration) -> Self {
         let bins = usize::try_from(span.as_millis() / BIN.as_millis()).expect("hours at most") + 1;
         Self { begun: Instant::now(), bins: (0..bins).map(|_| AtomicU64::new(0)).collect() }
     }
 
-    /// So many were served now.
+    /// Records completed operations.
     pub(crate) fn served(&self, count: u64) {
         if let Some(bin) = self.bins.get(self.bin(Instant::now())) {
             bin.fetch_add(count, Ordering::Relaxed);
         }
     }
 
-    /// How many a second in the window that ends there.
+    /// Operations per second in the window that ends at `end`.
     pub(crate) fn rate(&self, end: Instant, window: Duration) -> f64 {
         let (from, to) = (self.bin(end.checked_sub(window).unwrap_or(end)), self.bin(end));
         let bins = self.bins.get(from..to.min(self.bins.len())).unwrap_or_default();
@@ -34,7 +34,7 @@ impl Meter {
         count as f64 / window.as_secs_f64()
     }
 
-    /// How many in all.
+    /// The total number of operations.
     pub(crate) fn total(&self) -> u64 {
         self.bins.iter().map(|bin| bin.load(Ordering::Relaxed)).sum()
     }

@@ -1,4 +1,4 @@
-//! What clients asked of keys and were told, and the judge of it.
+//! Records key-value histories and checks them for linearizability.
 
 #![allow(dead_code, reason = "each test uses its own part")]
 

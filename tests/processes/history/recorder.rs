@@ -1,4 +1,4 @@
-//! A load on a few keys whose calls and returns are written down.
+//! A key-value workload that records every call and return.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,31 +19,31 @@ use super::meter::Meter;
 
 const SPACE: &str = "default";
 
-/// How much to do.
+/// The workload's parameters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     /// Clients, each with a connection of its own.
     pub(crate) clients: u32,
-    /// Keys at a time.
+    /// The size of the active key set.
     pub(crate) keys: u64,
-    /// After so long they are other keys; what has no end makes a key dear to judge.
+    /// The rotation interval of the key set. Unknown outcomes make long histories slow to check.
     pub(crate) turn: Duration,
-    /// Whether keys are taken away too.
+    /// Whether the workload includes deletes.
     pub(crate) deletes: bool,
-    /// Draws what is asked.
+    /// Seeds the choice of operations.
     pub(crate) seed: u64,
 }
 
-/// How a client asks.
+/// A client's transport.
 #[derive(Debug)]
 pub(crate) enum Asker {
-    /// Over the native stream, which asks again by itself and is heard once.
+    /// The native stream, which retries with deduplication.
     Stream(Link),
     /// Over HTTP.
     Http(Caller),
 }
 
-/// What is written down, by clients that run until it is taken.
+/// The history that running clients append to.
 #[derive(Debug)]
 pub(crate) struct Recorder {
     history: Mutex<History>,
@@ -60,7 +60,7 @@ impl Recorder {
         Arc::new(Self { history, begun: Instant::now(), puts: AtomicU64::new(0), meter, stopped })
     }
 
-    /// Has these clients ask from now on.
+    /// Starts the clients.
     pub(crate) fn start(self: &Arc<Self>, askers: Vec<Asker>, load: Load) -> JoinSet<()> {
         assert_eq!(askers.len(), usize::try_from(load.clients).expect("few"));
         (0..)
@@ -69,7 +69,7 @@ impl Recorder {
             .collect()
     }
 
-    /// Lets each client end what it asked last. What they asked and were told.
+    /// Waits for each client's last operation, and returns the history.
     pub(crate) async fn stop(&self, mut running: JoinSet<()>) -> History {
         self.stopped.store(true, Ordering::Relaxed);
         while let Some(ended) = running.join_next().await {
@@ -84,7 +84,7 @@ impl Recorder {
 
     fn with<T>(&self, act: impl FnOnce(&mut History, Time) -> T) -> T {
         let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        // Read under the lock, so that times grow in the order of the list.
+        // Read the clock under the lock, so that the history is sorted by time.
         act(&mut history, self.now())
     }
 }
@@ -123,7 +123,7 @@ async fn one_client(mut asker: Asker, recorder: Arc<Recorder>, load: Load, numbe
                 versions.insert(key, *version);
                 recorder.puts.fetch_add(1, Ordering::Relaxed);
             }
-            // What it asked may be done later, beside what it asks next: that is another client.
+            // The operation may overlap later ones, so continue as a new logical client.
             End::Unknown => name += load.clients,
             End::Mismatch | End::Deleted(_) | End::Failed => {}
         }
@@ -143,7 +143,7 @@ async fn ask(link: &Link, key: &str, asked: Asked) -> End {
     let op = match asked {
         Asked::Get => {
             let read = link.get(SPACE, key, Consistency::Linearizable).await;
-            // A read that failed has changed nothing.
+            // A failed read has no effect.
             return read.map_or(End::Failed, |(record, _as_of)| {
                 End::Found(record.map(|record| {
                     (String::from_utf8_lossy(&record.value.0).into_owned(), record.version)

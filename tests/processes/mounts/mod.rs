@@ -1,6 +1,5 @@
-//! Disks that fail on purpose: a file system in an image whose power can be cut, one
-//! that is small, and syncs that lie or fail. All of it by programs of the machine,
-//! and undone whichever way a test ends.
+//! Disk fault injection with system tools: a disk image that can lose power, a small file system,
+//! and syncs that fail or lie. Mounts are removed however a test ends.
 
 #![allow(dead_code, reason = "each test uses its own part")]
 
@@ -12,12 +11,12 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-/// Where tests may not be skipped. The program under test does not read it.
+/// Makes a missing prerequisite an error. The binary under test does not read this variable.
 const NO_SKIPS: &str = "QUORATE_CI";
 /// An unmount waits for processes that have just been killed.
 const UNMOUNT_WITHIN: Duration = Duration::from_secs(60);
 
-/// What a test needs, or nothing with the reason printed.
+/// Returns a prerequisite, or prints the reason for skipping the test.
 pub(crate) fn need<T>(what: &str, found: Result<T, String>) -> Option<T> {
     match found {
         Ok(found) => Some(found),
@@ -30,7 +29,7 @@ pub(crate) fn need<T>(what: &str, found: Result<T, String>) -> Option<T> {
     }
 }
 
-/// Runs a program of the machine to its end; what it said where it failed.
+/// Runs a system tool, and returns its error output on failure.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output = Command::new(program).args(arguments).output();
     let output = output.map_err(|error| format!("`{program}` does not start: {error}"))?;
@@ -47,7 +46,7 @@ pub(crate) fn text(path: &Path) -> &str {
 
 /// A mounted file system; unmounted when dropped.
 pub(crate) struct Mount {
-    /// Where it is seen.
+    /// The mount point.
     pub(crate) point: PathBuf,
     image: Option<PathBuf>,
     base: TempDir,
@@ -62,7 +61,7 @@ impl Mount {
         Self { point, image: None, base, cuts: 0 }
     }
 
-    /// An ext4 in an image file, which writes what is not synced only after a minute.
+    /// An ext4 image that writes unsynced data back only after a minute.
     pub(crate) fn ext4(mebibytes: u64) -> Result<Self, String> {
         let mut mount = Self::new();
         let image = mount.base.path().join("image-0");
@@ -87,13 +86,13 @@ impl Mount {
         Ok(())
     }
 
-    /// Makes all that lies there durable.
+    /// Makes all written data durable.
     pub(crate) fn sync(&self) {
         run("sync", &["-f", text(&self.point)]).expect("synced");
     }
 
-    /// The image as power loss would leave it now: what was synced, and little else. Whatever runs
-    /// on it must stand still.
+    /// Copies the image as a power cut would leave it, with little but the synced data. Processes
+    /// that use it must be paused.
     pub(crate) fn copy_image(&mut self) -> PathBuf {
         self.cuts += 1;
         let copy = self.base.path().join(format!("image-{}", self.cuts));
@@ -102,7 +101,7 @@ impl Mount {
         copy
     }
 
-    /// Puts a copy in place of what is mounted; nothing may run on it any more.
+    /// Remounts from a copy of the image. No process may be using the mount.
     pub(crate) fn come_back_as(&mut self, copy: PathBuf) {
         self.unmount().expect("unmounted");
         let old = self.image.replace(copy.clone()).expect("an image was mounted");
@@ -126,17 +125,17 @@ impl Drop for Mount {
     fn drop(&mut self) {
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
         if mounts.contains(text(&self.point)) && self.unmount().is_err() {
-            // Detached, it goes with the last file that is open on it.
+            // A lazy unmount completes when the last open file is closed.
             run("umount", &["-l", text(&self.point)]).ok();
         }
     }
 }
 
-/// A program that is `quorate`, whose system calls a test may turn into failures: the file
-/// `inject-node-N` beside it holds what `strace -e inject=` is to do to that node.
+/// A wrapper around `quorate` that injects system call faults. The file `inject-node-N` beside it
+/// holds that node's `strace -e inject=` expression.
 pub(crate) struct Tampered {
     dir: PathBuf,
-    /// The program.
+    /// The wrapper script.
     pub(crate) program: PathBuf,
 }
 
@@ -157,7 +156,7 @@ impl Tampered {
         Ok(Self { dir, program })
     }
 
-    /// What happens to this node's syncs from its next start on.
+    /// Sets the fault for this node's syncs, from its next start.
     pub(crate) fn inject(&self, node: u64, what: &str) {
         fs::write(self.dir.join(format!("inject-node-{node}")), what).expect("writable");
     }
@@ -172,7 +171,7 @@ pub(crate) fn signal(pid: u32, name: &str) {
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
     let traced = children.unwrap_or_default();
     for target in traced.split_whitespace().chain([pid.to_string().as_str()]) {
-        // A tracer ends with what it traces.
+        // A tracer exits with its tracee.
         run("kill", &["-s", name, target]).ok();
     }
 }

@@ -1,5 +1,5 @@
-//! What tests of real processes share: a laid-out cluster whose programs are started
-//! by hand, signals, and the log lines that a node leaves.
+//! The shared harness of the process tests: cluster setup, child processes, signals, polling and
+//! node logs.
 
 #![allow(dead_code, reason = "each test uses its own part of the stage")]
 
@@ -17,7 +17,7 @@ use quorate_client::{Client, ClientOptions};
 use quorate_types::Term;
 use serde_json::Value;
 
-/// Longer than anything here takes; only a test that has failed waits so long.
+/// A generous timeout, which only a failing test reaches.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 
 /// Whether to assert wall-clock speed, which needs an idle machine. `.ci/soak timing` sets the variable.
@@ -32,15 +32,15 @@ pub(crate) fn scale(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, parse)
 }
 
-/// The program under test.
+/// The binary under test.
 pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
-/// Keys, tokens and node files for this many nodes; starts nothing.
+/// Writes keys, tokens and config files for a cluster, without starting it.
 pub(crate) fn lay_out(dir: &Path, nodes: u8, agents: Vec<Vec<LocalAgent>>) -> LocalCluster {
     lay_out_shards(dir, nodes, 1, agents)
 }
 
-/// The same, whose tasks and keys are shared among so many shards.
+/// Like `create_cluster`, with several shards.
 pub(crate) fn lay_out_shards(
     dir: &Path,
     nodes: u8,
@@ -52,7 +52,7 @@ pub(crate) fn lay_out_shards(
     LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("laid out")
 }
 
-/// Runs a verb, against this cluster where it asks one: its exit code, and all that it said.
+/// Runs a CLI command against these nodes. Returns its exit code and combined output.
 pub(crate) fn quorate(verb: &str, urls: &[String], token: &str) -> (Option<i32>, String) {
     let output = Command::new(QUORATE)
         .args(verb.split_whitespace())
@@ -65,7 +65,7 @@ pub(crate) fn quorate(verb: &str, urls: &[String], token: &str) -> (Option<i32>,
     (output.status.code(), String::from_utf8_lossy(&said).into_owned())
 }
 
-/// An agent of this component.
+/// The config of a hosted agent.
 pub(crate) fn agent(name: &str, plugin: &str, slots: u32) -> LocalAgent {
     LocalAgent { name: name.to_owned(), plugin: plugin.to_owned(), slots, http: Vec::new() }
 }
@@ -85,28 +85,28 @@ pub(crate) fn client_with_timeout(
     Client::new(options).expect("valid addresses")
 }
 
-/// Plain HTTP, for what our client would not say; never through a proxy.
+/// A plain HTTP client without a proxy, for requests that our client cannot make.
 pub(crate) fn http() -> reqwest::Client {
     reqwest::Client::builder().no_proxy().timeout(WITHIN).build().expect("a client")
 }
 
-/// The term that each group's leader leads in: they are as before where no leader was lost.
+/// The term of each group on each node. Unchanged terms show that no election happened.
 pub(crate) async fn terms(client: &Client) -> Vec<Term> {
     let nodes = client.cluster().await.expect("they serve");
     nodes.iter().flat_map(|node| &node.groups).map(|group| group.term).collect()
 }
 
-/// A line of JSON; where it is none, or did not come, the test fails with this log.
+/// Parses a JSON line, or panics with the log if the line is missing or invalid.
 fn json_of(line: Result<String, RecvTimeoutError>, log: &Path) -> Value {
     let json = line.as_ref().ok().and_then(|line| serde_json::from_str(line).ok());
     let log = || std::fs::read_to_string(log).unwrap_or_default();
     json.unwrap_or_else(|| panic!("{line:?} from {}", log()))
 }
 
-/// A program that a test speaks to by signals. Dropped, it is killed.
+/// A child process, killed on drop.
 pub(crate) struct Program {
     child: Child,
-    /// What it writes to standard error.
+    /// The file that receives its standard error.
     pub(crate) log: PathBuf,
 }
 
@@ -116,7 +116,7 @@ impl Program {
         Self::start_program(QUORATE, arguments, log, variables)
     }
 
-    /// Starts another program than `quorate`.
+    /// Starts another binary.
     pub(crate) fn start_program(
         program: &str,
         arguments: &[&str],
@@ -135,7 +135,7 @@ impl Program {
         Self { child, log }
     }
 
-    /// The first line that it prints.
+    /// The first line of standard output.
     pub(crate) fn first_line(&mut self) -> String {
         let mut line = String::new();
         let out = self.child.stdout.take().expect("piped, and read once");
@@ -143,12 +143,12 @@ impl Program {
         line
     }
 
-    /// The first line that it prints, which is JSON.
+    /// The first line of standard output, parsed as JSON.
     pub(crate) fn first_json(&mut self) -> Value {
         json_of(Ok(self.first_line()), &self.log)
     }
 
-    /// Gives what it prints, which is JSON, line by line. Each must come in time.
+    /// Returns a function that reads the next JSON line of output, with a timeout.
     pub(crate) fn json_lines(&mut self) -> impl FnMut() -> Value + use<> {
         let out = self.child.stdout.take().expect("piped, and read once");
         let ((sender, lines), log) = (channel(), self.log.clone());
@@ -165,7 +165,7 @@ impl Program {
         assert!(sent.success(), "SIG{name} to {pid}");
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub(crate) fn end(&mut self) -> ExitStatus {
         until("the program ends", || self.child.try_wait().expect("a child"))
     }
@@ -173,13 +173,13 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
-        // Both fail only where it has ended already.
+        // Both calls fail only if the process has already exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
-/// Looks again until there is something to see.
+/// Polls until the closure returns a value, and panics on timeout.
 pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + WITHIN;
     loop {
@@ -191,7 +191,7 @@ pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The same of what a node is asked for, which takes its time to answer.
+/// The async form of `until`, without a pause between polls.
 pub(crate) async fn comes<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let seen = async {
         loop {
@@ -224,7 +224,7 @@ pub(crate) fn log_lines(file: &Path) -> Vec<Value> {
     text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
 }
 
-/// The lines with this message.
+/// The log lines with this message.
 pub(crate) fn said(file: &Path, message: &str) -> Vec<Value> {
     let mut lines = log_lines(file);
     lines.retain(|line| line["fields"]["message"] == message);

@@ -1,4 +1,4 @@
-//! What a node's membership is made with.
+//! Configuration of gossip and failure detection.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,55 +7,55 @@ use quorate_types::{Incarnation, NodeId};
 
 use crate::table::INCARNATION_AHEAD_MAX;
 
-/// Members in one cluster. A digest names each of them in one frame; the full mesh
-/// itself is meant for 64 (DESIGN section 6).
+/// Maximum cluster size. A digest lists every member in one frame; the full mesh is designed for 64
+/// members.
 pub const MEMBERS_MAX: usize = 1024;
 
-/// What it is made with. `Config::new` fills in spans that suit a LAN.
+/// Membership settings. `Config::new` fills in intervals that suit a LAN.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node.
     pub node: NodeId,
     /// Every member, this node included; at most `MEMBERS_MAX`.
     pub members: BTreeSet<NodeId>,
-    /// Names this life in gossip, below 2^52. It should exceed that of every earlier life
-    /// (wall-clock microseconds since 1970 at the start do, until 2112); a smaller one costs an
-    /// exchange in which peers say so and the node jumps above. It is not the number that the
-    /// ledger gives.
+    /// This process's gossip incarnation, below 2^52 and unrelated to the one that the ledger
+    /// assigns. It should exceed every earlier one, as the start time in microseconds since 1970
+    /// does until 2112. A smaller value costs one exchange, after which the node jumps above the
+    /// value that its peers know.
     pub incarnation: Incarnation,
-    /// How this node judges others.
+    /// Failure detector settings.
     pub detection: Detection,
-    /// Least span between two delta flushes; a change after a quiet spell goes at once.
+    /// Minimum interval between delta flushes. A change after an idle period is sent at once.
     pub flush_every: Duration,
-    /// Span between two digests, each to one random peer.
+    /// Interval between digests, each sent to one random peer.
     pub sync_every: Duration,
 }
 
-/// The spans of failure detection.
+/// Intervals and timeouts of the failure detector.
 #[derive(Clone, Copy, Debug)]
 pub struct Detection {
-    /// A peer that was silent for this long is pinged; by who has the lower id after seven eighths of
-    /// it, so that one of two asks. Above 64 members both grow in proportion, so that a node never
-    /// sends more than 64 pings in what it waits.
+    /// Silence after which a peer is pinged. The lower ID pings after 7/8 of it, so that only one
+    /// of a pair pings. Above 64 members the interval grows in proportion, so that a node sends at
+    /// most 64 pings per interval.
     pub probe_every: Duration,
-    /// A ping is answered within this span, or others are asked to try.
+    /// Timeout of a direct ping, after which indirect probes start.
     pub ping_timeout: Duration,
-    /// Others answer within this span, or the peer is suspect. Longer than `ping_timeout`,
-    /// which they wait themselves.
+    /// Timeout of indirect probes, after which the peer is suspect. Must exceed `ping_timeout`,
+    /// which the relays wait themselves.
     pub indirect_timeout: Duration,
-    /// How many others are asked (k of the SWIM paper).
+    /// Number of relays per indirect probe (k in the SWIM paper).
     pub indirect_probes: usize,
-    /// A suspect that many others accuse too is down after this span.
+    /// Suspicion timeout when enough other nodes confirm the suspicion.
     pub suspicion_min: Duration,
-    /// A suspect that nobody else accuses is down after this span.
+    /// Suspicion timeout when no other node confirms the suspicion.
     pub suspicion_max: Duration,
-    /// A tick that comes this much after its time is late: the stall was ours.
+    /// A tick delayed by more than this indicates a local stall.
     pub late_after: Duration,
 }
 
 impl Default for Detection {
-    /// Silence is a suspicion after 450 ms and a death after 2.45 s to 10.45 s; net.md section 3
-    /// counts no false death a day at 2 s on healthy hosts, and ten seconds are a lease.
+    /// A silent peer is suspect after 450 ms and down after 2.45 s to 10.45 s. Two seconds gave no
+    /// false positive per day on healthy hosts, and ten seconds is one lease.
     fn default() -> Self {
         Self {
             probe_every: Duration::from_millis(200),
@@ -70,7 +70,7 @@ impl Default for Detection {
 }
 
 impl Config {
-    /// The defaults, for `node` among `members` in the life `incarnation`.
+    /// Returns the default settings for `node`.
     pub fn new(node: NodeId, members: BTreeSet<NodeId>, incarnation: Incarnation) -> Self {
         Self {
             node,
@@ -82,8 +82,8 @@ impl Config {
         }
     }
 
-    /// With spans for sites that are up to 300 ms apart, there and back: a ping takes that, and one
-    /// through others twice as long. Silence is a suspicion after 2.5 s and a death after 6.5 to 12.5.
+    /// Adjusts the timeouts for round trips of up to 300 ms (600 ms for an indirect probe). A
+    /// silent peer is suspect after 2.5 s and down after 6.5 s to 12.5 s.
     pub fn across_sites(self) -> Self {
         let detection = Detection {
             probe_every: Duration::from_secs(1),
@@ -95,7 +95,7 @@ impl Config {
         Self { detection, sync_every: Duration::from_secs(5), ..self }
     }
 
-    /// Panics on a configuration that our own code must not make.
+    /// Panics if the configuration is invalid, which is a bug in the caller.
     pub(crate) fn check(&self) {
         let Detection { ping_timeout, indirect_timeout, suspicion_min, suspicion_max, .. } =
             self.detection;

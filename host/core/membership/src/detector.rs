@@ -1,13 +1,12 @@
 //! The failure detector: SWIM (Das et al. 2002) with Lifeguard (Dadgar et al. 2018).
 //!
-//! A peer that was silent for a period is pinged; without an answer `k` others are
-//! asked to ping it; if they fail too it is suspect, and down when its suspicion
-//! ends. Any frame of a connected peer is an answer, so a busy cluster sends no
-//! pings at all. A refused connection is a death at once.
+//! A peer that is silent for one period is pinged. Without an ack, `k` relays ping it. If they fail
+//! too, the peer is suspect, and down when the suspicion times out. Any frame from a connected peer
+//! counts as an ack, so a busy cluster sends no pings. A refused connection marks the peer down at
+//! once.
 //!
-//! Verdicts on silence are made in `tick` alone, and a tick that comes late asks
-//! again before it judges: half of all false alarms are the observer's own stall
-//! (net.md section 3).
+//! Timeouts change a status only in `tick`. A late tick probes again first, because half of all
+//! false positives come from the observer's own stall.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,15 +23,15 @@ use crate::probe::{Peer, Probe, Suspicion};
 use crate::record::Version;
 use crate::suspicion::{self, Accusations};
 
-/// Pings in one `probe_every`: every member of a full mesh.
+/// Maximum pings per `probe_every`: one per member of a full mesh.
 const PINGS_MAX: usize = 64;
 
-/// What the detector wants done.
+/// An output of the detector.
 #[derive(Debug)]
 #[must_use]
 pub(crate) enum Act {
     Send(NodeId, Message<'static>),
-    /// The status is another now; `at` is the version that was judged.
+    /// A peer's status changed; `at` is the peer's version that the change applies to.
     Judge {
         node: NodeId,
         from: Status,
@@ -42,7 +41,7 @@ pub(crate) enum Act {
     },
 }
 
-/// What this node thinks of each other member.
+/// The local view of every other member's status.
 #[derive(Debug)]
 pub(crate) struct Detector {
     me: NodeId,
@@ -77,7 +76,7 @@ impl Detector {
         detector
     }
 
-    /// Watches these members and no others.
+    /// Replaces the set of monitored members.
     pub(crate) fn set_members(&mut self, members: &BTreeSet<NodeId>, now: Time) {
         let rounds = members.len().saturating_sub(1).div_ceil(PINGS_MAX).max(1);
         let rounds = u32::try_from(rounds).unwrap_or(u32::MAX);
@@ -101,7 +100,7 @@ impl Detector {
         self.peers.get(&node).map(|peer| peer.status)
     }
 
-    /// How far this node doubts itself, 0 to 8.
+    /// The local health score, from 0 (healthy) to 8.
     pub(crate) fn health(&self) -> u32 {
         self.health.score()
     }
@@ -131,7 +130,7 @@ impl Detector {
                     self.judge(now, node, Status::Down, Reason::Refused);
                 }
             }
-            // As good as a ping without an answer: the next tick asks others.
+            // Treated as a failed ping: the next tick starts indirect probes.
             Gone::Timeout | Gone::Closed if peer.status != Status::Down => {
                 peer.probe = Probe::Resting(Some(now));
             }
@@ -139,7 +138,7 @@ impl Detector {
         }
     }
 
-    /// A frame of this peer came. One that is not connected any more may have sent it long ago.
+    /// Records a frame from this peer. Frames of a disconnected peer may be stale and are ignored.
     pub(crate) fn heard(&mut self, now: Time, node: NodeId) {
         let silence = self.silence(node);
         let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.connected) else { return };
@@ -157,7 +156,7 @@ impl Detector {
         self.acts.push_back(Act::Send(from, Message::Ack(Nonce { nonce })));
     }
 
-    /// Given before `heard`, which ends the probe.
+    /// Handles an ack. Must be called before `on_frame`, which ends the probe.
     pub(crate) fn ack(&mut self, now: Time, from: NodeId, nonce: u64) {
         let Some(peer) = self.peers.get(&from) else { return };
         match &peer.probe {
@@ -169,7 +168,7 @@ impl Detector {
         }
     }
 
-    /// Another node asks this one to ping a third.
+    /// Handles a request to ping a third node.
     pub(crate) fn ask(&mut self, now: Time, asker: NodeId, ask: Ask) {
         let target = NodeId(ask.target);
         let until = now + self.spans.ping_timeout;
@@ -183,7 +182,7 @@ impl Detector {
         }
     }
 
-    /// One of those who were asked answers.
+    /// Handles a relay's reply to an indirect probe.
     pub(crate) fn asked(&mut self, now: Time, from: NodeId, answer: Asked) {
         let node = NodeId(answer.target);
         let Some(peer) = self.peers.get_mut(&node) else { return };
@@ -209,7 +208,7 @@ impl Detector {
         }
     }
 
-    /// A newer presence of this peer came, from itself or through others.
+    /// Handles a newer presence record of this peer, received directly or relayed.
     pub(crate) fn learned(&mut self, now: Time, node: NodeId, version: Version) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if version <= peer.version {
@@ -222,12 +221,12 @@ impl Detector {
             Status::Suspect if accused.is_some_and(|accused| version > accused) => {
                 self.judge(now, node, Status::Alive, Reason::Refuted);
             }
-            // What was said before a death may arrive after it: look, do not believe.
+            // A record sent before a crash can arrive after it, so probe the peer.
             Status::Suspect | Status::Down => peer.hasten(now),
         }
     }
 
-    /// Another node says that this peer does not answer, or takes that back.
+    /// Handles another node's accusation of this peer, or its withdrawal.
     pub(crate) fn accused(&mut self, now: Time, by: NodeId, node: NodeId, at: Option<Version>) {
         self.accusations.set(by, node, at);
         let Some(peer) = self.peers.get_mut(&node) else { return };
@@ -248,14 +247,14 @@ impl Detector {
         }
     }
 
-    /// Others accuse this node: it may be slow itself.
+    /// Handles an accusation of this node, which may itself be slow.
     pub(crate) fn doubted(&mut self, now: Time) {
         self.health.worsen(now);
     }
 
-    /// Does what is due, after every input that was there.
+    /// Fires expired timers. Call after all pending inputs.
     pub(crate) fn tick(&mut self, now: Time) {
-        // A node ticks at whatever it hears, which is mostly not of members.
+        // The node ticks on every input, and most inputs do not concern membership.
         if self.deadline().is_none_or(|at| at > now) {
             return self.health.settle(now);
         }
@@ -284,7 +283,7 @@ impl Detector {
         }
     }
 
-    /// A late tick: what waited for an answer meanwhile is asked once more before it is judged.
+    /// After a late tick, retries overdue probes once instead of treating them as failed.
     fn forgive(&mut self, now: Time) {
         let earliest = self.peers.values().filter_map(Peer::deadline).min();
         let late = earliest.is_some_and(|at| at + self.spans.late_after < now);
@@ -308,7 +307,7 @@ impl Detector {
         let silence = self.silence(node);
         let Some(peer) = self.peers.get_mut(&node) else { return };
         match &peer.probe {
-            // SWIM 3.1: the period's ping; what was heard within the period needs none.
+            // SWIM 3.1: the periodic ping, skipped if a frame arrived within the period.
             Probe::Resting(_) if peer.connected => {
                 let next = peer.heard.map(|at| at + silence).filter(|at| *at > now);
                 if next.is_some() {
@@ -322,7 +321,7 @@ impl Detector {
             }
             // SWIM 3.1: ping-req to k members.
             Probe::Resting(_) | Probe::Direct { .. } => self.ask_others(now, node),
-            // SWIM 4.2: suspect it. Lifeguard: silence of those asked speaks against this node.
+            // SWIM 4.2: suspect the peer. Lifeguard: missing nacks worsen local health.
             Probe::Indirect { asked, .. } => {
                 if !asked.is_empty() {
                     self.health.worsen(now);
@@ -332,8 +331,7 @@ impl Detector {
         }
     }
 
-    /// After so long without a word this node pings. Of two who hear nothing of each other one asks
-    /// first, so that the other need not.
+    /// The silence after which this node pings. The lower ID pings first, so its peer need not.
     fn silence(&self, node: NodeId) -> Duration {
         if self.me < node { self.period * 7 / 8 } else { self.period }
     }
@@ -393,7 +391,7 @@ impl Detector {
         suspicion::timeout(self.peers.len() + 1, confirmed, suspicion_min, suspicion_max)
     }
 
-    /// Up to k others that can be asked, at random.
+    /// Picks up to k reachable relays at random.
     fn choose(&mut self, target: NodeId) -> Vec<NodeId> {
         let able = |(node, peer): (&NodeId, &Peer)| {
             (*node != target && peer.connected && peer.status != Status::Down).then_some(*node)

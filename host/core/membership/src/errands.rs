@@ -1,29 +1,28 @@
-//! Pings on behalf of others (ping-req of SWIM, with the nack of Lifeguard).
+//! Pings sent on behalf of other nodes (SWIM's ping-req, with Lifeguard's nack).
 
 use std::collections::BTreeMap;
 
 use quorate_types::{NodeId, Time};
 
-/// Under way at once. Two for each of 64 members that all ask at once; beyond that the asker
-/// is told that the target was not reached.
+/// Maximum relayed pings in flight: two for each of 64 members. Further requests get a nack.
 const ERRANDS_MAX: usize = 128;
 
-/// A ping on behalf of another.
+/// A ping sent on behalf of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Errand {
     pub(crate) asker: NodeId,
-    /// By which the asker knows it; our own ping has another.
+    /// The requester's nonce; the relayed ping has its own.
     pub(crate) nonce: u64,
     pub(crate) target: NodeId,
     pub(crate) until: Time,
 }
 
-/// Those under way, by the nonce of our own ping.
+/// Relayed pings in flight, by the nonce of the local ping.
 #[derive(Debug, Default)]
 pub(crate) struct Errands(BTreeMap<u64, Errand>);
 
 impl Errands {
-    /// False where there is no room.
+    /// Returns false if the table is full.
     pub(crate) fn begin(&mut self, ping: u64, errand: Errand) -> bool {
         let room = self.0.len() < ERRANDS_MAX;
         if room {
@@ -32,13 +31,13 @@ impl Errands {
         room
     }
 
-    /// The errand that an answer from `target` ends.
+    /// Removes and returns the probe that an ack from `target` completes.
     pub(crate) fn end(&mut self, ping: u64, target: NodeId) -> Option<Errand> {
         self.0.get(&ping).filter(|errand| errand.target == target)?;
         self.0.remove(&ping)
     }
 
-    /// Those whose time is over.
+    /// Removes and returns the probes that timed out.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<Errand> {
         self.0
             .extract_if(.., |_ping, errand| errand.until <= now)

@@ -1,7 +1,7 @@
-//! What nodes say to each other on the gossip lane, in bytes.
+//! Wire format of the gossip lane.
 //!
-//! A frame is a CBOR array of kind, version and body; a body is an array whose
-//! places are numbered. Nothing is allocated for a frame above its limit.
+//! A frame is a CBOR array of kind, version and body; a body is an array with numbered fields. An
+//! oversized frame is rejected before any allocation.
 
 use bytes::Bytes;
 use minicbor::{Decode, Decoder, Encode, Encoder};
@@ -12,7 +12,7 @@ use crate::config::MEMBERS_MAX;
 use crate::record::VALUE_BYTES_MAX;
 use crate::table::{Delta, DeltaFault, Table};
 
-/// A frame on the gossip lane, bytes. Small, so that a ping never waits behind much.
+/// Maximum size of a gossip frame in bytes. Small, so that a ping never queues behind much data.
 pub const GOSSIP_FRAME_BYTES_MAX: usize = 64 << 10;
 
 /// An encoded record without its body: array 1, counter 9, kind 3, id 9, length 3.
@@ -29,10 +29,10 @@ const _: () = assert!(HEAD_BYTES + 1 + MEMBERS_MAX * KNOWN_BYTES <= GOSSIP_FRAME
 const _: () =
     assert!(HEAD_BYTES + DELTA_BYTES + RECORD_BYTES + VALUE_BYTES_MAX < GOSSIP_FRAME_BYTES_MAX);
 
-/// The version of its frames, which stands behind their kind.
+/// The frame format version, encoded after the kind.
 pub const FRAME_VERSION: u16 = 1;
 
-/// Kinds of frames. A number is never given again.
+/// Frame kinds. Numbers are never reused.
 mod kind {
     pub(super) const PING: u16 = 1;
     pub(super) const ACK: u16 = 2;
@@ -43,51 +43,51 @@ mod kind {
     pub(super) const RELAY: u16 = 7;
 }
 
-/// Why a frame was not taken, or not wholly.
+/// A frame that was rejected in whole or in part.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("gossip frame from {from}: {fault}")]
 pub struct FrameError {
-    /// Who sent it.
+    /// The sender.
     pub from: NodeId,
-    /// What is wrong with it.
+    /// The cause.
     pub fault: FrameFault,
 }
 
-/// What is wrong with a frame.
+/// The reason for rejecting a frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameFault {
-    /// The sender is no member.
+    /// The sender is not a member.
     #[error("the sender is no other member")]
     Stranger,
-    /// It is too large to be read.
+    /// The frame exceeds the size limit.
     #[error("{bytes} bytes exceed the limit of {GOSSIP_FRAME_BYTES_MAX}")]
     TooLarge {
-        /// Its size.
+        /// The frame's size.
         bytes: usize,
     },
-    /// It is not a gossip frame.
+    /// The bytes are not a gossip frame.
     #[error("it cannot be read: {0}")]
     Malformed(String),
-    /// It is of a newer program, or of no kind at all.
+    /// The kind or version is unknown, possibly from a newer binary.
     #[error("kind {kind} version {version} is not known here")]
     Unknown {
         /// The kind.
         kind: u16,
-        /// Its version.
+        /// The version.
         version: u16,
     },
-    /// It brings records of another node as if they were the sender's.
+    /// The sender pushed another node's records as its own.
     #[error("it writes records of {owner}, which only {owner} may")]
     NotTheOwner {
-        /// Whose they are.
+        /// The records' owner.
         owner: NodeId,
     },
-    /// It brings records that cannot be the owner's. Those of other owners in it are kept.
+    /// A delta is invalid. The frame's other deltas are still merged.
     #[error("records of {owner}: {fault}")]
     Delta {
-        /// Whose they are said to be.
+        /// The claimed owner.
         owner: NodeId,
-        /// Why not.
+        /// The cause.
         fault: DeltaFault,
     },
 }
@@ -128,7 +128,7 @@ pub(crate) struct Known {
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Digest {
-    /// Whether the sender waits for a digest in turn, where the receiver lacks something.
+    /// Whether the receiver should reply with its own digest if it is behind.
     #[n(0)]
     pub(crate) reply: bool,
     #[n(1)]
@@ -141,22 +141,22 @@ pub(crate) struct Deltas<'b> {
     pub(crate) deltas: Vec<Delta<'b>>,
 }
 
-/// What is said.
+/// A decoded gossip frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message<'b> {
-    /// Are you there?
+    /// A direct probe.
     Ping(Nonce),
-    /// I am.
+    /// The reply to a ping.
     Ack(Nonce),
-    /// Ask another whether it is there (ping-req of the SWIM paper).
+    /// A request to ping a third node (SWIM's ping-req).
     Ask(Ask),
-    /// It is, or it did not answer (nack of the Lifeguard paper).
+    /// The result of a ping-req: an ack, or Lifeguard's nack.
     Asked(Asked),
     /// Changes of the sender's own records.
     Push(Deltas<'b>),
-    /// What the sender has of each owner.
+    /// The sender's version of each owner's records.
     Digest(Digest),
-    /// What the receiver lacks of others' records.
+    /// Other owners' records that the receiver lacks.
     Relay(Deltas<'b>),
 }
 
@@ -231,10 +231,9 @@ fn body<'b, T: Decode<'b, ()>>(decoder: &mut Decoder<'b>) -> Result<T, FrameFaul
     decoder.decode().map_err(malformed)
 }
 
-/// Lays deltas into as few frames as hold them, each within the limit.
+/// Packs deltas into as few frames as the size limit allows.
 #[derive(Debug)]
 pub(crate) struct Packing<'t> {
-    /// Frames that are full.
     full: Vec<Vec<Delta<'t>>>,
     open: Vec<Delta<'t>>,
     open_bytes: usize,
@@ -242,12 +241,12 @@ pub(crate) struct Packing<'t> {
 }
 
 impl<'t> Packing<'t> {
-    /// What does not fit into `frames_max` frames is left for another time.
+    /// Records that do not fit into `frames_max` frames are left for a later exchange.
     pub(crate) fn new(frames_max: usize) -> Self {
         Self { full: Vec::new(), open: Vec::new(), open_bytes: HEAD_BYTES, frames_max }
     }
 
-    /// What of `table` changed after `since`; false once the frames are used up.
+    /// Adds the changes to `table` after `since`. Returns false once the frames are used up.
     pub(crate) fn add(&mut self, owner: NodeId, table: &'t Table, since: u64) -> bool {
         let seen = table.seen();
         let mut delta = Delta {
@@ -273,7 +272,7 @@ impl<'t> Packing<'t> {
                 }
             }
             delta_bytes += record_bytes;
-            // Beyond `seen` the table has gaps, which a mark must not hide.
+            // The table has gaps beyond `seen`, which the watermark must not hide.
             delta.upto = record.counter.min(seen.counter).max(delta.upto);
             delta.records.push(record);
         }

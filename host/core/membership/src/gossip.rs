@@ -1,13 +1,12 @@
-//! Flush and anti-entropy: which records go to whom.
+//! Delta flushes and anti-entropy.
 //!
-//! A node pushes its own records alone, to every connected peer, after the mark of
-//! what that peer was sent. Once a sync span it sends a digest of everything to one
-//! random peer; each side then sends what the other lacks, of any owner. So a peer
-//! that cannot hear an owner hears it through others, one sync span later.
+//! A node pushes only its own records, to every connected peer, starting at that peer's watermark.
+//! Once per sync interval it sends a digest to one random peer, and each side then sends the
+//! records of any owner that the other lacks. A peer that cannot reach an owner thus gets its
+//! records one sync interval later.
 //!
-//! Records of this node that this node did not write are answered by a new
-//! incarnation that says again what stands: it exceeds whatever was forged, and
-//! drops it everywhere.
+//! A node that sees forged records of its own republishes its real ones under a higher incarnation,
+//! which replaces the forgery everywhere.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,29 +20,29 @@ use crate::frame::{Deltas, Digest, FrameFault, Known, Message, Packing};
 use crate::record::{KEYS_MAX, Key, PublishError, Version};
 use crate::table::{INCARNATION_AHEAD_MAX, Origin, Table, owner};
 
-/// Frames in answer to one digest: 1 MiB, then the next digest goes on. A node of 64 with a
-/// thousand agents each is told everything in three.
+/// Maximum frames (1 MiB) in reply to one digest; the next digest continues. Three digests
+/// synchronize 64 nodes with a thousand agents each.
 const SYNC_FRAMES_MAX: usize = 16;
 
-/// A peer's digests are answered this many times in a sync span at most, and this node is moved
-/// to a new incarnation no more often: what a liar can make it send is bounded.
+/// Maximum digest replies per peer, and forced incarnation changes, per sync interval. This bounds
+/// the traffic that a Byzantine peer can cause.
 const SERVED_IN_SYNC_MAX: u32 = 20;
 
-/// Once this many of its own keys are deleted, a node begins a new incarnation without them.
+/// Above this many tombstones, a node starts a new incarnation without them.
 const DELETED_MAX: usize = KEYS_MAX / 4;
 
 /// A connected peer.
 #[derive(Debug, Default)]
 struct Link {
-    /// It was sent all of this node's records up to this counter of this incarnation.
+    /// The counter up to which the peer was sent this incarnation's records.
     sent: u64,
     served: Option<Time>,
 }
 
-/// Keys whose record is another now, by owner.
+/// Changed keys, by owner.
 pub(crate) type Changes = Vec<(NodeId, BTreeSet<Key>)>;
 
-/// All records, and what each peer was told.
+/// All records, and each peer's watermark.
 #[derive(Debug)]
 pub(crate) struct Gossip {
     me: NodeId,
@@ -52,7 +51,7 @@ pub(crate) struct Gossip {
     flush_every: Duration,
     sync_every: Duration,
     flushed: Option<Time>,
-    /// Whether some link was not sent everything.
+    /// Whether some peer has unsent records.
     dirty: bool,
     sync_at: Option<Time>,
     reborn: Option<Time>,
@@ -80,14 +79,14 @@ impl Gossip {
         }
     }
 
-    /// Records of others than these are forgotten.
+    /// Replaces the member set and drops the records of removed members.
     pub(crate) fn set_members(&mut self, members: &BTreeSet<NodeId>) {
         self.tables.retain(|node, _table| members.contains(node));
         self.links.retain(|node, _link| members.contains(node));
         for node in members {
             self.tables.entry(*node).or_default();
         }
-        // Marks of what a link was sent are by owner: begin anew.
+        // Watermarks are per owner, so flush again.
         self.dirty = !self.links.is_empty();
     }
 
@@ -105,7 +104,7 @@ impl Gossip {
         [flush, self.sync_at].into_iter().flatten().min()
     }
 
-    /// This node writes one of its records, or deletes it.
+    /// Writes or deletes one of this node's records.
     pub(crate) fn write(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), PublishError> {
         let own = self.own_mut();
         own.write(key, value)?;
@@ -117,11 +116,11 @@ impl Gossip {
         Ok(())
     }
 
-    /// Says again what stands, above `claimed`, which somebody says of this node.
+    /// Republishes this node's records above the incarnation that a peer claims for it.
     pub(crate) fn exceed(&mut self, now: Time, claimed: Incarnation) {
         let rest = self.sync_every / SERVED_IN_SYNC_MAX;
         let own = self.own().incarnation();
-        // No honest node can have been brought to believe more.
+        // No honest node would have accepted a higher value.
         let absurd = claimed.0 > own.0.saturating_add(INCARNATION_AHEAD_MAX);
         if absurd || self.reborn.is_some_and(|at| now < at + rest) {
             return;
@@ -130,7 +129,7 @@ impl Gossip {
         self.begin(Incarnation(own.max(claimed).0 + 1));
     }
 
-    /// A peer is connected and may be in any life: it is told everything.
+    /// Registers a connected peer. It may have restarted, so it is sent every record.
     pub(crate) fn link_up(&mut self, peer: NodeId) {
         self.links.insert(peer, Link::default());
         self.dirty = true;
@@ -143,7 +142,7 @@ impl Gossip {
         self.links.remove(&peer);
     }
 
-    /// Records came. What is wrong with the first bad delta, if one is; the others are merged.
+    /// Merges the valid deltas, and reports the first invalid one.
     pub(crate) fn deltas(
         &mut self,
         now: Time,
@@ -160,7 +159,7 @@ impl Gossip {
             }
             let me = self.me;
             let Some(table) = self.tables.get_mut(&owner) else {
-                // A member that this node does not know of; whoever does will be asked again.
+                // Unknown member: a later digest fetches its records again.
                 continue;
             };
             let origin = if owner == from { Origin::Owner } else { Origin::Relay };
@@ -180,7 +179,7 @@ impl Gossip {
         (changes, result)
     }
 
-    /// A digest came: send what it lacks, and ask for what this node lacks.
+    /// Handles a digest: sends the records that the peer lacks and requests those missing here.
     pub(crate) fn digest(&mut self, now: Time, from: NodeId, digest: &Digest) {
         let theirs: BTreeMap<NodeId, Version> = digest.known.iter().map(known).collect();
         let of = |node: &NodeId| theirs.get(node).copied().unwrap_or_default();
@@ -229,7 +228,7 @@ impl Gossip {
             self.flush();
         }
         match self.sync_at {
-            // The first comes at a random point of the span, so that nodes take turns.
+            // A random first deadline staggers the nodes' digests.
             None => self.sync_at = Some(now + self.jitter()),
             Some(at) if now >= at => {
                 self.sync_at = Some(now + self.sync_every);

@@ -1,8 +1,7 @@
-//! Local health (Lifeguard, Dadgar et al. 2018): a node that has reason to doubt
-//! itself waits longer before it doubts others.
+//! Local health (Lifeguard, Dadgar et al. 2018): a node that may be slow lengthens its timeouts.
 //!
-//! The paper restores it by pings that were answered in time. Here a busy cluster
-//! sends none, so a second without a reason to doubt restores it too.
+//! In the paper, timely acks restore health. A busy cluster sends no pings here, so one second
+//! without a fault restores it too.
 
 use std::time::Duration;
 
@@ -11,10 +10,10 @@ use quorate_types::Time;
 /// The multiplier stays within 1 and 9, as the paper's S = 8.
 const SCORE_MAX: u32 = 8;
 
-/// Five of its own probe periods without a fault.
+/// Five probe periods.
 const SOUND_SPAN: Duration = Duration::from_secs(1);
 
-/// How far a node doubts itself; 0 is sound.
+/// The local health score; 0 is healthy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {
     score: u32,
@@ -26,24 +25,24 @@ impl Health {
         self.score
     }
 
-    /// A tick came late, those it asked for help said nothing, or others accuse it.
+    /// Records a late tick, a missing nack or an accusation of this node.
     pub(crate) fn worsen(&mut self, now: Time) {
         *self = Self { score: (self.score + 1).min(SCORE_MAX), changed: now };
     }
 
-    /// A ping of its own was answered in time.
+    /// Records a timely ack.
     pub(crate) fn improve(&mut self, now: Time) {
         *self = Self { score: self.score.saturating_sub(1), changed: now };
     }
 
-    /// A tick came in time.
+    /// Records a timely tick.
     pub(crate) fn settle(&mut self, now: Time) {
         if now >= self.changed + SOUND_SPAN {
             self.improve(now);
         }
     }
 
-    /// A timeout as this node should wait it.
+    /// Scales a timeout by the score.
     pub(crate) fn stretch(self, timeout: Duration) -> Duration {
         timeout.saturating_mul(1 + self.score)
     }

@@ -1,70 +1,70 @@
-//! What goes into a node's membership and what comes out of it.
+//! Inputs and effects of the membership state machine.
 
 use bytes::Bytes;
 use quorate_types::{AgentId, Gone, Incarnation, NodeId};
 
-/// What arrives.
+/// An input to [`Membership`](crate::Membership).
 #[derive(Clone, Copy, Debug)]
 pub enum Input<'a> {
     /// A frame on the gossip lane, from an authenticated peer.
     Frame(NodeId, &'a [u8]),
-    /// Frames can be exchanged with this peer from now on.
+    /// The peer connected.
     PeerUp(NodeId),
-    /// They no longer can.
+    /// The peer disconnected.
     PeerGone(NodeId, Gone),
-    /// Every input that was there has been given, and the time has come. Verdicts are made here
-    /// alone, so that an answer which waited in the socket is heard before its sender is judged.
+    /// Fires timers, after all pending inputs. Timeouts change a status only here, so that an ack
+    /// waiting in the socket is processed first.
     Tick,
 }
 
-/// What must be done, in this order. Nothing in it waits for a disk.
+/// An action for the caller, to be executed in order. No effect waits for the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Effect {
     /// Send a frame on the gossip lane. If it is lost, a later digest repairs that.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
         /// At most `GOSSIP_FRAME_BYTES_MAX`.
         frame: Bytes,
     },
-    /// This node thinks otherwise of a member than before.
+    /// The local view of a member's status changed.
     StatusChanged {
-        /// Which member.
+        /// The member.
         node: NodeId,
-        /// What it was.
+        /// The old status.
         from: Status,
-        /// What it is.
+        /// The new status.
         to: Status,
-        /// The life that was judged, as the member numbers it itself.
+        /// The member's gossip incarnation.
         incarnation: Incarnation,
-        /// Why.
+        /// The cause.
         reason: Reason,
     },
-    /// The weight of an agent that lives elsewhere came, changed or went.
+    /// A remote agent's weight was added, changed or removed.
     WeightChanged(AgentId),
-    /// A reading came, changed or went.
+    /// A load sample was added, changed or removed.
     ReadingChanged {
-        /// Of this agent.
+        /// The sampled agent.
         agent: AgentId,
-        /// As this node says.
+        /// The reporting node.
         node: NodeId,
     },
 }
 
-/// What a node thinks of a member.
+/// The local view of a member's liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
-    /// It answers, itself or by others' word.
+    /// The member responds, directly or through a relay.
     Alive,
-    /// It does not answer, or was not heard yet: give it no new work.
+    /// The member does not respond, or has not yet; it gets no new work.
     Suspect,
-    /// It is gone.
+    /// The member is considered failed.
     Down,
 }
 
 impl Status {
-    /// The word for people and APIs.
+    /// The name used in output and APIs.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Alive => "alive",
@@ -80,25 +80,25 @@ impl std::fmt::Display for Status {
     }
 }
 
-/// Why a status changed.
+/// The cause of a status change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reason {
-    /// Its frame came.
+    /// A frame arrived from the member.
     Heard,
-    /// Another node has its answer.
+    /// An indirect probe reached the member.
     HeardByOthers,
-    /// It raised its version above the one that was suspected.
+    /// The member published a version above the suspected one.
     Refuted,
-    /// Neither it nor those asked to reach it answered.
+    /// Direct and indirect probes failed.
     ProbesFailed,
-    /// Its process is not there: the connection was refused.
+    /// The connection was refused, so the process is gone.
     Refused,
-    /// It stayed suspect for too long.
+    /// The suspicion timed out.
     SuspicionExpired,
 }
 
 impl Reason {
-    /// In words, for people.
+    /// A human-readable description.
     pub const fn words(self) -> &'static str {
         match self {
             Self::Heard => "it answers",

@@ -1,30 +1,27 @@
-//! Who is in the cluster, who answers, and what each node says of itself.
+//! Cluster membership: gossip and failure detection, combined in [`Membership`].
 //!
-//! One core, [`Membership`], holds two things that feed each other:
+//! * *Gossip*: each record has one owner and is ordered by (incarnation, counter); the owner's last
+//!   write wins (Scuttlebutt, van Renesse et al. 2008). A node pushes its own records to every
+//!   connected peer at most once per flush interval. A digest exchange with one random peer repairs
+//!   losses and relays records. The state converges despite loss, reordering and duplication.
+//! * *Failure detection*: SWIM (Das et al. 2002) with Lifeguard's local health (Dadgar et al.
+//!   2018). A refused connection marks a peer down at once; silence makes it suspect first.
 //!
-//! * *gossip*: records with one owner each, ordered by (incarnation, counter) and merged by the
-//!   last write of the owner (the data model of Scuttlebutt, van Renesse et al. 2008). A node
-//!   sends its own records to every connected peer, at most once each flush span; a digest
-//!   exchange with one random peer repairs what was lost and carries what a peer cannot hear
-//!   itself. Loss, order and duplicates change nothing in the end.
-//! * *failure detection*: SWIM (Das et al. 2002) with the local health of Lifeguard (Dadgar et
-//!   al. 2018). A refused connection is a death at once; silence is a suspicion first.
+//! Unlike in SWIM, another node's accusation only triggers a local probe, so one slow or partly
+//! connected node cannot cause a storm. An accusation is a record of the accuser, and its
+//! refutation is a newer presence record of the accused; both spread like any other record. Any
+//! status may be wrong, which is safe because leases are fenced elsewhere.
 //!
-//! Where it differs from SWIM: an accusation by another node is no verdict here, only a reason
-//! to probe now; so one slow or half-connected node starts no storm. An accusation is a record of
-//! the accuser, the answer to it a newer presence record of the accused: both travel like any
-//! other record. Every verdict may be wrong and must be harmless: leases are fenced elsewhere.
+//! The crate reads no clock or entropy, resends only when a digest shows a gap, lets no node push
+//! another's records, and decides nothing that needs consensus.
 //!
-//! It never reads a clock or entropy, never sends twice what it believes was sent, never lets
-//! one node write another's records by its own word, and decides nothing that needs agreement.
-//!
-//! * `record`: keys, versions and bodies, with their limits.
-//! * `table`: the records of one owner and how deltas merge.
-//! * `frame`: what is said, in bytes.
-//! * `gossip`: flush, digests, marks.
-//! * `detector`, of `probe`, `errands`, `health` and `suspicion`: who answers.
-//! * `readings`: the newest readings by agent.
-//! * `membership`: the whole.
+//! * `record`: keys, versions, bodies and their limits.
+//! * `table`: one owner's records, and delta merging.
+//! * `frame`: the wire format.
+//! * `gossip`: flushes, digests and watermarks.
+//! * `detector`, with `probe`, `indirect_probe`, `health` and `suspicion`: failure detection.
+//! * `load`: the latest load samples, by agent.
+//! * `membership`: the public state machine.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! The whole: gossip and detector as one core.
+//! The public state machine, which connects gossip and the failure detector.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,20 +16,19 @@ use crate::record::{self, Key, Presence, PublishError, Subject, Version};
 /// A member as this node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Which.
+    /// The member's ID.
     pub node: NodeId,
-    /// What this node thinks of it.
+    /// The local view of its liveness.
     pub status: Status,
-    /// Its life as it numbers it itself; 0 if nothing was heard of it yet.
+    /// The member's gossip incarnation; 0 until its first record arrives.
     pub incarnation: Incarnation,
 }
 
-/// One node's membership.
+/// One node's membership state.
 ///
-/// Order of use, once a step: `handle` (or the verbs it stands for) for each input that is
-/// there, and any commands; then `tick`; then `poll_effect` until none; then one timer for
-/// `poll_timeout`. What a command changes is sent by the next `tick`, which is due at once
-/// unless a flush was just made.
+/// In each step, call `handle` (or the specific methods) for every pending input and any commands,
+/// then `tick`, then `poll_effect` until it returns `None`, and set one timer from `poll_timeout`.
+/// The next `tick` sends a command's changes; it is due at once unless a flush just happened.
 #[derive(Debug)]
 pub struct Membership {
     config: Config,
@@ -47,7 +46,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// A node that has heard of nobody: all others are suspect until they answer.
+    /// Creates the state of a starting node. All peers are suspect until they respond.
     pub fn new(config: Config, seed: u64) -> Self {
         config.check();
         let mut rng = Rng::new(seed);
@@ -61,14 +60,14 @@ impl Membership {
             effects: VecDeque::new(),
             config,
         };
-        // Every life has a presence from its start: it is what answers an accusation.
+        // Every incarnation starts with a presence record, which refutes accusations.
         if let Err(error) = membership.set_presence(Presence::default()) {
             unreachable!("an empty presence is within every limit: {error}");
         }
         membership
     }
 
-    /// What this node thinks of a member; none if it is no member. Of itself: alive.
+    /// A member's status, or `None` for a non-member. This node is always alive.
     pub fn status(&self, node: NodeId) -> Option<Status> {
         let unheard = if node == self.config.node { Status::Alive } else { Status::Suspect };
         let status = self.detector.as_ref().and_then(|detector| detector.status(node));
@@ -83,13 +82,12 @@ impl Membership {
         })
     }
 
-    /// What a member said of itself last.
+    /// A member's latest presence record.
     pub fn presence(&self, node: NodeId) -> Option<&Presence> {
         self.presences.get(&node)
     }
 
-    /// The reading of an agent and when it came here: the newest, but of a node that is not
-    /// down before one that is.
+    /// An agent's latest load sample and its arrival time, preferring nodes that are not down.
     pub fn reading(&self, agent: AgentId) -> Option<(LoadReading, Time)> {
         let up = |node| self.status(node).is_some_and(|status| status != Status::Down);
         self.readings
@@ -98,12 +96,12 @@ impl Membership {
             .map(|view| (view.reading, view.received))
     }
 
-    /// Every reading, by agent, then node.
+    /// Every load sample, ordered by agent and then node.
     pub fn readings(&self) -> impl Iterator<Item = ReadingView> + '_ {
         self.readings.iter()
     }
 
-    /// The weight of an agent, by the word of the node where it lives; none where that says nothing.
+    /// An agent's weight, if its node has published one.
     pub fn weight(&self, node: NodeId, agent: AgentId) -> Option<u32> {
         self.gossip.table(node)?.value(Key::weight(agent)).and_then(record::decode_weight)
     }
@@ -113,12 +111,12 @@ impl Membership {
         self.gossip.table(node)?.value(Key::extension(id))
     }
 
-    /// How far this node doubts itself: 0 is sound, at 8 its timeouts are nine times as long.
+    /// The local health score: 0 is healthy, and 8 makes timeouts nine times as long.
     pub fn health(&self) -> u32 {
         self.detector.as_ref().map_or(0, Detector::health)
     }
 
-    /// Takes one input.
+    /// Handles one input.
     pub fn handle(&mut self, now: Time, input: Input<'_>) -> Result<(), FrameError> {
         match input {
             Input::Frame(from, bytes) => return self.handle_frame(now, from, bytes),
@@ -129,7 +127,7 @@ impl Membership {
         Ok(())
     }
 
-    /// A frame came on the gossip lane.
+    /// Handles a frame from the gossip lane.
     pub fn handle_frame(
         &mut self,
         now: Time,
@@ -143,7 +141,7 @@ impl Membership {
         self.now = now;
         let result = match frame::decode(bytes) {
             Ok(message) => self.message(now, from, message),
-            // A newer program speaks; it is there all the same.
+            // A frame from a newer binary still proves that the peer is alive.
             Err(fault @ FrameFault::Unknown { .. }) => Err(fault),
             Err(fault) => return Err(refuse(fault)),
         };
@@ -153,9 +151,9 @@ impl Membership {
         result
     }
 
-    /// The cluster has these members from now on, this node among them in any case. Whoever is new
-    /// is suspect until it answers; whatever was known of others is forgotten. A peer that is
-    /// connected already is told again by `peer_up`.
+    /// Replaces the member set, which always includes this node. New members are suspect until they
+    /// respond, and removed ones are forgotten. Call `peer_up` again for a new member that is
+    /// already connected.
     pub fn set_members(&mut self, now: Time, members: BTreeSet<NodeId>) {
         let mut config = self.config.clone();
         config.members = members;
@@ -176,7 +174,7 @@ impl Membership {
         self.drain();
     }
 
-    /// A peer is connected.
+    /// Handles a peer's connection.
     pub fn peer_up(&mut self, now: Time, node: NodeId) {
         if node == self.config.node || !self.config.members.contains(&node) {
             return;
@@ -187,7 +185,7 @@ impl Membership {
         self.drain();
     }
 
-    /// A peer is not connected any more. If it was refused it is down at once.
+    /// Handles a peer's disconnection. A refused connection marks the peer down at once.
     pub fn peer_gone(&mut self, now: Time, node: NodeId, gone: Gone) {
         self.now = now;
         self.gossip.link_down(node);
@@ -195,7 +193,7 @@ impl Membership {
         self.drain();
     }
 
-    /// Does what is due. Given after every input that was there.
+    /// Fires expired timers. Call after all pending inputs.
     pub fn tick(&mut self, now: Time) {
         self.now = now;
         self.detector(now).tick(now);
@@ -204,38 +202,38 @@ impl Membership {
         self.drain();
     }
 
-    /// What this node says of itself from now on.
+    /// Publishes this node's presence record.
     pub fn set_presence(&mut self, presence: Presence) -> Result<(), PublishError> {
         self.gossip.write(Key::PRESENCE, Some(&record::encode_presence(&presence)))?;
         self.presences.insert(self.config.node, presence);
         Ok(())
     }
 
-    /// A new reading of an agent that lives here. Beyond `KEYS_MAX` records of this node it is
-    /// not told to others, and a warning says so.
+    /// Publishes a local agent's load sample. Beyond `KEYS_MAX` records, the sample stays local and
+    /// a warning is logged.
     pub fn publish_reading(&mut self, agent: AgentId, reading: LoadReading) {
         self.write(Key::reading(agent), Some(&record::encode_reading(reading)));
         self.note_reading(agent, self.config.node, Some(reading));
     }
 
-    /// The weight of an agent that lives here.
+    /// Publishes a local agent's weight.
     pub fn publish_weight(&mut self, agent: AgentId, weight: u32) {
         self.write(Key::weight(agent), Some(&record::encode_weight(weight)));
     }
 
-    /// The agent lives here no more.
+    /// Deletes a local agent's load sample and weight.
     pub fn retract(&mut self, agent: AgentId) {
         self.write(Key::reading(agent), None);
         self.write(Key::weight(agent), None);
         self.note_reading(agent, self.config.node, None);
     }
 
-    /// A record that only its readers understand; none takes it back.
+    /// Publishes an opaque record, or deletes it if `body` is `None`.
     pub fn publish_extension(&mut self, id: u64, body: Option<&[u8]>) -> Result<(), PublishError> {
         self.gossip.write(Key::extension(id), body)
     }
 
-    /// What must be done, until none.
+    /// Returns the next effect.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
@@ -271,7 +269,6 @@ impl Membership {
         Ok(())
     }
 
-    /// Takes note of records that changed.
     fn learn(&mut self, now: Time, changes: Changes) {
         for (owner, keys) in changes {
             for key in keys {
@@ -310,7 +307,7 @@ impl Membership {
         }
     }
 
-    /// Another node says that this one, standing at `accused`, does not answer: say a newer word.
+    /// Refutes an accusation of this node at version `accused` by publishing a newer one.
     fn answer(&mut self, now: Time, accused: Option<Version>) {
         let me = self.config.node;
         let own = self.gossip.table(me).and_then(|table| table.version(Key::PRESENCE));
@@ -344,7 +341,7 @@ impl Membership {
         self.detector.get_or_insert_with(|| Detector::new(config, now, rng.fork()))
     }
 
-    /// Turns what the parts want into effects and records.
+    /// Converts the outputs of the detector and of gossip into effects and records.
     fn drain(&mut self) {
         while let Some(act) = self.detector.as_mut().and_then(Detector::poll_act) {
             match act {

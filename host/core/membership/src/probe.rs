@@ -1,19 +1,19 @@
-//! What a node knows of one other, and where it stands in probing it.
+//! The failure detector's per-peer state.
 
 use quorate_types::{NodeId, Time};
 
 use crate::io::Status;
 use crate::record::Version;
 
-/// The probe's timer; there is one for each peer, and it is the state.
+/// A peer's probe state, which is also its timer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// The next look at the peer; none while it is down and not connected, since then only a
-    /// connection or others' word can bring it back.
+    /// The time of the next check. `None` while the peer is down and disconnected, when only a
+    /// connection or a relayed record can revive it.
     Resting(Option<Time>),
-    /// A ping is out; at the end others are asked.
+    /// A ping is in flight; indirect probes start at `until`.
     Direct { nonce: u64, until: Time },
-    /// Those in `asked` have not answered; at the end, or when nobody is left, the probe failed.
+    /// The probe fails at `until`, or once all `relays` have sent a nack.
     Indirect { nonce: u64, asked: Vec<NodeId>, until: Time },
 }
 
@@ -33,11 +33,11 @@ impl Probe {
     }
 }
 
-/// A suspicion of this node's own.
+/// A local suspicion of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Suspicion {
-    /// Where the peer stood when it fell silent; a newer word of it is a refutation. None for a
-    /// peer that was never heard: old records of it say nothing about today.
+    /// The peer's version when it fell silent; a newer one refutes the suspicion. `None` for a peer
+    /// that never responded, whose old records prove nothing.
     pub(crate) accused: Option<Version>,
     pub(crate) began: Time,
     pub(crate) down_at: Time,
@@ -49,18 +49,18 @@ pub(crate) struct Peer {
     pub(crate) status: Status,
     pub(crate) connected: bool,
     pub(crate) heard: Option<Time>,
-    /// A stall of this node's own was taken into account since the peer was last heard. Once
-    /// only: a node that always comes late must still see the dead.
+    /// Whether a local stall extended the peer's timeouts since its last frame. This happens only
+    /// once, so that a node whose ticks are always late still detects failures.
     pub(crate) forgiven: bool,
-    /// Its newest presence.
+    /// The version of the peer's latest presence record.
     pub(crate) version: Version,
-    /// Present while it is suspect.
+    /// Present while the peer is suspect.
     pub(crate) suspicion: Option<Suspicion>,
     pub(crate) probe: Probe,
 }
 
 impl Peer {
-    /// Not heard yet: suspect, so that it gets no work, and given up after `suspicion_max`.
+    /// A new peer: suspect, so that it gets no work, and down after `suspicion_max`.
     pub(crate) fn unheard(began: Time, down_at: Time, look_at: Time) -> Self {
         Self {
             status: Status::Suspect,
@@ -78,13 +78,13 @@ impl Peer {
         [self.probe.deadline(), down_at].into_iter().flatten().min()
     }
 
-    /// Whether something waits for an answer that should have come by now.
+    /// Whether a probe or the suspicion has timed out.
     pub(crate) fn overdue(&self, now: Time) -> bool {
         let probe = self.probe.in_flight() && self.probe.deadline().is_some_and(|at| at <= now);
         probe || self.suspicion.is_some_and(|suspicion| suspicion.down_at <= now)
     }
 
-    /// Looks at it in the next tick, unless a look is under way.
+    /// Schedules a probe for the next tick, unless one is in flight.
     pub(crate) fn hasten(&mut self, now: Time) {
         if !self.probe.in_flight() {
             self.probe = Probe::Resting(Some(now));

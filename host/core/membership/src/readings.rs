@@ -1,28 +1,28 @@
-//! The newest readings, by agent.
+//! The latest load samples, by agent.
 
 use std::collections::BTreeMap;
 
 use quorate_types::{AgentId, LoadReading, NodeId, Time};
 
-/// A reading with its origin.
+/// A load sample with its origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadingView {
-    /// Of this agent.
+    /// The sampled agent.
     pub agent: AgentId,
-    /// As this node says.
+    /// The reporting node.
     pub node: NodeId,
-    /// What it says.
+    /// The sample.
     pub reading: LoadReading,
-    /// When it came here.
+    /// The local arrival time.
     pub received: Time,
 }
 
-/// Readings by (agent, node): an agent that moved may have one of each for a moment.
+/// Samples by (agent, node): an agent that moved may briefly have one on each node.
 #[derive(Debug, Default)]
 pub(crate) struct Readings(BTreeMap<(AgentId, NodeId), (LoadReading, Time)>);
 
 impl Readings {
-    /// Whether this is another reading than before; none removes it.
+    /// Stores a sample, or removes it on `None`. Returns whether it changed.
     pub(crate) fn set(
         &mut self,
         now: Time,
@@ -37,7 +37,7 @@ impl Readings {
         old.map(|(reading, _received)| reading) != reading
     }
 
-    /// Keeps readings of these nodes only.
+    /// Keeps only the samples of these nodes.
     pub(crate) fn retain(&mut self, mut keeps: impl FnMut(NodeId) -> bool) {
         self.0.retain(|(_agent, node), _reading| keeps(*node));
     }

@@ -1,7 +1,7 @@
-//! Records: their keys, versions and limits, and the bodies this program knows.
+//! Gossip records: keys, versions, limits and known bodies.
 //!
-//! To gossip a record is a key and some bytes, so that a key of a newer program is
-//! kept and forwarded. Bodies are CBOR arrays that begin with a version.
+//! Gossip treats a record as a key and opaque bytes, so keys of a newer binary are stored and
+//! forwarded. Bodies are CBOR arrays that start with a version.
 
 use minicbor::{Decode, Encode};
 use quorate_types::{AgentId, Incarnation, LoadReading, NodeId};
@@ -9,14 +9,14 @@ use quorate_types::{AgentId, Incarnation, LoadReading, NodeId};
 /// Incarnations lie below this, so that the owner can always jump above a forged one.
 pub(crate) const INCARNATION_MAX: Incarnation = Incarnation(1 << 62);
 
-/// The body of one record, bytes. A presence with two long names is a quarter of it.
+/// Maximum size of a record body in bytes. A presence with two long names takes a quarter.
 pub const VALUE_BYTES_MAX: usize = 1024;
 
-/// Keys of one owner, deleted ones included: some thousand agents, an accusation of every
-/// member, and as much again for what was deleted in this incarnation.
+/// Maximum keys per owner, tombstones included: a few thousand agents, an accusation of every
+/// member, and as many tombstones.
 pub const KEYS_MAX: usize = 8192;
 
-/// Bodies of one owner together, bytes: all keys at the size of a reading, four times over.
+/// Maximum total body bytes per owner: four times `KEYS_MAX` load samples.
 pub(crate) const OWNER_BYTES_MAX: usize = 1 << 20;
 
 const _: () = assert!(KEYS_MAX > 2 * crate::config::MEMBERS_MAX);
@@ -24,7 +24,7 @@ const _: () = assert!(OWNER_BYTES_MAX / KEYS_MAX >= 4 * 32);
 
 const VERSION: u16 = 1;
 
-/// Kinds of keys. A number is never given again.
+/// Key kinds. Numbers are never reused.
 mod kind {
     pub(super) const PRESENCE: u16 = 1;
     pub(super) const READING: u16 = 2;
@@ -33,28 +33,28 @@ mod kind {
     pub(super) const WEIGHT: u16 = 5;
 }
 
-/// Where an owner stands. A newer life exceeds every counter of an older one.
+/// An owner's version. A newer incarnation exceeds every counter of an older one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version {
     pub(crate) incarnation: Incarnation,
     pub(crate) counter: u64,
 }
 
-/// What a record is about, among those of its owner.
+/// A record's key, unique per owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
     pub(crate) kind: u16,
     pub(crate) id: u64,
 }
 
-/// A key that this program understands.
+/// A decoded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Presence,
     Reading(AgentId),
     Verdict(NodeId),
     Weight(AgentId),
-    /// Extensions, and kinds of newer programs: nothing to interpret.
+    /// Extensions, and kinds from newer binaries.
     Opaque,
 }
 
@@ -89,40 +89,40 @@ impl Key {
     }
 }
 
-/// What a node says of itself.
+/// A node's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Presence {
-    /// Its name in the cluster file.
+    /// The node's configured name.
     pub name: String,
-    /// Where its HTTP door is, if it has one.
+    /// The address of its HTTP API, if any.
     pub api: Option<String>,
-    /// Whether it takes new work.
+    /// Whether the node accepts new work.
     pub standing: Standing,
 }
 
-/// Whether a node takes new work, by its own word.
+/// Whether a node accepts new work, as it reports itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Standing {
-    /// It does.
+    /// The node accepts work.
     #[default]
     Serving,
-    /// It is about to leave.
+    /// The node is shutting down.
     Leaving,
 }
 
-/// Why a record was not published.
+/// The reason that a record was not published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
-    /// Its body is too large.
+    /// The body exceeds the size limit.
     #[error("a record of {bytes} bytes is larger than the limit of {VALUE_BYTES_MAX}")]
     TooLarge {
-        /// Its size.
+        /// The body's size.
         bytes: usize,
     },
-    /// This node has as many records as one may.
+    /// This node has reached its record limit.
     #[error("this node has {KEYS_MAX} records, as many as one may have")]
     TooManyKeys,
-    /// This node's records are as large together as one node's may be.
+    /// This node's records have reached their total size limit.
     #[error("this node's records would exceed {OWNER_BYTES_MAX} bytes")]
     TooManyBytes,
 }
@@ -194,7 +194,7 @@ pub(crate) fn encode_presence(presence: &Presence) -> Vec<u8> {
     })
 }
 
-/// None where a newer program wrote what this one cannot read.
+/// Returns `None` for a body from a newer binary.
 pub(crate) fn decode_presence(bytes: &[u8]) -> Option<Presence> {
     let body: PresenceBody<'_> = minicbor::decode(bytes).ok()?;
     (body.version == VERSION).then(|| Presence {
@@ -224,7 +224,7 @@ pub(crate) fn decode_weight(bytes: &[u8]) -> Option<u32> {
     (body.version == VERSION).then_some(body.weight)
 }
 
-/// An accusation: the accused stood at `accused` and does not answer, or (`down`) is given up.
+/// Encodes an accusation: the peer at version `accused` is suspect, or `down`.
 pub(crate) fn encode_verdict(accused: Version, down: bool) -> Vec<u8> {
     let Version { incarnation, counter } = accused;
     encode(&VerdictBody { version: VERSION, incarnation: incarnation.0, counter, down })

@@ -1,8 +1,8 @@
-//! How long a suspect has to answer (Lifeguard's dynamic suspicion timeout).
+//! Lifeguard's dynamic suspicion timeout.
 //!
-//! Alone in its suspicion a node may be the one that is cut off, so it waits long;
-//! each other node that accuses the same member independently shortens that:
-//! `max - (max - min) * log(confirmed + 1) / log(wanted + 1)`.
+//! A node that is alone in its suspicion may itself be partitioned, so it waits long. Each
+//! independent confirmation shortens the timeout: `max - (max - min) * log(confirmed + 1) /
+//! log(wanted + 1)`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,28 +11,28 @@ use quorate_types::NodeId;
 
 use crate::record::Version;
 
-/// Confirmations beyond which one more says nothing new (K of the paper).
+/// Confirmations after which the timeout is minimal (K in the paper).
 const WANTED_MAX: usize = 3;
 
-/// The quotient of logarithms in thousandths, by wanted and confirmed: integers, so that every
-/// platform waits alike.
+/// The quotient of logarithms in thousandths, by wanted and confirmed. Integers give the same
+/// timeouts on every platform.
 const SHORTENED: [&[u32]; WANTED_MAX + 1] =
     [&[1000], &[0, 1000], &[0, 631, 1000], &[0, 500, 792, 1000]];
 
-/// The span between suspicion and death in a cluster of `members`.
+/// The time from suspect to down in a cluster of `members`.
 pub(crate) fn timeout(members: usize, confirmed: usize, min: Duration, max: Duration) -> Duration {
-    // Of the members neither the suspect nor this node can confirm.
+    // Neither the suspect nor this node can confirm.
     let wanted = members.saturating_sub(2).min(WANTED_MAX);
     let shortened = SHORTENED[wanted][confirmed.min(wanted)];
     max - (max - min) * shortened / 1000
 }
 
-/// Who accuses whom, at which version of the accused.
+/// The accused version, by accused node and accuser.
 #[derive(Debug, Default)]
 pub(crate) struct Accusations(BTreeMap<NodeId, BTreeMap<NodeId, Version>>);
 
 impl Accusations {
-    /// Keeps what these nodes say of each other.
+    /// Keeps only accusations among these nodes.
     pub(crate) fn retain(&mut self, mut keeps: impl FnMut(NodeId) -> bool) {
         self.0.retain(|accused, accusers| {
             accusers.retain(|accuser, _at| keeps(*accuser));
@@ -40,7 +40,7 @@ impl Accusations {
         });
     }
 
-    /// What `accuser` says of `accused` now; none takes it back.
+    /// Records an accusation, or withdraws it on `None`.
     pub(crate) fn set(&mut self, accuser: NodeId, accused: NodeId, at: Option<Version>) {
         match at {
             Some(at) => {
@@ -54,7 +54,7 @@ impl Accusations {
         }
     }
 
-    /// Those who accuse `accused` of silence since it stood at `version` or later.
+    /// The nodes that accuse `accused` at `version` or later.
     pub(crate) fn since(
         &self,
         accused: NodeId,

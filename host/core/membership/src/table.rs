@@ -1,10 +1,9 @@
-//! The records of one owner, and how deltas of them merge.
+//! One owner's records, and delta merging.
 //!
-//! Each write takes the owner's next counter. A delta carries the newest record of
-//! every key that changed after `since`, up to `upto`; so whoever has everything up
-//! to `since` has everything up to `upto` afterwards. That mark, `seen`, is what a
-//! digest compares; a lost delta leaves it behind and the next digest shows it.
-//! A deleted key stays as a record without a body until the owner's next life.
+//! Each write takes the owner's next counter. A delta carries the latest record of every key that
+//! changed in (`since`, `upto`], so it advances a table that is complete up to `since` to `upto`.
+//! Digests compare that watermark, `seen`, and so reveal lost deltas. A deleted key remains as a
+//! tombstone until the owner's next incarnation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +14,12 @@ use crate::record::{
     INCARNATION_MAX, KEYS_MAX, Key, OWNER_BYTES_MAX, PublishError, VALUE_BYTES_MAX, Version,
 };
 
-/// How far a counter may run ahead of what is known. An honest owner needs 49 days at a
-/// thousand writes a second to go this far unheard; a forged jump to the end is refused.
+/// Maximum accepted counter jump. An honest owner would need 49 days of partition at 1,000 writes
+/// per second; a forged jump to the end of the range is rejected.
 pub(crate) const COUNTER_AHEAD_MAX: u64 = 1 << 32;
 
-/// How far another node's word may move an owner's incarnation. Covers microseconds since 1970
-/// from nothing; the owner itself may say any below `INCARNATION_MAX`.
+/// Maximum incarnation jump in a relayed delta, enough for microseconds since 1970. The owner
+/// itself may send any value below `INCARNATION_MAX`.
 pub(crate) const INCARNATION_AHEAD_MAX: u64 = 1 << 52;
 
 /// One record on the wire.
@@ -42,7 +41,7 @@ impl Record<'_> {
     }
 }
 
-/// What changed in one owner's records.
+/// Changes to one owner's records.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Delta<'b> {
     #[n(0)]
@@ -58,42 +57,42 @@ pub(crate) struct Delta<'b> {
     pub(crate) records: Vec<Record<'b>>,
 }
 
-/// Whose word a delta is.
+/// The sender of a delta.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     Owner,
     Relay,
 }
 
-/// Why a delta is refused. It is refused whole.
+/// The reason for rejecting a whole delta.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeltaFault {
-    /// Its marks and counters contradict each other.
+    /// The watermarks and counters are inconsistent.
     #[error("its counters are out of order")]
     Disorder,
-    /// A counter is too far ahead of what is known.
+    /// A counter is too far ahead of the known one.
     #[error("counter {counter} is too far ahead of {known}")]
     CounterAhead {
         /// The counter.
         counter: u64,
-        /// The highest known.
+        /// The highest known counter.
         known: u64,
     },
-    /// An incarnation is too far ahead of what is known, or not below `INCARNATION_MAX`.
+    /// An incarnation is too far ahead of the known one, or not below `INCARNATION_MAX`.
     #[error("incarnation {incarnation} is too far ahead of {known}")]
     IncarnationAhead {
         /// The incarnation.
         incarnation: Incarnation,
-        /// The one known.
+        /// The known incarnation.
         known: Incarnation,
     },
     /// A body is too large.
     #[error("a record of {bytes} bytes is larger than the limit of {VALUE_BYTES_MAX}")]
     ValueTooLarge {
-        /// Its size.
+        /// The body's size.
         bytes: usize,
     },
-    /// The owner would have too many records, or too large ones together.
+    /// The owner would exceed its record count or total size limit.
     #[error("the owner would exceed {KEYS_MAX} records or {OWNER_BYTES_MAX} bytes")]
     OwnerTooLarge,
 }
@@ -110,7 +109,7 @@ impl Stored {
     }
 }
 
-/// One owner's records as one node has them.
+/// The local copy of one owner's records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Table {
     incarnation: Incarnation,
@@ -119,7 +118,7 @@ pub(crate) struct Table {
     /// The highest counter in `records`, or `seen` if that is higher.
     top: u64,
     records: BTreeMap<Key, Stored>,
-    /// The same by counter. A set of pairs: a liar may give one counter to two keys.
+    /// An index by counter. A set of pairs, because a Byzantine peer may reuse a counter.
     order: BTreeSet<(u64, Key)>,
     bytes: usize,
     deleted: usize,
@@ -142,7 +141,7 @@ impl Table {
         self.top
     }
 
-    /// Keys that were deleted in this life and still take room.
+    /// The number of tombstones.
     pub(crate) fn deleted(&self) -> usize {
         self.deleted
     }
@@ -166,7 +165,7 @@ impl Table {
         })
     }
 
-    /// The owner writes; none deletes. Deleting what is not there changes nothing.
+    /// Writes as the owner, or deletes on `None`. Deleting a missing key is a no-op.
     pub(crate) fn write(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), PublishError> {
         let old = self.records.get(&key);
         let old_bytes = old.map_or(0, Stored::bytes);
@@ -189,7 +188,7 @@ impl Table {
         Ok(())
     }
 
-    /// The owner begins a new life and says again what stands; what was deleted is forgotten.
+    /// Starts a new incarnation with the live records, dropping tombstones.
     pub(crate) fn begin(&mut self, incarnation: Incarnation) {
         assert!(incarnation > self.incarnation, "lives are numbered upward");
         let old = std::mem::replace(self, Self::new(incarnation));
@@ -243,7 +242,7 @@ impl Table {
         Ok(())
     }
 
-    /// Merges a delta that `check` let pass; the keys whose record is another now, or gone.
+    /// Merges a delta that passed `check`, and returns the changed or removed keys.
     pub(crate) fn merge(&mut self, delta: &Delta<'_>) -> BTreeSet<Key> {
         let incarnation = Incarnation(delta.incarnation);
         let mut changed = BTreeSet::new();
@@ -268,7 +267,7 @@ impl Table {
         changed
     }
 
-    /// Whether a delta that others relay says of this owner what it did not say.
+    /// Whether a relayed delta holds records that this owner never wrote.
     pub(crate) fn is_belied_by(&self, delta: &Delta<'_>) -> bool {
         let incarnation = Incarnation(delta.incarnation);
         if incarnation != self.incarnation {
@@ -295,7 +294,6 @@ impl Table {
     }
 }
 
-/// An owner as a delta names it.
 pub(crate) fn owner(delta: &Delta<'_>) -> NodeId {
     NodeId(delta.owner)
 }

@@ -16,8 +16,8 @@ fn record(counter: u64, id: u64, value: Option<&[u8]>) -> Record<'_> {
     Record { counter, kind: 4, id, value }
 }
 
-/// What an owner wrote, and deltas of it as peers may see them: taken at any moment, after any
-/// mark, each possibly twice, in any order.
+/// An owner's writes, and deltas as peers may receive them: taken at any moment, from any
+/// watermark, possibly duplicated and reordered.
 #[derive(Debug)]
 struct History {
     owner: Table,
@@ -82,7 +82,7 @@ fn history(steps: Vec<Step>) -> History {
             }
         }
     }
-    // An owner that never spoke in its life is nothing to compare with.
+    // The comparison needs at least one record in this incarnation.
     owner.write(Key::PRESENCE, Some(b"here")).unwrap();
     deltas.push(OwnedDelta::of(&owner, 0));
     History { owner, deltas }
@@ -128,7 +128,7 @@ proptest! {
         let mut rng = quorate_types::rng::Rng::new(lost);
         deltas.retain(|_delta| !rng.chance(400_000));
         let mut table = merged(&deltas);
-        // Whatever was lost, what follows the mark completes the table.
+        // After any loss, the delta from the watermark completes the table.
         let since = if table.incarnation() == owner.incarnation() { table.seen().counter } else { 0 };
         table.merge(&OwnedDelta::of(&owner, since).borrowed());
         prop_assert_eq!(&table.records, &owner.records);

@@ -1,4 +1,4 @@
-//! What every node comes to know, and how fast.
+//! Gossip convergence and its latency.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use quorate_types::{AgentId, Gone};
 
 use crate::harness::{Cluster, ms, n, named};
 
-/// Each node names itself and publishes five readings.
+/// Each node publishes its name and five load samples.
 fn speak(cluster: &mut Cluster) {
     for node in cluster.members() {
         let name = format!("node-{}", node.0);
@@ -64,7 +64,7 @@ fn with_one_frame_in_twenty_lost_everything_still_reaches_everyone() {
     }
 }
 
-/// Spans until all 60 nodes hold an update of one, sorted; `traffic` comes before each.
+/// Sorted times for one update to reach all 60 nodes; `traffic` runs before each.
 fn spread(cluster: &mut Cluster, traffic: impl Fn(&mut Cluster, u32)) -> Vec<Duration> {
     let mut spans = Vec::new();
     for round in 0..100_u32 {
@@ -81,7 +81,7 @@ fn spread(cluster: &mut Cluster, traffic: impl Fn(&mut Cluster, u32)) -> Vec<Dur
 
 #[test]
 fn one_update_at_sixty_nodes_is_everywhere_after_a_flush_span_and_a_delay() {
-    // No wait for a flush: the owner said nothing for a while.
+    // The owner was idle, so it flushes at once.
     let idle = spread(&mut Cluster::settled(60, 11), |cluster, _round| {
         let pause = cluster.rng.below(30_000);
         cluster.run(ms(10) + Duration::from_micros(pause));

@@ -1,4 +1,4 @@
-//! Who is held to be alive, suspect or down, and when.
+//! Failure detection: when members become alive, suspect or down.
 
 use quorate_membership::{Reason, Status};
 use quorate_types::{AgentId, Gone, Incarnation};
@@ -14,7 +14,7 @@ fn a_killed_process_is_down_at_once_for_everybody() {
     for count in [2, 3, 60] {
         let mut cluster = Cluster::settled(count, 21);
         cluster.kill(n(2));
-        // They are told after a millisecond; no timer has to pass after that.
+        // Peers see the refused connection after a millisecond and need no timeout.
         cluster.run(ms(1));
         assert!(cluster.all_say(n(2), Status::Down));
         assert!(cluster.verdicts.iter().all(|verdict| verdict.reason == Reason::Refused));
@@ -103,8 +103,8 @@ fn a_node_that_stood_still_refutes_the_suspicion() {
     assert_eq!(cluster.core(n(2)).health(), 0, "it is sound again");
 }
 
-/// Cuts node 1 off until it waits for answers from everybody, and stops it there. Nothing waits
-/// in its socket when it goes on: whoever judges at once is wrong.
+/// Partitions node 1 until it has probes in flight to all peers, then stalls it. No acks are queued
+/// when it resumes, so an immediate timeout would be a false positive.
 fn stop_while_it_waits(cluster: &mut Cluster, span: u64) {
     for peer in [2, 3] {
         cluster.cut(n(1), n(peer));
@@ -209,7 +209,7 @@ fn a_node_that_was_down_is_alive_again_once_anyone_can_reach_it() {
     cluster.run(ms(15_000));
     assert!(cluster.all_say(n(2), Status::Down) && cluster.status(n(2), n(1)) == Status::Down);
     cluster.verdicts.clear();
-    // One link comes back; the others hear of it through that one.
+    // One link heals, and the other nodes learn of the recovery through it.
     cluster.heal();
     cluster.connect(n(2), n(3));
     let took = cluster.run_until(ms(4000), Cluster::all_alive);
@@ -259,7 +259,7 @@ fn two_nodes_have_nobody_to_ask_and_still_judge() {
 
 #[test]
 fn of_two_who_hear_nothing_of_each_other_one_asks() {
-    // No digests, which would be heard as well.
+    // Disable digests, which also count as acks.
     let mut cluster = Cluster::tuned(2, 33, |config| config.sync_every = ms(3_600_000));
     cluster.connect_all();
     cluster.run(ms(2000));

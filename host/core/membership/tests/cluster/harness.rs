@@ -1,5 +1,5 @@
-//! A cluster of bare cores on an event heap: seeded delays, loss, cuts, stalls and
-//! deaths. Lanes keep their order, as the wire seam promises.
+//! A simulated cluster on an event heap, with seeded delays, loss, partitions, stalls and crashes.
+//! Lanes preserve order, as the real transport does.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -28,7 +28,7 @@ pub(crate) fn named(name: &str) -> Presence {
     Presence { name: name.to_owned(), ..Presence::default() }
 }
 
-/// A verdict, as it was made.
+/// A recorded status change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) at: Time,
@@ -53,7 +53,7 @@ struct Node {
     core: Membership,
     life: u64,
     running: bool,
-    /// It is stopped and its inputs wait.
+    /// The node is paused and its inputs are queued.
     stalled: bool,
     backlog: VecDeque<Event>,
     armed: Option<Time>,
@@ -70,7 +70,7 @@ pub(crate) struct Cluster {
     /// Every effect with its time and node, hashed.
     pub(crate) trace: u64,
     pub(crate) loss_ppm: u32,
-    /// Every frame takes so much longer.
+    /// Extra latency of every frame.
     pub(crate) distance: Duration,
     nodes: BTreeMap<NodeId, Node>,
     members: BTreeSet<NodeId>,
@@ -112,7 +112,7 @@ impl Cluster {
         cluster
     }
 
-    /// The same, connected and settled: everybody has heard everybody.
+    /// A connected cluster in which every node sees all others alive.
     pub(crate) fn settled(count: u64, seed: u64) -> Self {
         let mut cluster = Self::of(count, seed);
         cluster.connect_all();
@@ -179,7 +179,7 @@ impl Cluster {
         self.push(at, Event::Gone { at: other, peer: one, how });
     }
 
-    /// Frames between them are lost from now on; nobody is told.
+    /// Silently drops all frames between the two nodes.
     pub(crate) fn cut(&mut self, one: NodeId, other: NodeId) {
         self.cuts.extend([(one, other), (other, one)]);
     }
@@ -197,19 +197,19 @@ impl Cluster {
         }
     }
 
-    /// Power loss: nobody is told.
+    /// Power loss: peers get no notification.
     pub(crate) fn vanish(&mut self, node: NodeId) {
         self.nodes.get_mut(&node).unwrap().running = false;
     }
 
-    /// The process stands still; what arrives waits and is there when it goes on.
+    /// Pauses the process; its inputs queue until it resumes.
     pub(crate) fn stall(&mut self, node: NodeId, span: Duration) {
         self.nodes.get_mut(&node).unwrap().stalled = true;
         let at = self.now + span;
         self.push(at, Event::Wake { at: node });
     }
 
-    /// A frame that no core made.
+    /// Delivers a handcrafted frame.
     pub(crate) fn inject(&mut self, from: NodeId, to: NodeId, frame: Bytes) {
         let life = self.nodes[&to].life;
         let at = self.now + ms(1);
@@ -224,7 +224,7 @@ impl Cluster {
         self.now = end;
     }
 
-    /// Runs until `done`, at most for `span`, looking every 20 us; how long it took.
+    /// Runs until `done` or the timeout, polling every 20 us. Returns the elapsed time.
     pub(crate) fn run_until(&mut self, span: Duration, done: impl Fn(&Self) -> bool) -> Duration {
         let begin = self.now;
         while !done(self) {
@@ -243,7 +243,7 @@ impl Cluster {
         self.nodes.iter().filter(|(_, node)| node.running).map(|(id, _)| *id)
     }
 
-    /// Every running node says this of `of`.
+    /// Whether every running node reports this status for `of`.
     pub(crate) fn all_say(&self, of: NodeId, status: Status) -> bool {
         self.running().filter(|by| *by != of).all(|by| self.status(by, of) == status)
     }
@@ -380,7 +380,7 @@ impl Cluster {
         self.push(at, Event::Frame { from, to, life, frame });
     }
 
-    /// Lognormal with a median of 0.25 ms and sigma 0.5, and 30 us (net.md section 2).
+    /// Lognormal with a median of 0.25 ms and sigma 0.5, plus 30 us.
     fn delay(&mut self) -> Duration {
         let mut unit = || (self.rng.below(1 << 52) as f64 + 1.0) / (1_u64 << 52) as f64;
         let normal = (-2.0 * unit().ln()).sqrt() * (std::f64::consts::TAU * unit()).cos();

@@ -1,5 +1,4 @@
-//! What a lying or broken node cannot do. Frames are written out by hand: this is
-//! also the wire format as others must speak it.
+//! Byzantine and malformed frames. The frames are encoded by hand, which also pins the wire format.
 
 use bytes::Bytes;
 use minicbor::Encoder;
@@ -82,7 +81,7 @@ fn presence_body(name: &str) -> Vec<u8> {
     e.into_writer()
 }
 
-/// What the harness gives each node.
+/// The incarnation that the harness gives each node.
 const LIFE: u64 = 1_000_000;
 
 fn incarnation(cluster: &Cluster, by: NodeId, of: NodeId) -> Incarnation {
@@ -170,7 +169,7 @@ fn a_huge_counter_or_incarnation_is_refused_and_names_its_sender() {
     let life = Delta { owner: 2, incarnation: LIFE + (1 << 53), since: 0, upto: 1, records: &[] };
     cluster.inject(n(3), n(1), deltas(RELAY, &[counter]));
     cluster.inject(n(3), n(1), deltas(RELAY, &[life]));
-    // A claim that the receiver itself is far ahead moves it nowhere.
+    // A node ignores a claim that its own version is far ahead.
     cluster.inject(n(3), n(1), digest(&[(1, u64::MAX, u64::MAX)]));
     cluster.inject(n(3), n(1), digest(&[(1, LIFE + (1 << 53), 1)]));
     cluster.run(ms(20));
@@ -247,7 +246,7 @@ fn strangers_and_oneself_are_not_heard() {
     assert_eq!(cluster.faults[0], "gossip frame from n99: the sender is no other member");
 }
 
-/// One core among members 1 to 3, for what must be seen step by step.
+/// One node among members 1 to 3, for step-by-step tests.
 fn alone(seed: u64) -> Membership {
     let members = (1..=3).map(NodeId).collect();
     Membership::new(Config::new(n(1), members, Incarnation(LIFE)), seed)

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster may change while a node lives.
+//! Changes to the member set of a running node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,7 +62,7 @@ fn a_member_that_is_added_is_heard_and_one_that_is_removed_is_forgotten() {
     one.tick(now + Duration::from_secs(60));
     assert!(one.poll_effect().is_none(), "nobody is left to speak to");
 
-    // And back, in the same life.
+    // The member returns with the same incarnation.
     one.set_members(now, set(&[1, 2]));
     one.peer_up(now, N2);
     two.peer_up(now, N1);
