@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::guests;
-use crate::stage::{WITHIN, advances, agent, checks_timing, client, lay_out, quorate, terms};
+use crate::harness::{WITHIN, advances, agent, checks_timing, client, lay_out, quorate, terms};
 use quorate_cli::local::LocalCluster;
 use quorate_client::{CallRequest, Client, PolicySource, PolicyTerms};
 use quorate_types::door::Consistency;

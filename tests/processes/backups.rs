@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::stage::{WITHIN, client, lay_out_shards, quorate, until};
+use crate::harness::{WITHIN, client, lay_out_shards, quorate, until};
 use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
 use quorate_node::storage::look_at_backup;

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::guests::corpus::LOOP;
 use crate::guests::{self, PolicyGuest};
-use crate::stage::{self, QUORATE, WITHIN, agent, client, lay_out};
+use crate::harness::{self, QUORATE, WITHIN, agent, client, lay_out};
 use quorate_cli::local::{LocalAgent, LocalCluster};
 use quorate_client::{CallRequest, Client, ClientError, PolicySource, PolicyTerms};
 use quorate_types::door::Consistency;
@@ -141,7 +141,7 @@ async fn one_with_another_cluster_in_its_file_is_refused_by_name_and_comes_when_
     std::fs::write(folder.join("node.toml"), wrong).expect("ours");
     cluster.start().expect("they start");
     let log = cluster.log_file(2).to_owned();
-    stage::until("it is refused", || {
+    harness::until("it is refused", || {
         let said = std::fs::read_to_string(&log).expect("a log");
         let told = ["error: ", "cluster `elsewhere` by its file", "are of `local`", "[cluster]"];
         told.iter().all(|words| said.contains(words)).then_some(())
@@ -318,7 +318,7 @@ async fn a_policy_that_fails_at_work_is_answered_for_natively() {
 async fn what_is_too_large_is_refused_with_the_limit() {
     let house = House::open(&[]).await;
     let url = house.cluster.urls()[0].clone();
-    let http = stage::http();
+    let http = harness::http();
     let inline = serde_json::json!({
         "capabilities": ["dig"], "input": { "text": "x".repeat(INLINE_BYTES_MAX + 1) },
     });

@@ -14,7 +14,7 @@ use quorate_types::kv::Value;
 use quorate_types::plugin::LibraryChange;
 use quorate_types::{Digest, cbor};
 
-use crate::stage::{
+use crate::harness::{
     Program, WITHIN, advances, checks_timing, client, client_with_timeout, comes, lay_out, quorate,
     scale,
 };
@@ -133,7 +133,7 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
         let run = ["node", "run", "-f", &file];
         let lies = ["--fault", "equivocator"];
         let (program, flags) =
-            if at == liar { (FAULTY, &lies[..]) } else { (crate::stage::QUORATE, &[][..]) };
+            if at == liar { (FAULTY, &lies[..]) } else { (crate::harness::QUORATE, &[][..]) };
         let arguments: Vec<&str> = flags.iter().chain(&run).copied().collect();
         Program::start_program(program, &arguments, folder.join("log.jsonl"), &[])
     };

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::council::{decided, motion};
 use crate::mounts::{Mount, Tampered, need, signal};
-use crate::stage::{
+use crate::harness::{
     self, QUORATE, WITHIN, comes, lay_out, lay_out_shards, log_lines, scale, until,
 };
 use quorate_cli::Launch;
@@ -35,12 +35,12 @@ fn cluster(dir: &Path, nodes: u8, program: &Path) -> LocalCluster {
 }
 
 fn client(cluster: &LocalCluster) -> Client {
-    stage::client(cluster.urls(), cluster.token())
+    harness::client(cluster.urls(), cluster.token())
 }
 
 /// A client for requests that the node is expected to refuse until they time out.
 fn impatient_client(urls: Vec<String>, token: &str) -> Client {
-    stage::client_with_timeout(urls, token, Duration::from_secs(3))
+    harness::client_with_timeout(urls, token, Duration::from_secs(3))
 }
 
 fn spec(bytes: usize) -> TaskSpec {
@@ -268,7 +268,7 @@ async fn a_council_whose_disks_are_full_goes_on_when_they_are_freed() {
     ready(&mut cluster).await;
     let large = |number| Motion { value: "x".repeat(50_000).as_str().into(), ..motion(1, number) };
     let members: Vec<Client> =
-        cluster.urls().into_iter().map(|url| stage::client([url], cluster.token())).collect();
+        cluster.urls().into_iter().map(|url| harness::client([url], cluster.token())).collect();
     let before = members[0].decide(&large(0)).await.expect("there is room").height;
     let ballast = fill(&mount);
     // The logs still have preallocated space, so the proposal is decided.
@@ -483,7 +483,7 @@ async fn a_rotten_snapshot_is_replaced_by_that_of_any_one_peer() {
     submit(&client, BATCHES, &mut acked).await;
     // Exceed the 64 MiB of entries that trigger a snapshot.
     let link =
-        stage::client(cluster.urls(), cluster.token()).connect_stream().await.expect("connected");
+        harness::client(cluster.urls(), cluster.token()).connect_stream().await.expect("connected");
     let value = Value::from("x".repeat(64_000).as_str());
     for _ in 0..1_100 {
         link.put("default", "bulk/key", value.clone()).await.expect("acknowledged");

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::history::caller::Caller;
-use crate::history::judge::{Judged, judge};
+use crate::history::checker::{Judged, judge};
 use crate::history::meter::Meter;
 use crate::history::recorder::{Asker, Load, Recorder};
 use crate::mounts::signal;
-use crate::stage::{
+use crate::harness::{
     Program, QUORATE, WITHIN, advances, checks_timing, client, comes, lay_out, until,
 };
 use quorate_cli::local::LocalCluster;

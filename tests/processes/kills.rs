@@ -15,7 +15,7 @@ use quorate_types::rng::Rng;
 use quorate_types::{NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 use tokio::sync::watch;
 
-use crate::stage::{WITHIN, comes};
+use crate::harness::{WITHIN, comes};
 
 const KILLS: usize = 10;
 const LEADER_KILLS_MIN: usize = 3;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::mounts::signal;
-use crate::stage::{Program, WITHIN, client, lay_out, said, until};
+use crate::harness::{Program, WITHIN, client, lay_out, said, until};
 use quorate_types::TaskSpec;
 
 fn node_file(dir: &Path) -> String {

@@ -8,7 +8,7 @@
 mod guests;
 mod history;
 mod mounts;
-mod stage;
+mod harness;
 
 mod agents;
 mod backups;
@@ -20,13 +20,13 @@ mod demo;
 mod disks;
 mod keys;
 mod kills;
-mod levels;
-mod liars;
+mod feature_levels;
+mod byzantine;
 mod lifecycle;
 mod membership;
 mod metrics;
 mod readme;
-mod supply;
+mod plugin_trust;
 mod surface;
 mod swaps;
 mod tracing;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::stage::{self, Program, QUORATE, WITHIN, advances, client, lay_out_shards, said, until};
+use crate::harness::{self, Program, QUORATE, WITHIN, advances, client, lay_out_shards, said, until};
 use quorate_cli::local::LocalCluster;
 use quorate_cli::ports;
 use quorate_client::Client;
@@ -303,7 +303,7 @@ async fn a_cluster_that_lost_its_quorum_goes_on_from_a_survivor() {
     std::fs::remove_dir_all(data(2)).expect("ours");
     // The third node should have been destroyed, but returns later.
     let stands = ["g0", "g1", "g2", "n1,n2,n3", "nothing was done", "--accept-loss"];
-    let (code, said) = stage::quorate(&recover, &[], "");
+    let (code, said) = harness::quorate(&recover, &[], "");
     assert_eq!(code, Some(4), "{said}");
     for word in stands {
         assert!(said.contains(word), "no `{word}` in {said}");

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::guests::{self, PolicyGuest};
-use crate::stage::{
+use crate::harness::{
     WITHIN, advances, agent, checks_timing, client, lay_out, quorate, scale, terms,
 };
 use quorate_cli::local::LocalCluster;

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use crate::guests;
-use crate::stage::{self, Program, agent, client, lay_out, log_lines, until};
+use crate::harness::{self, Program, agent, client, lay_out, log_lines, until};
 use quorate_client::Client;
 use quorate_types::NodeId;
 use reqwest::header::CONTENT_TYPE;
@@ -46,7 +46,7 @@ impl Traced {
 
     /// Sends a POST with this `traceparent` to a node.
     async fn post(&self, node: usize, path: &str, trace: &str, body: Value) -> reqwest::Response {
-        let response = stage::http()
+        let response = harness::http()
             .post(format!("{}{path}", self.urls[node]))
             .bearer_auth(&self.token)
             .header("traceparent", format!("00-{trace}-b7ad6b7169203331-01"))

@@ -14,8 +14,8 @@
 //! Known differences from cargo-mutants: operands keep their precedence when an operator is
 //! replaced, and a mutant that hangs a test counts as caught.
 
-mod fates;
-mod judge;
+mod outcomes;
+mod runner;
 mod list;
 mod tree;
 mod weave;
@@ -28,8 +28,8 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
-use crate::fates::{Fate, Fates};
-use crate::judge::Tests;
+use crate::outcomes::{Fate, Fates};
+use crate::runner::Tests;
 use crate::list::Mutant;
 use crate::tree::Tree;
 
@@ -88,7 +88,7 @@ fn judge_package(root: &Path, package: &str, options: &Options) -> Result<String
     let mutants = list::list(root, package)?;
     let mut fates = Fates::new();
     if options.again {
-        fates = fates::settled(root, package, &mutants)?;
+        fates = outcomes::settled(root, package, &mutants)?;
     }
     let tree = Tree::copy(root)?;
     let mut without: BTreeSet<usize> = fates.keys().copied().collect();
@@ -100,8 +100,8 @@ fn judge_package(root: &Path, package: &str, options: &Options) -> Result<String
     }
     let tests = Tests::survey(built, &options.skipped)?;
     eprintln!(
-        "{package}: {} mutants, {} to test by switch; {} s in, the tests take {:.1} s; they come \
-         by {} of them",
+        "{package}: {} mutants, {} to test by switch; {} s in, the tests take {:.1} s; they \
+         reach {} of them",
         mutants.len(),
         inside.len(),
         begun.elapsed().as_secs(),
@@ -109,10 +109,10 @@ fn judge_package(root: &Path, package: &str, options: &Options) -> Result<String
         tests.reached().len(),
     );
     fates.extend(judge_switched(&tests, &mutants, &inside, options.jobs)?);
-    fates::keep(root, package, &mutants, &fates)?;
+    outcomes::keep(root, package, &mutants, &fates)?;
     if options.alone {
         judge_alone(&tree, package, &mutants, &mut fates, &tests)?;
-        fates::keep(root, package, &mutants, &fates)?;
+        outcomes::keep(root, package, &mutants, &fates)?;
     }
     Ok(row(package, &mutants, &fates, begun))
 }

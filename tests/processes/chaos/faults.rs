@@ -8,13 +8,13 @@ use quorate_types::history::{Asked, End};
 use quorate_types::rng::Rng;
 use tokio::time::sleep;
 
-use crate::air::Way;
+use crate::switch::Way;
 use crate::history::caller::Caller;
 use crate::mounts::signal;
 use crate::plan::{Kind, below, shuffle};
-use crate::stage::{WITHIN, said};
-use crate::town::Town;
-use crate::work::Workers;
+use crate::harness::{WITHIN, said};
+use crate::cluster::Town;
+use crate::workload::Workers;
 
 /// The delay on half of the links.
 const LATE_MS: u16 = 500;

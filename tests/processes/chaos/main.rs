@@ -11,9 +11,9 @@
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
 #![allow(clippy::print_stdout, reason = "what it prints is its result")]
 
-mod air;
-mod doors;
-mod ends;
+mod switch;
+mod proxy;
+mod verify;
 mod faults;
 #[path = "../history/mod.rs"]
 mod history;
@@ -21,18 +21,18 @@ mod history;
 mod mounts;
 mod plan;
 mod report;
-mod space;
-#[path = "../stage/mod.rs"]
-mod stage;
-mod town;
-mod work;
+mod netns;
+#[path = "../harness/mod.rs"]
+mod harness;
+mod cluster;
+mod workload;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use history::caller::Caller;
-use history::judge::judge;
+use history::checker::judge;
 use history::meter::Meter;
 use history::recorder::{Asker, Load, Recorder};
 use plan::{Plan, Schedule};
@@ -41,8 +41,8 @@ use quorate_types::history::History;
 use quorate_types::rng::Rng;
 use report::{Fault, WINDOW};
 use tokio::time::sleep;
-use town::Town;
-use work::{Books, WORKER, Workers};
+use cluster::Town;
+use workload::{Books, WORKER, Workers};
 
 /// The size of the active key set, and how often it rotates.
 const KEYS: u64 = 64;
@@ -58,7 +58,7 @@ fn main() {
     let words: Vec<String> = std::env::args().skip(1).collect();
     if let Some(at) = words.iter().position(|word| word == WORKER) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime").block_on(work::worker(&words[at + 1]));
+        runtime.expect("a runtime").block_on(workload::worker(&words[at + 1]));
         return;
     }
     if words.iter().any(|word| word == "--list") {
@@ -93,9 +93,9 @@ async fn run(plan: &Plan) -> bool {
     let urls = town.cluster.urls();
     let options = ClientOptions::new(urls.clone(), Some(town.cluster.token().to_owned()));
     let events = Client::new(options).expect("a client").events(None).await.expect("all serve");
-    let watching = tokio::spawn(work::watch(events, books.clone()));
+    let watching = tokio::spawn(workload::watch(events, books.clone()));
     let stop = Arc::<AtomicBool>::default();
-    let submitting = tokio::spawn(work::submit(
+    let submitting = tokio::spawn(workload::submit(
         town.client.clone(),
         books.clone(),
         plan.tasks,
@@ -115,8 +115,8 @@ async fn run(plan: &Plan) -> bool {
     drop(workers);
     watching.abort();
     town.cluster.stop(STOP_MAX);
-    complaints.extend(ends::directories(&town));
-    complaints.extend(ends::panics(&town));
+    complaints.extend(verify::directories(&town));
+    complaints.extend(verify::panics(&town));
     let tally = report::tally(&faults, plan.goal.rate, &meter, &history, recorder.begun);
     println!("{}", tally.table);
     println!(
@@ -207,7 +207,7 @@ async fn judge_all(
     history: &mut History,
 ) -> Vec<String> {
     let mut complaints = Vec::new();
-    ends::read_all(town, recorder.begun, history).await;
+    verify::read_all(town, recorder.begun, history).await;
     let since = Instant::now();
     let keys = judge(history);
     println!(
@@ -223,7 +223,7 @@ async fn judge_all(
     );
     complaints.extend(keys.refuted);
     complaints.extend(keys.given_up.into_iter().map(|key| format!("{key} could not be judged")));
-    match ends::tasks(town, books).await {
+    match verify::tasks(town, books).await {
         Ok(tasks) => {
             println!(
                 "tasks: {} acknowledged, {} completions acknowledged; {} lost, {} completed twice",
@@ -241,7 +241,7 @@ async fn judge_all(
         }
         Err(why) => complaints.push(why),
     }
-    match ends::one_state(town).await {
+    match verify::one_state(town).await {
         Ok((index, digest)) => println!("states: all nodes hold {digest} at {index}"),
         Err(why) => complaints.push(why),
     }

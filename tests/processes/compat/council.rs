@@ -6,7 +6,7 @@ use quorate_types::council::Motion;
 use serde_json::json;
 
 use super::fixture::{Fixture, assert_contains};
-use crate::stage::quorate;
+use crate::harness::quorate;
 
 const VERIFY: &str = "bft verify --genesis DIR/genesis.toml";
 

@@ -16,7 +16,7 @@ use quorate_types::{Digest, Payload, TaskSpec, TaskState};
 use serde_json::json;
 
 use super::fixture::{Fixture, PLUGINS, assert_contains, path, untar};
-use crate::stage::{WITHIN, client, comes, http};
+use crate::harness::{WITHIN, client, comes, http};
 
 const NAMESPACE: &str = "default";
 const PHASES: [&str; 2] = ["snapshot", "log"];

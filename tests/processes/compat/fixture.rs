@@ -15,7 +15,7 @@ use quorate_node::NodeConfig;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::stage::{QUORATE, WITHIN, client, comes, http, quorate};
+use crate::harness::{QUORATE, WITHIN, client, comes, http, quorate};
 
 /// Next to the peer port in the fixtures' config files.
 const LOCK_PORT: u16 = 17430;

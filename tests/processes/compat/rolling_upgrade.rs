@@ -12,7 +12,7 @@ use quorate_types::door::Consistency::Linearizable;
 use quorate_types::http::Register;
 use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 
-use crate::stage::{
+use crate::harness::{
     Program, QUORATE, WITHIN, advances, agent, client, comes, lay_out_shards, scale,
 };
 

@@ -3,6 +3,6 @@
 #![allow(dead_code, reason = "each test uses its own part")]
 
 pub(crate) mod caller;
-pub(crate) mod judge;
+pub(crate) mod checker;
 pub(crate) mod meter;
 pub(crate) mod recorder;

@@ -15,7 +15,7 @@ use quorate_types::rng::Rng;
 use quorate_types::{Gone, NodeId, Time};
 
 use crate::config::{Config, Detection};
-use crate::errands::{Errand, Errands};
+use crate::indirect_probe::{Errand, Errands};
 use crate::frame::{Ask, Asked, Message, Nonce};
 use crate::health::Health;
 use crate::io::{Reason, Status};

@@ -10,7 +10,7 @@ use crate::detector::{Act, Detector};
 use crate::frame::{self, FrameError, FrameFault, Message};
 use crate::gossip::{Changes, Gossip};
 use crate::io::{Effect, Input, Status};
-use crate::readings::{ReadingView, Readings};
+use crate::load::{ReadingView, Readings};
 use crate::record::{self, Key, Presence, PublishError, Subject, Version};
 
 /// A member as this node sees it.

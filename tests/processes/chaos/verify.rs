@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::history::caller::Caller;
-use crate::stage::quorate;
-use crate::town::Town;
-use crate::work::{Books, Record};
+use crate::harness::quorate;
+use crate::cluster::Town;
+use crate::workload::{Books, Record};
 
 const WITHIN: Duration = Duration::from_secs(120);
 const PAGE: u32 = 1_000;

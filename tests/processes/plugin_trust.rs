@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::guests::PolicyGuest;
-use crate::stage::{QUORATE, WITHIN, client, quorate};
+use crate::harness::{QUORATE, WITHIN, client, quorate};
 use quorate_cli::Launch;
 use quorate_cli::local::{Layout, LocalCluster};
 use quorate_client::{Client, ClientError, PolicySource, PolicyTerms};
@@ -85,7 +85,7 @@ async fn what_is_unsigned_tampered_older_or_wants_too_much_is_denied_on_record()
 
     // Every node records the same denials.
     for url in cluster.urls() {
-        let node = crate::stage::client([url], cluster.token());
+        let node = crate::harness::client([url], cluster.token());
         let denied = node.audit(100).await.expect("the audit").into_iter();
         let denied: Vec<String> = denied.filter_map(|entry| entry.denied).collect();
         let words = ["asks for", "older than", "changed after", "does not trust", "nobody has"];

@@ -14,12 +14,12 @@ use quorate_node::NodeConfig;
 use quorate_types::NodeId;
 use quorate_types::view::NodeView;
 
-use crate::air::{Air, address};
-use crate::doors::Doors;
+use crate::switch::{Air, address};
+use crate::proxy::Doors;
 use crate::mounts::{Mount, text};
 use crate::plan::Plan;
-use crate::space::Space;
-use crate::stage::{QUORATE, WITHIN, quorate};
+use crate::netns::Space;
+use crate::harness::{QUORATE, WITHIN, quorate};
 
 /// Enough for a log, two snapshots and temporary files.
 const IMAGE_MEBIBYTES: u64 = 600;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::fates::Fate;
+use crate::outcomes::Fate;
 use crate::tree::Built;
 
 /// A test's timeout is this plus five times its baseline duration.

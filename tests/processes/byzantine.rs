@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use quorate_types::Character;
 
 use crate::council::{FAULTY, decided, motion, sorted};
-use crate::stage::{Program, QUORATE, WITHIN, client, comes, lay_out, quorate};
+use crate::harness::{Program, QUORATE, WITHIN, client, comes, lay_out, quorate};
 
 const MEMBERS: usize = 4;
 /// The Byzantine member, and the twin node that shares its key.

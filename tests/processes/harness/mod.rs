@@ -1,7 +1,7 @@
 //! The shared harness of the process tests: cluster setup, child processes, signals, polling and
 //! node logs.
 
-#![allow(dead_code, reason = "each test uses its own part of the stage")]
+#![allow(dead_code, reason = "each test uses its own part of the harness")]
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use quorate_types::rng::Rng;
 use rustix::ioctl::{Setter, ioctl};
 
-use crate::space::Space;
+use crate::netns::Space;
 
 /// Large frames spare the switch most of its work.
 const MTU: usize = 9_000;

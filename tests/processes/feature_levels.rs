@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::stage::{Program, WITHIN, client, lay_out, quorate, until};
+use crate::harness::{Program, WITHIN, client, lay_out, quorate, until};
 use quorate_client::Client;
 use quorate_ledger::FEATURE_LEVEL_KNOWN as NEWEST;
 use quorate_types::door::Consistency;
