@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates that each crate may import.
-const ARROWS: &[(&str, &[&str])] = &[
+const LAYERS: &[(&str, &[&str])] = &[
     ("host/core/types", &[]),
     ("host/core/proof", &["types"]),
     ("host/core/bft", &["types", "proof"]),
@@ -61,7 +61,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// External libraries, and the only crates that may depend on them.
-const FOREIGN: &[(&str, &[&str])] = &[
+const EXTERNAL: &[(&str, &[&str])] = &[
     ("openraft", &["raft"]),
     ("quorum-set", &["raft"]),
     ("openraft-rt", &["storage", "raft", "crank", "council", "node", "sim"]),
@@ -89,17 +89,20 @@ const LINES_MAX: usize = 500;
 const BANNED: &[&str] =
     &["manager", "handler", "helper", "util", "utils", "common", "misc", "tracker", "processor"];
 /// libp2p's traits call a connection's state machine a handler, so this crate must too.
-const LIBP2P_ROOM: &str = "host/adapters/transport/";
+const LIBP2P_CRATE: &str = "host/adapters/transport/";
 const TOP: &[&str] = &["Cargo.toml", "host", "wit", "plugins", "tests", "benches", "README.md"];
 /// Other top-level entries, besides the fixed ones and dot-files.
-const TOP_BESIDE: &[&str] = &["Cargo.lock", "LICENSE", "rust-toolchain.toml", "docs", "target"];
+const TOP_EXTRA: &[&str] = &["Cargo.lock", "LICENSE", "rust-toolchain.toml", "docs", "target"];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lie in the root").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("tests/ is in the workspace root")
+        .to_owned()
 }
 
 fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(dir).expect("a folder of ours") {
+    for entry in fs::read_dir(dir).expect("a readable source directory") {
         let path = entry.expect("readable").path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if path.is_dir() && !matches!(name, "target" | ".git") {
@@ -125,13 +128,13 @@ fn all_sources() -> Vec<(String, String)> {
     found.into_iter().map(read).collect()
 }
 
-fn manifest(room: &str) -> toml::Table {
-    let path = root().join(room).join("Cargo.toml");
-    fs::read_to_string(path).expect("a room has a manifest").parse().expect("TOML")
+fn manifest(crate_dir: &str) -> toml::Table {
+    let path = root().join(crate_dir).join("Cargo.toml");
+    fs::read_to_string(path).expect("every crate has a manifest").parse().expect("TOML")
 }
 
-fn dependencies(room: &str) -> BTreeSet<String> {
-    let manifest = manifest(room);
+fn dependencies(crate_dir: &str) -> BTreeSet<String> {
+    let manifest = manifest(crate_dir);
     ["dependencies", "build-dependencies"]
         .into_iter()
         .filter_map(|section| manifest.get(section)?.as_table())
@@ -139,55 +142,57 @@ fn dependencies(room: &str) -> BTreeSet<String> {
         .collect()
 }
 
-fn assert_none(what: &str, offences: &[String]) {
-    assert!(offences.is_empty(), "{what}:\n  {}", offences.join("\n  "));
+fn assert_none(what: &str, violations: &[String]) {
+    assert!(violations.is_empty(), "{what}:\n  {}", violations.join("\n  "));
 }
 
 #[test]
-fn arrows_run_down_only() {
-    let mut offences = Vec::new();
-    for (room, allowed) in ARROWS {
-        for name in dependencies(room) {
+fn crates_import_only_lower_layers() {
+    let mut violations = Vec::new();
+    for (crate_dir, allowed) in LAYERS {
+        for name in dependencies(crate_dir) {
             if let Some(other) = name.strip_prefix("quorate-")
                 && !allowed.contains(&other)
             {
-                offences.push(format!("{room} imports {other}"));
+                violations.push(format!("{crate_dir} imports {other}"));
             }
         }
     }
-    assert_none("arrows that the design does not have", &offences);
+    assert_none("imports that violate the layering", &violations);
 }
 
 #[test]
-fn every_room_is_in_the_table() {
+fn every_crate_is_in_layer_table() {
     let root = root();
-    let mut offences = Vec::new();
-    for shelf in ["host/core", "host/adapters", "host/drivers"] {
-        for entry in fs::read_dir(root.join(shelf)).expect("a shelf") {
+    let mut violations = Vec::new();
+    for layer in ["host/core", "host/adapters", "host/drivers"] {
+        for entry in fs::read_dir(root.join(layer)).expect("a layer directory") {
             let path = entry.expect("readable").path();
             let name = path.strip_prefix(&root).expect("inside").display().to_string();
-            if path.join("Cargo.toml").exists() && !ARROWS.iter().any(|(room, _)| *room == name) {
-                offences.push(name);
+            if path.join("Cargo.toml").exists()
+                && !LAYERS.iter().any(|(crate_dir, _)| *crate_dir == name)
+            {
+                violations.push(name);
             }
         }
     }
-    assert_none("rooms that the table does not know", &offences);
+    assert_none("crates missing from the layer table", &violations);
 }
 
 #[test]
-fn a_foreign_library_has_one_room() {
-    let mut offences = Vec::new();
-    for (room, _allowed) in ARROWS {
-        let short = room.rsplit('/').next().unwrap_or(room);
-        for name in dependencies(room) {
-            if let Some((_, rooms)) = FOREIGN.iter().find(|(library, _)| *library == name)
-                && !rooms.contains(&short)
+fn external_libraries_stay_in_their_crates() {
+    let mut violations = Vec::new();
+    for (crate_dir, _allowed) in LAYERS {
+        let short = crate_dir.rsplit('/').next().unwrap_or(crate_dir);
+        for name in dependencies(crate_dir) {
+            if let Some((_, owners)) = EXTERNAL.iter().find(|(library, _)| *library == name)
+                && !owners.contains(&short)
             {
-                offences.push(format!("{room} names {name}"));
+                violations.push(format!("{crate_dir} names {name}"));
             }
         }
     }
-    assert_none("foreign libraries outside their room", &offences);
+    assert_none("external libraries outside their crates", &violations);
 }
 
 #[test]
@@ -199,20 +204,20 @@ fn files_are_short() {
             name.contains("/tests/") || name.starts_with("tests/") || name.ends_with("tests.rs");
         (lines > LINES_MAX && !is_test).then(|| format!("{name}: {lines} lines"))
     };
-    let offences: Vec<_> = all_sources().iter().filter_map(too_long).collect();
-    assert_none("files of more than 500 lines without tests", &offences);
+    let violations: Vec<_> = all_sources().iter().filter_map(too_long).collect();
+    assert_none("files of more than 500 lines without tests", &violations);
 }
 
 #[test]
-fn names_say_what_a_thing_is() {
-    let mut offences = Vec::new();
+fn names_avoid_banned_suffixes() {
+    let mut violations = Vec::new();
     for (name, text) in all_sources() {
-        if name.starts_with(LIBP2P_ROOM) {
+        if name.starts_with(LIBP2P_CRATE) {
             continue;
         }
         let stem = name.rsplit('/').next().unwrap_or_default().trim_end_matches(".rs");
         if BANNED.contains(&stem) {
-            offences.push(name.clone());
+            violations.push(name.clone());
         }
         for (number, line) in (1..).zip(text.lines()) {
             let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub"));
@@ -221,11 +226,11 @@ fn names_say_what_a_thing_is() {
             let ident: String =
                 ident.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
             if BANNED.iter().any(|banned| ident.ends_with(banned)) || ident.ends_with("impl") {
-                offences.push(format!("{name}:{number}: {ident}"));
+                violations.push(format!("{name}:{number}: {ident}"));
             }
         }
     }
-    assert_none("names that say nothing", &offences);
+    assert_none("banned names", &violations);
 }
 
 /// The source lines that contain any of these words.
@@ -242,7 +247,7 @@ fn lines_with(words: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn nothing_is_left_over() {
+fn no_placeholders_remain() {
     // Split, so that this file does not match itself.
     let leftovers = [concat!("tod", "o!("), concat!("unimpl", "emented!("), concat!("FIX", "ME")];
     assert_none("leftovers", &lines_with(&leftovers));
@@ -252,8 +257,8 @@ fn nothing_is_left_over() {
 #[test]
 fn every_ignored_test_belongs_to_a_soak_suite() {
     let soak = fs::read_to_string(root().join(".ci/soak")).expect("the soak script");
-    let mut offences = lines_with(&[concat!("#[ig", "nore")]);
-    offences.retain(|line| {
+    let mut violations = lines_with(&[concat!("#[ig", "nore")]);
+    violations.retain(|line| {
         let Some((_, suite)) = line.split_once("\"soak suite: ") else { return true };
         let suite = suite.trim_end_matches("\"]");
         // Each suite selects its ignored tests by test program, and then by module.
@@ -266,26 +271,26 @@ fn every_ignored_test_belongs_to_a_soak_suite() {
         };
         !line.starts_with(location) || !soak.contains(&format!("suite_{suite}()"))
     });
-    assert_none("ignored tests that no soak suite runs", &offences);
+    assert_none("ignored tests that no soak suite runs", &violations);
 }
 
 /// Assertions must hold in production, and test builds omit debug assertions too.
 #[test]
-fn no_assertion_is_for_debugging_only() {
+fn no_debug_assertions() {
     let macros = ["", "_eq", "_ne"].map(|kind| format!("debug_assert{kind}!"));
     let found = lines_with(&macros.each_ref().map(String::as_str));
-    assert_none("assertions that no build has", &found);
+    assert_none("debug assertions", &found);
 }
 
 /// The WIT comments are a plugin author's only reference.
 #[test]
-fn every_function_of_the_contract_is_explained() {
+fn every_wit_function_is_documented() {
     let mut files = Vec::new();
-    for package in fs::read_dir(root().join("wit")).expect("the contract") {
+    for package in fs::read_dir(root().join("wit")).expect("the wit directory") {
         let package = package.expect("readable").path();
         files.extend(fs::read_dir(package).into_iter().flatten().flatten());
     }
-    let (mut functions, mut silent) = (0, Vec::new());
+    let (mut functions, mut undocumented) = (0, Vec::new());
     for file in files {
         let text = fs::read_to_string(file.path()).expect("readable");
         let lines: Vec<&str> = text.lines().map(str::trim_start).collect();
@@ -293,26 +298,26 @@ fn every_function_of_the_contract_is_explained() {
             if line.contains("func(") && !line.starts_with("//") {
                 functions += 1;
                 if at == 0 || !lines[at - 1].starts_with("///") {
-                    silent.push(format!("{}:{}: {line}", file.path().display(), at + 1));
+                    undocumented.push(format!("{}:{}: {line}", file.path().display(), at + 1));
                 }
             }
         }
     }
     assert!(functions > 30, "{functions} functions were found");
-    assert_none("functions that nobody explains", &silent);
+    assert_none("undocumented WIT functions", &undocumented);
 }
 
 #[test]
-fn the_top_level_is_fixed() {
-    let mut offences = Vec::new();
+fn top_level_entries_are_fixed() {
+    let mut violations = Vec::new();
     for entry in fs::read_dir(root()).expect("the root") {
         let name = entry.expect("readable").file_name().to_string_lossy().into_owned();
         if !name.starts_with('.')
             && !TOP.contains(&name.as_str())
-            && !TOP_BESIDE.contains(&name.as_str())
+            && !TOP_EXTRA.contains(&name.as_str())
         {
-            offences.push(name);
+            violations.push(name);
         }
     }
-    assert_none("at the top level", &offences);
+    assert_none("at the top level", &violations);
 }

@@ -17,7 +17,7 @@ const HEIGHT: u64 = 5;
 const ROUND: u32 = 1;
 const HONEST: u8 = 5;
 
-struct Chamber {
+struct Fixture {
     members: Members,
     signers: Vec<Signer>,
     /// The decided value, and another one.
@@ -25,7 +25,7 @@ struct Chamber {
     values: [Digest; 2],
 }
 
-static CHAMBER: LazyLock<Chamber> = LazyLock::new(|| {
+static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
     let signers: Vec<Signer> = (1..=7).map(|seed| Signer::from_seed([seed; 32])).collect();
     let members = signers.iter().map(Signer::key).collect();
     let operators = vec![Signer::from_seed([9; 32]).key()];
@@ -38,28 +38,28 @@ static CHAMBER: LazyLock<Chamber> = LazyLock::new(|| {
     };
     let bodies = [body(b"decided"), body(b"wanted")];
     let values = bodies.each_ref().map(|body| Digest::of(body));
-    Chamber { members, signers, bodies, values }
+    Fixture { members, signers, bodies, values }
 });
 
 /// The member's signature of `wanted` if it would sign that, or else of another statement.
 fn signature(seat: u8, wanted: &Statement, other: u8) -> Signature {
-    let Chamber { members, signers, values, .. } = &*CHAMBER;
-    let (place, [decided, refused]) = (Seat(seat), *values);
-    let said = if seat >= HONEST {
-        Statement { seat: place, ..*wanted }
+    let Fixture { members, signers, values, .. } = &*FIXTURE;
+    let (signer_index, [decided, refused]) = (Seat(seat), *values);
+    let signed_statement = if seat >= HONEST {
+        Statement { seat: signer_index, ..*wanted }
     } else {
         let (round, step, value) = match other % 4 {
             0 | 1 => (ROUND, Step::Precommit, Some(decided)),
             2 => (ROUND - 1, Step::Precommit, None),
             _more => (ROUND - 1, Step::Prevote, Some(refused)),
         };
-        Statement { seat: place, height: HEIGHT, round, step, value, lock: None }
+        Statement { seat: signer_index, height: HEIGHT, round, step, value, lock: None }
     };
-    members.council().sign(&signers[usize::from(seat)], said).signature
+    members.council().sign(&signers[usize::from(seat)], signed_statement).signature
 }
 
 fuzz_target!(|bytes: &[u8]| {
-    let Chamber { members, bodies, values, .. } = &*CHAMBER;
+    let Fixture { members, bodies, values, .. } = &*FIXTURE;
     let Some((&[height, round, step, value, body, epoch], rest)) = bytes.split_first_chunk() else {
         return;
     };
@@ -92,8 +92,8 @@ fuzz_target!(|bytes: &[u8]| {
     }
     let Ok(read) = cbor::decode::<Decision>(&written, written.len()) else { return };
     if members.after(&read).is_ok() {
-        let said = &read.certificate;
-        let found = (said.epoch, said.height, said.round, said.step, said.value);
+        let signed_statement = &read.certificate;
+        let found = (signed_statement.epoch, signed_statement.height, signed_statement.round, signed_statement.step, signed_statement.value);
         assert_eq!(found, (0, HEIGHT, ROUND, Step::Precommit, values[0]));
         assert_eq!(read.body, bodies[0]);
     }

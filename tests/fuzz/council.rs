@@ -12,40 +12,40 @@ use quorate_bft::{Config, Decision, Effect, Faults, Genesis, Members, Message, P
 use quorate_proof::council::{Certificate, Seat, Signed, Signer, Statement, Step};
 use quorate_types::{Digest, Time, cbor};
 
-const LIAR: Seat = Seat(3);
+const BYZANTINE: Seat = Seat(3);
 
-struct Chamber {
+struct Fixture {
     members: Members,
     signers: Vec<Signer>,
 }
 
-static CHAMBER: LazyLock<Chamber> = LazyLock::new(|| {
+static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
     let signers: Vec<Signer> = (1..=4).map(|seed| Signer::from_seed([seed; 32])).collect();
     let members = signers.iter().map(Signer::key).collect();
     let operators = vec![Signer::from_seed([9; 32]).key()];
     let Ok(members) = (Genesis { cluster: "fuzzed".to_owned(), members, operators }).begin() else {
         panic!("four make a council")
     };
-    Chamber { members, signers }
+    Fixture { members, signers }
 });
 
 /// Builds a statement of the Byzantine member from eight bytes.
-fn said(bytes: [u8; 8], values: &[Digest]) -> Signed {
+fn statement_from(bytes: [u8; 8], values: &[Digest]) -> Signed {
     let [height, round, step, value, lock, ..] = bytes;
     let step = [Step::Propose, Step::Prevote, Step::Precommit][usize::from(step % 3)];
     let statement = Statement {
-        seat: LIAR,
+        seat: BYZANTINE,
         height: u64::from(height % 4),
         round: u32::from(round % 20),
         step,
         value: values.get(usize::from(value) % (values.len() + 1)).copied(),
         lock: (lock % 2 == 1).then_some(u32::from(lock / 2 % 4)),
     };
-    CHAMBER.members.council().sign(&CHAMBER.signers[usize::from(LIAR.0)], statement)
+    FIXTURE.members.council().sign(&FIXTURE.signers[usize::from(BYZANTINE.0)], statement)
 }
 
 fuzz_target!(|bytes: &[u8]| {
-    let Chamber { members, signers } = &*CHAMBER;
+    let Fixture { members, signers } = &*FIXTURE;
     let config = Config {
         members: members.clone(),
         signer: signers[0].clone(),
@@ -72,7 +72,7 @@ fuzz_target!(|bytes: &[u8]| {
     }
     for eight in bytes.chunks_exact(8).take(256) {
         let Ok(eight) = <[u8; 8]>::try_from(eight) else { continue };
-        let signed = said(eight, &values);
+        let signed = statement_from(eight, &values);
         let from = signers[usize::from(eight[5] % 4)].key();
         let message = if signed.statement.step == Step::Propose {
             let body = bodies[usize::from(eight[6] % 2)].clone();
@@ -90,7 +90,7 @@ fuzz_target!(|bytes: &[u8]| {
         match effect {
             Effect::Decided { .. } => panic!("one member alone has decided"),
             Effect::Accuse { evidence, .. } => {
-                assert_eq!(evidence.liar(members.council()), Some(LIAR));
+                assert_eq!(evidence.liar(members.council()), Some(BYZANTINE));
             }
             Effect::Log { .. }
             | Effect::Forget { .. }

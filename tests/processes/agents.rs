@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::guests;
-use crate::harness::{WITHIN, advances, agent, checks_timing, client, lay_out, quorate, terms};
+use crate::harness::{
+    TIMEOUT, advances, agent, checks_timing, client, create_cluster, quorate, terms,
+};
 use quorate_cli::local::LocalCluster;
 use quorate_client::{CallRequest, Client, PolicySource, PolicyTerms};
 use quorate_types::door::Consistency;
@@ -22,13 +24,13 @@ fn version(letter: u8, ms: u64) -> Vec<u8> {
     guests::agent(&["sleep", "progress"], &handle)
 }
 
-struct House {
+struct TestCluster {
     client: Client,
     cluster: LocalCluster,
     dir: tempfile::TempDir,
 }
 
-impl House {
+impl TestCluster {
     async fn open(nodes: u8, component: &[u8]) -> Self {
         Self::with_others(nodes, component, &[]).await
     }
@@ -44,107 +46,109 @@ impl House {
             others.chain([agent(&format!("dig-{node}"), &plugin, 4)]).collect()
         };
         let agents = (1..=nodes).map(hosted).collect();
-        let mut cluster = lay_out(dir.path(), nodes, agents);
-        cluster.start().expect("they start");
-        cluster.wait_all_ready(WITHIN).await.expect("they are ready");
+        let mut cluster = create_cluster(dir.path(), nodes, agents);
+        cluster.start().expect("the nodes start");
+        cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
         let client = client(cluster.urls(), cluster.token());
         Self { client, cluster, dir }
     }
 
     async fn submit(&self) -> TaskId {
         let spec = TaskSpec { capabilities: vec!["dig".to_owned()], ..TaskSpec::default() };
-        self.client.submit(spec).await.expect("it is taken").id
+        self.client.submit(spec).await.expect("the task is accepted").id
     }
 
     async fn result(&self, task: TaskId) -> Vec<u8> {
-        let ended = tokio::time::timeout(WITHIN, self.client.wait(task)).await;
-        let ended = ended.expect("no task is lost").expect("they serve");
+        let ended = tokio::time::timeout(TIMEOUT, self.client.wait(task)).await;
+        let ended = ended.expect("no task is lost").expect("the nodes respond");
         assert_eq!((ended.state, ended.attempts), (TaskState::Completed, 1), "{ended:?}");
         let Some(Payload::Inline(result)) = ended.result else { panic!("a letter: {ended:?}") };
         result.to_vec()
     }
 
-    fn run(&self, verb: &str) -> String {
-        let (code, said) = quorate(verb, &self.cluster.urls(), self.cluster.token());
-        assert_eq!(code, Some(0), "{verb}: {said}");
-        said
+    fn run(&self, command: &str) -> String {
+        let (code, output) = quorate(command, &self.cluster.urls(), self.cluster.token());
+        assert_eq!(code, Some(0), "{command}: {output}");
+        output
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_version_takes_over_and_work_in_hand_ends_as_it_began() {
-    let mut house = House::open(3, &version(b'a', 1_500)).await;
-    let mut begun = Vec::new();
+async fn upgrade_lets_running_tasks_finish_on_old_version() {
+    let mut env = TestCluster::open(3, &version(b'a', 1_500)).await;
+    let mut started = Vec::new();
     for _task in 0..6 {
-        let task = house.submit().await;
-        let deadline = Instant::now() + WITHIN;
-        while house.client.progress(task).await.expect("they serve").is_none() {
+        let task = env.submit().await;
+        let deadline = Instant::now() + TIMEOUT;
+        while env.client.progress(task).await.expect("the nodes respond").is_none() {
             // On a stalled machine the task can finish between two polls.
-            let read = house.client.task(task, Consistency::Linearizable).await;
+            let read = env.client.task(task, Consistency::Linearizable).await;
             if read.expect("the task exists").task.state == TaskState::Completed {
                 break;
             }
             assert!(Instant::now() < deadline, "the task does not start");
         }
-        begun.push(task);
+        started.push(task);
     }
-    let next = house.dir.path().join("next.wasm");
+    let next = env.dir.path().join("next.wasm");
     std::fs::write(&next, version(b'b', 1)).expect("writable");
-    let said = house.run(&format!("agent apply {}", next.display()));
-    assert!(said.contains("agent:digger"), "{said}");
+    let output = env.run(&format!("agent apply {}", next.display()));
+    assert!(output.contains("agent:digger"), "{output}");
     for _task in 0..6 {
-        let task = house.submit().await;
-        assert_eq!(house.result(task).await, b"b");
+        let task = env.submit().await;
+        assert_eq!(env.result(task).await, b"b");
     }
     let mut ends = Vec::new();
-    for task in begun {
-        ends.push(house.result(task).await);
+    for task in started {
+        ends.push(env.result(task).await);
     }
     // Some tasks may finish before the upgrade, but the new version must rerun none.
     assert!(ends.iter().all(|end| end == b"a"), "{ends:?}");
 
     // A node that was down catches up from the log.
-    house.cluster.kill_node(2).expect("it runs");
-    house.cluster.start_node(2).expect("it starts");
-    house.cluster.wait_ready(2, WITHIN).await.expect("it comes back");
+    env.cluster.kill_node(2).expect("the node is running");
+    env.cluster.start_node(2).expect("the process starts");
+    env.cluster.wait_ready(2, TIMEOUT).await.expect("the node restarts");
     for _call in 0..12 {
-        let reply = house.client.call(&CallRequest::new("dig", "x")).await.expect("an answer");
+        let reply = env.client.call(&CallRequest::new("dig", "x")).await.expect("an answer");
         assert_eq!(reply.body, "b");
     }
-    house.run("agent rollback digger");
-    let task = house.submit().await;
-    assert_eq!(house.result(task).await, b"a");
+    env.run("agent rollback digger");
+    let task = env.submit().await;
+    assert_eq!(env.result(task).await, b"a");
 
     std::fs::write(&next, guests::agent(&["sleep"], "(unreachable)")).expect("writable");
     let other = format!("agent apply {} --plugin gravedigger", next.display());
-    let (code, said) = quorate(&other, &house.cluster.urls(), house.cluster.token());
-    assert!(code == Some(4) && said.contains("it calls itself `digger`"), "{said}");
+    let (code, output) = quorate(&other, &env.cluster.urls(), env.cluster.token());
+    assert!(code == Some(4) && output.contains("it calls itself `digger`"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_crashes_in_a_row_is_restarted_and_the_events_say_why() {
-    let house = House::open(1, &guests::agent(&[], "(unreachable)")).await;
-    let mut events = house.client.events(None).await.expect("they serve");
-    let caller = house.client.clone();
+async fn crashing_agent_is_restarted_and_reported() {
+    let env = TestCluster::open(1, &guests::agent(&[], "(unreachable)")).await;
+    let mut events = env.client.events(None).await.expect("the nodes respond");
+    let caller = env.client.clone();
     let calls = tokio::spawn(async move {
         loop {
             let mut call = CallRequest::new("dig", "x");
             call.deadline = Duration::from_secs(2);
-            caller.call(&call).await.expect_err("it traps, or is away");
+            caller.call(&call).await.expect_err("the agent traps or is restarting");
         }
     });
-    let mut told = Vec::new();
-    while told.len() < 2 {
-        let seen = tokio::time::timeout(WITHIN, events.next()).await;
-        let seen = seen.expect("in time").expect("no end").expect("they serve");
+    let mut reported = Vec::new();
+    while reported.len() < 2 {
+        let seen = tokio::time::timeout(TIMEOUT, events.next()).await;
+        let seen =
+            seen.expect("no timeout").expect("the stream stays open").expect("the nodes respond");
         let of_interest = matches!(seen.kind, EventKind::AgentDown { .. })
-            || matches!(seen.kind, EventKind::AgentUp { .. }) && !told.is_empty();
-        told.extend(of_interest.then_some(seen.kind));
+            || matches!(seen.kind, EventKind::AgentUp { .. }) && !reported.is_empty();
+        reported.extend(of_interest.then_some(seen.kind));
     }
     calls.abort();
-    let [EventKind::AgentDown { reason, .. }, EventKind::AgentUp { incarnation, .. }] = &told[..]
+    let [EventKind::AgentDown { reason, .. }, EventKind::AgentUp { incarnation, .. }] =
+        &reported[..]
     else {
-        panic!("{told:?}")
+        panic!("{reported:?}")
     };
     assert!(reason.contains("unreachable") && reason.contains("it comes back in 1 s"), "{reason}");
     assert_eq!(incarnation.0, 2);
@@ -155,7 +159,7 @@ const LATE: &str = "deadline: 1 attempts at an agent";
 const TRAPPED: &str = "trapped and was ended";
 
 /// Each hostile agent's name, code, imports and expected error.
-const MISDEEDS: [(&str, &str, &[&str], &str); 7] = [
+const ATTACKS: [(&str, &str, &[&str], &str); 7] = [
     ("loops for ever", LATE, &[], "(loop $more (br $more)) (unreachable)"),
     (
         "asks its host without end",
@@ -195,14 +199,14 @@ const MISDEEDS: [(&str, &str, &[&str], &str); 7] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hostile_agents_cost_no_other_work_and_no_leader() {
+async fn hostile_agents_cost_no_requests_or_leadership() {
     let good = version(b'a', 1);
-    let house = House::with_others(3, &good, &["dev-echo"]).await;
+    let env = TestCluster::with_others(3, &good, &["dev-echo"]).await;
     let answered = Arc::new(AtomicU64::new(0));
-    let (client, counted) = (house.client.clone(), Arc::clone(&answered));
+    let (client, counted) = (env.client.clone(), Arc::clone(&answered));
     let others = tokio::spawn(async move {
         let mut call = CallRequest::new("echo", "x");
-        call.deadline = WITHIN;
+        call.deadline = TIMEOUT;
         loop {
             let reply = client.call(&call).await;
             assert_eq!(reply.expect("no call of another agent fails").body, "x");
@@ -212,28 +216,31 @@ async fn hostile_agents_cost_no_other_work_and_no_leader() {
     let apply = async |component: Vec<u8>| {
         let source = PolicySource::Component(component.into(), "digger".to_owned());
         let terms = PolicyTerms { allow_slow: true, ..PolicyTerms::default() };
-        house.client.apply_policy("agent:digger", source, terms).await.expect("it is applied");
+        env.client
+            .apply_policy("agent:digger", source, terms)
+            .await
+            .expect("the policy is applied");
     };
-    let before = terms(&house.client).await;
-    for (misdeed, end, imports, handle) in MISDEEDS {
+    let before = terms(&env.client).await;
+    for (attack, end, imports, handle) in ATTACKS {
         apply(guests::agent(imports, handle)).await;
         let mut call = CallRequest::new("dig", "x");
-        call.deadline = if end == LATE { Duration::from_millis(500) } else { WITHIN / 4 };
-        let deadline = Instant::now() + WITHIN;
+        call.deadline = if end == LATE { Duration::from_millis(500) } else { TIMEOUT / 4 };
+        let deadline = Instant::now() + TIMEOUT;
         // A node may briefly run the previous version, or be in its restart backoff.
-        while let said = house.client.call(&call).await.map_err(|error| error.to_string())
-            && !matches!(&said, Err(said) if said.contains(end))
+        while let output = env.client.call(&call).await.map_err(|error| error.to_string())
+            && !matches!(&output, Err(output) if output.contains(end))
         {
-            assert!(Instant::now() < deadline, "one that {misdeed}: {said:?}");
+            assert!(Instant::now() < deadline, "one that {attack}: {output:?}");
         }
-        advances(&format!("calls beside an agent that {misdeed}"), &answered, 20).await;
-        assert!(!others.is_finished(), "a call failed beside an agent that {misdeed}");
+        advances(&format!("calls beside an agent that {attack}"), &answered, 20).await;
+        assert!(!others.is_finished(), "a call failed beside an agent that {attack}");
     }
     if checks_timing() {
-        assert_eq!(terms(&house.client).await, before, "a leader missed its heartbeats");
+        assert_eq!(terms(&env.client).await, before, "a leader missed its heartbeats");
     }
     apply(good).await;
-    let task = house.submit().await;
-    assert_eq!(house.result(task).await, b"a", "whoever has its place next is not held to account");
+    let task = env.submit().await;
+    assert_eq!(env.result(task).await, b"a", "the next version is not penalised");
     others.abort();
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::harness::{WITHIN, client, lay_out_shards, quorate, until};
+use crate::harness::{TIMEOUT, client, create_sharded_cluster, quorate, until};
 use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
 use quorate_node::storage::look_at_backup;
@@ -16,17 +16,17 @@ use quorate_types::{Payload, TaskId, TaskSpec, Token};
 use serde_json::Value;
 
 /// A running cluster of real processes.
-struct Stage {
+struct TestCluster {
     dir: tempfile::TempDir,
     cluster: LocalCluster,
 }
 
-impl Stage {
+impl TestCluster {
     async fn of(nodes: u8, shards: u16) -> Self {
         let dir = tempfile::tempdir().expect("a folder");
-        let mut cluster = lay_out_shards(dir.path(), nodes, shards, Vec::new());
-        cluster.start().expect("they start");
-        cluster.wait_all_ready(WITHIN).await.expect("they are ready");
+        let mut cluster = create_sharded_cluster(dir.path(), nodes, shards, Vec::new());
+        cluster.start().expect("the nodes start");
+        cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
         Self { dir, cluster }
     }
 
@@ -34,28 +34,28 @@ impl Stage {
         client(self.cluster.urls(), self.cluster.token())
     }
 
-    fn place(&self, name: &str) -> PathBuf {
+    fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     #[track_caller]
-    fn done(&self, verb: &str) -> String {
-        let (code, said) = quorate(verb, &self.cluster.urls(), self.cluster.token());
-        assert_eq!(code, Some(0), "{verb}: {said}");
-        said
+    fn done(&self, command: &str) -> String {
+        let (code, output) = quorate(command, &self.cluster.urls(), self.cluster.token());
+        assert_eq!(code, Some(0), "{command}: {output}");
+        output
     }
 
     #[track_caller]
-    fn refused(&self, verb: &str, code: i32, words: &[&str]) {
-        let (exit, said) = quorate(verb, &self.cluster.urls(), self.cluster.token());
-        assert_eq!(exit, Some(code), "{verb}: {said}");
-        for word in words {
-            assert!(said.contains(word), "{verb}: no `{word}` in: {said}");
+    fn refused(&self, command: &str, code: i32, fragments: &[&str]) {
+        let (exit, output) = quorate(command, &self.cluster.urls(), self.cluster.token());
+        assert_eq!(exit, Some(code), "{command}: {output}");
+        for fragment in fragments {
+            assert!(output.contains(fragment), "{command}: no `{fragment}` in: {output}");
         }
     }
 
     fn backup(&self, name: &str) -> PathBuf {
-        let file = self.place(name);
+        let file = self.path(name);
         self.done(&format!("cluster backup {}", file.display()));
         file
     }
@@ -71,59 +71,59 @@ fn spec(number: usize) -> TaskSpec {
 async fn submit(client: Client, stop: Arc<AtomicBool>) -> Vec<TaskId> {
     let mut acked = Vec::new();
     while !stop.load(Ordering::Relaxed) {
-        acked.push(client.submit(spec(acked.len())).await.expect("it serves").id);
+        acked.push(client.submit(spec(acked.len())).await.expect("the cluster responds").id);
     }
     acked
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_live_cluster_is_written_to_a_file_that_is_whole_or_refused() {
-    let stage = Stage::of(3, 2).await;
-    let client = stage.client();
-    let stored = client.put_blob(vec![5; 3_000_000].into()).await.expect("kept");
+async fn live_backup_is_complete_or_rejected() {
+    let env = TestCluster::of(3, 2).await;
+    let client = env.client();
+    let stored = client.put_blob(vec![5; 3_000_000].into()).await.expect("the data is stored");
     let input = Payload::Blob { digest: stored.sha256, size: stored.size };
-    client.submit(TaskSpec { input, ..spec(1_000_000) }).await.expect("it serves");
+    client.submit(TaskSpec { input, ..spec(1_000_000) }).await.expect("the cluster responds");
     let stop = Arc::new(AtomicBool::new(false));
-    let submitting = tokio::spawn(submit(stage.client(), Arc::clone(&stop)));
-    let file = stage.backup("first");
+    let submitting = tokio::spawn(submit(env.client(), Arc::clone(&stop)));
+    let file = env.backup("first");
     stop.store(true, Ordering::Relaxed);
-    submitting.await.expect("it submits");
+    submitting.await.expect("the submitter finishes");
 
-    let said = stage.done(&format!("storage verify {}", file.display()));
-    for word in ["group g0", "group g1", "group g2", "all 3 of 2 shards", "1, each with"] {
-        assert!(said.contains(word), "no `{word}` in: {said}");
+    let output = env.done(&format!("storage verify {}", file.display()));
+    for fragment in ["group g0", "group g1", "group g2", "all 3 of 2 shards", "1, each with"] {
+        assert!(output.contains(fragment), "no `{fragment}` in: {output}");
     }
     // Only a complete backup gets its final name, and no file is overwritten.
-    let names = fs::read_dir(stage.dir.path()).expect("ours");
+    let names = fs::read_dir(env.dir.path()).expect("the test owns this path");
     let parts = names.filter(|name| {
         let name = name.as_ref().expect("readable").file_name();
         name.to_string_lossy().ends_with(".part")
     });
-    assert_eq!(parts.count(), 0, "nothing is left of its making");
+    assert_eq!(parts.count(), 0, "no temporary file remains");
     let again = format!("cluster backup {}", file.display());
-    stage.refused(&again, 4, &["not written over", "another file"]);
+    env.refused(&again, 4, &["not written over", "another file"]);
 
-    let bare = stage.place("bare");
-    stage.done(&format!("cluster backup {} --without-blobs", bare.display()));
-    let said = stage.done(&format!("storage verify {}", bare.display()));
-    assert!(said.contains("1 were left out"), "{said}");
-    let size = |file: &Path| fs::metadata(file).expect("there").len();
+    let bare = env.path("bare");
+    env.done(&format!("cluster backup {} --without-blobs", bare.display()));
+    let output = env.done(&format!("storage verify {}", bare.display()));
+    assert!(output.contains("1 were left out"), "{output}");
+    let size = |file: &Path| fs::metadata(file).expect("the item exists").len();
     assert!(size(&bare) < 3_000_000 && size(&file) > 3_000_000);
 
-    let whole = fs::read(&file).expect("there");
-    fs::write(&file, &whole[..whole.len() / 2]).expect("ours");
+    let whole = fs::read(&file).expect("the item exists");
+    fs::write(&file, &whole[..whole.len() / 2]).expect("the test owns this path");
     let verify = format!("storage verify {}", file.display());
-    stage.refused(&verify, 7, &["was cut", "quorate cluster backup"]);
-    let mut rotten = whole.clone();
-    rotten[whole.len() / 2] ^= 1;
-    fs::write(&file, rotten).expect("ours");
-    stage.refused(&verify, 7, &["damaged at byte"]);
-    fs::write(&file, "something else").expect("ours");
-    stage.refused(&verify, 2, &["no backup of quorate's"]);
-    stage.refused("storage verify /nowhere/at/all", 3, &[]);
+    env.refused(&verify, 7, &["was cut", "quorate cluster backup"]);
+    let mut corrupt = whole.clone();
+    corrupt[whole.len() / 2] ^= 1;
+    fs::write(&file, corrupt).expect("the test owns this path");
+    env.refused(&verify, 7, &["damaged at byte"]);
+    fs::write(&file, "something else").expect("the test owns this path");
+    env.refused(&verify, 2, &["no backup of quorate's"]);
+    env.refused("storage verify /nowhere/at/all", 3, &[]);
 }
 
-const SPACE: &str = "default";
+const NAMESPACE: &str = "default";
 const KEYS: [&str; 4] = ["app/one", "other/one", "third/one", "fourth/one"];
 
 /// Writes this value to every key and takes a lock. Returns its token and the last revision.
@@ -131,174 +131,185 @@ async fn write(client: &Client, value: &str) -> (Token, Revision) {
     let link = client.connect_stream().await.expect("connected");
     let mut last = Revision::default();
     for key in KEYS {
-        (last, _) = link.put(SPACE, key, value.into()).await.expect("put");
+        (last, _) = link.put(NAMESPACE, key, value.into()).await.expect("put");
     }
-    let guard = link.lock(SPACE, "app/lock", WITHIN).await.expect("free");
+    let guard = link.lock(NAMESPACE, "app/lock", TIMEOUT).await.expect("free");
     let token = guard.token();
-    guard.release().await.expect("given up");
+    guard.release().await.expect("released");
     (token, last)
 }
 
 async fn assert_all_have(client: &Client, value: &str) {
     let link = client.connect_stream().await.expect("connected");
     for key in KEYS {
-        let (found, _) = link.get(SPACE, key, Consistency::Linearizable).await.expect("read");
-        assert_eq!(found.expect("kept").value, value.into(), "{key}");
+        let (found, _) = link.get(NAMESPACE, key, Consistency::Linearizable).await.expect("read");
+        assert_eq!(found.expect("the data is stored").value, value.into(), "{key}");
     }
 }
 
-impl Stage {
-    fn node_file(&self, node: u64) -> String {
-        self.place(&format!("node-{node}/node.toml")).display().to_string()
+impl TestCluster {
+    fn config_file(&self, node: u64) -> String {
+        self.path(&format!("node-{node}/node.toml")).display().to_string()
     }
 
     fn data(&self, node: u64) -> PathBuf {
-        self.place(&format!("node-{node}/data"))
+        self.path(&format!("node-{node}/data"))
     }
 
     fn restore(&self, node: u64, file: &Path, rest: &str) -> String {
-        format!("cluster restore {} -f {} {rest}", file.display(), self.node_file(node))
+        format!("cluster restore {} -f {} {rest}", file.display(), self.config_file(node))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_restored_where_it_was_and_no_number_comes_again() {
-    let mut stage = Stage::of(3, 2).await;
-    let client = stage.client();
-    let stored = client.put_blob(vec![5; 300_000].into()).await.expect("kept");
+async fn restore_in_place_never_reuses_tokens_or_revisions() {
+    let mut env = TestCluster::of(3, 2).await;
+    let client = env.client();
+    let stored = client.put_blob(vec![5; 300_000].into()).await.expect("the data is stored");
     let input = Payload::Blob { digest: stored.sha256, size: stored.size };
     let mut acked = vec![client.submit(TaskSpec { input, ..spec(0) }).await.expect("served").id];
     for number in 1..50 {
-        acked.push(client.submit(spec(number)).await.expect("it serves").id);
+        acked.push(client.submit(spec(number)).await.expect("the cluster responds").id);
     }
     write(&client, "then").await;
-    let file = stage.backup("then.backup");
+    let file = env.backup("then.backup");
     // A restore discards the writes after the backup.
-    let later = client.submit(spec(99)).await.expect("it serves").id;
+    let later = client.submit(spec(99)).await.expect("the cluster responds").id;
     let (fence, seen) = write(&client, "later").await;
 
-    stage.refused(&stage.restore(1, &file, ""), 4, &["in use by another process"]);
-    stage.cluster.stop(WITHIN);
+    env.refused(&env.restore(1, &file, ""), 4, &["in use by another process"]);
+    env.cluster.stop(TIMEOUT);
     let over = ["is not empty", "node n1 of `local`, era 0", "mv "];
-    stage.refused(&stage.restore(1, &file, ""), 4, &over);
+    env.refused(&env.restore(1, &file, ""), 4, &over);
     for node in 1..=3 {
-        fs::rename(stage.data(node), stage.data(node).with_extension("before")).expect("ours");
+        fs::rename(env.data(node), env.data(node).with_extension("before"))
+            .expect("the test owns this path");
     }
-    let other = stage.place("other.toml");
-    let text = fs::read_to_string(stage.node_file(1)).expect("laid out");
-    fs::write(&other, text.replace("shards = 2", "shards = 3")).expect("ours");
+    let other = env.path("other.toml");
+    let text = fs::read_to_string(env.config_file(1)).expect("the cluster files are valid");
+    fs::write(&other, text.replace("shards = 2", "shards = 3")).expect("the test owns this path");
     let wrong = format!("cluster restore {} -f {}", file.display(), other.display());
-    stage.refused(&wrong, 4, &["a cluster of 2 shards", "write `shards = 2`"]);
-    let cut = stage.place("cut");
-    let whole = fs::read(&file).expect("there");
-    fs::write(&cut, &whole[..whole.len() - 100]).expect("ours");
-    stage.refused(&stage.restore(1, &cut, ""), 7, &["was cut", "quorate cluster backup"]);
+    env.refused(&wrong, 4, &["a cluster of 2 shards", "write `shards = 2`"]);
+    let cut = env.path("cut");
+    let whole = fs::read(&file).expect("the item exists");
+    fs::write(&cut, &whole[..whole.len() - 100]).expect("the test owns this path");
+    env.refused(&env.restore(1, &cut, ""), 7, &["was cut", "quorate cluster backup"]);
     let strange = "--era 4:000000000000000000000000000000ab";
-    stage.refused(&stage.restore(1, &file, strange), 2, &["does not follow era 0"]);
-    assert!(!stage.data(1).exists(), "what is refused leaves nothing");
+    env.refused(&env.restore(1, &file, strange), 2, &["does not follow era 0"]);
+    assert!(!env.data(1).exists(), "a rejected restore leaves no files");
 
-    let said = stage.done(&stage.restore(1, &file, "-o json"));
-    let begun: Value = serde_json::from_str(&said).expect("JSON");
-    let era = begun["era"].as_str().expect("an era").to_owned();
+    let output = env.done(&env.restore(1, &file, "-o json"));
+    let started: Value = serde_json::from_str(&output).expect("JSON");
+    let generation = started["era"].as_str().expect("a generation").to_owned();
     // The mark identifies the backup, so another backup's generation is rejected.
-    let (number, mark) = era.split_once(':').expect("a number and a mark");
+    let (number, mark) = generation.split_once(':').expect("a number and a mark");
     let first = if mark.starts_with('0') { '1' } else { '0' };
     let other = format!("--era {number}:{first}{}", &mark[1..]);
-    stage.refused(&stage.restore(2, &file, &other), 4, &["began from another backup"]);
+    env.refused(&env.restore(2, &file, &other), 4, &["began from another backup"]);
     for node in [2, 3] {
-        let said = stage.done(&stage.restore(node, &file, &format!("--era {era}")));
-        assert!(said.contains(&era), "{said}");
-        let verify = format!("storage verify {}", stage.data(node).display());
-        assert!(stage.done(&verify).contains("1 with 300000 bytes"));
+        let output = env.done(&env.restore(node, &file, &format!("--era {generation}")));
+        assert!(output.contains(&generation), "{output}");
+        let verify = format!("storage verify {}", env.data(node).display());
+        assert!(env.done(&verify).contains("1 with 300000 bytes"));
     }
-    stage.cluster.start().expect("they start");
-    stage.cluster.wait_all_ready(WITHIN).await.expect("they are ready");
-    let client = stage.client();
+    env.cluster.start().expect("the nodes start");
+    env.cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+    let client = env.client();
     assert_all_have(&client, "then").await;
     for task in &acked {
-        client.task(*task, Consistency::Linearizable).await.expect("it was acknowledged before");
+        client.task(*task, Consistency::Linearizable).await.expect("the task predates the backup");
     }
-    let gone = client.task(later, Consistency::Linearizable).await.expect_err("it came later");
+    let gone = client
+        .task(later, Consistency::Linearizable)
+        .await
+        .expect_err("the task is newer than the backup");
     assert_eq!(gone.kind(), Some(ProblemKind::NotFound));
     client.get_blob(stored.sha256).await.expect("restored with its task");
     // Tokens and revisions issued after the backup are not issued again.
     let link = client.connect_stream().await.expect("connected");
     let subject = Subject::Prefix("app/".to_owned());
-    let watch = KvWatch { namespace: SPACE.to_owned(), subject, after: Some(seen) };
-    let mut changes = link.watch(watch).await.expect("asked for");
-    let lost = changes.next().await.expect("told").expect_err("it missed it");
+    let watch = KvWatch { namespace: NAMESPACE.to_owned(), subject, after: Some(seen) };
+    let mut changes = link.watch(watch).await.expect("the request succeeds");
+    let lost = changes.next().await.expect("a response").expect_err("the watch reports a gap");
     assert_eq!(lost.kind(), Some(ProblemKind::Compacted));
     let (now, revision) = write(&client, "now").await;
     assert!(now > fence && revision > seen);
-    assert!(client.submit(spec(100)).await.expect("it serves").id.sequence() > later.sequence());
-    stage.done("cluster status");
+    assert!(
+        client.submit(spec(100)).await.expect("the cluster responds").id.sequence()
+            > later.sequence()
+    );
+    env.done("cluster status");
 
     // A member returns with its old data directory.
-    stage.cluster.kill_node(2).expect("it runs");
-    fs::rename(stage.data(3), stage.data(3).with_extension("now")).expect("ours");
-    fs::rename(stage.data(3).with_extension("before"), stage.data(3)).expect("ours");
-    stage.cluster.start_node(2).expect("it starts");
-    let log = stage.cluster.log_file(2).to_owned();
-    until("it is refused", || {
-        let said = fs::read_to_string(&log).expect("a log");
-        let told = ["error: ", "is of era 0", &era, "cluster member add"];
-        told.iter().all(|words| said.contains(words)).then_some(())
+    env.cluster.kill_node(2).expect("the node is running");
+    fs::rename(env.data(3), env.data(3).with_extension("now")).expect("the test owns this path");
+    fs::rename(env.data(3).with_extension("before"), env.data(3)).expect("the test owns this path");
+    env.cluster.start_node(2).expect("the process starts");
+    let log = env.cluster.log_file(2).to_owned();
+    until("the node is rejected", || {
+        let output = fs::read_to_string(&log).expect("a log");
+        let reported = ["error: ", "is of era 0", &generation, "cluster member add"];
+        reported.iter().all(|fragments| output.contains(fragments)).then_some(())
     });
-    stage.cluster.kill_node(2).ok();
-    fs::rename(stage.data(3), stage.data(3).with_extension("before")).expect("ours");
-    fs::rename(stage.data(3).with_extension("now"), stage.data(3)).expect("ours");
-    stage.cluster.start_node(2).expect("it starts");
-    stage.cluster.wait_all_ready(WITHIN).await.expect("its own directory goes on");
+    env.cluster.kill_node(2).ok();
+    fs::rename(env.data(3), env.data(3).with_extension("before")).expect("the test owns this path");
+    fs::rename(env.data(3).with_extension("now"), env.data(3)).expect("the test owns this path");
+    env.cluster.start_node(2).expect("the process starts");
+    env.cluster.wait_all_ready(TIMEOUT).await.expect("the node restarts from its own directory");
     assert_all_have(&client, "now").await;
-    stage.backup("now.backup");
+    env.backup("now.backup");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_is_restored_beside_a_running_cluster_is_refused_and_writes_go_on() {
-    let mut stage = Stage::of(3, 1).await;
-    let client = stage.client();
-    client.submit(spec(1_000_000)).await.expect("it serves");
-    let file = stage.backup("older");
-    let later = client.submit(spec(1_000_001)).await.expect("it serves").id;
-    stage.cluster.kill_node(2).expect("it runs");
-    fs::rename(stage.data(3), stage.data(3).with_extension("lost")).expect("ours");
+async fn running_cluster_rejects_restored_node() {
+    let mut env = TestCluster::of(3, 1).await;
+    let client = env.client();
+    client.submit(spec(1_000_000)).await.expect("the cluster responds");
+    let file = env.backup("older");
+    let later = client.submit(spec(1_000_001)).await.expect("the cluster responds").id;
+    env.cluster.kill_node(2).expect("the node is running");
+    fs::rename(env.data(3), env.data(3).with_extension("lost")).expect("the test owns this path");
     let advice = ["a cluster runs", "quorate cluster member replace 3 NEW@ADDRESS"];
-    stage.refused(&stage.restore(3, &file, ""), 4, &advice);
+    env.refused(&env.restore(3, &file, ""), 4, &advice);
     // The restore trusts a generation that matches the backup, but the running cluster does not.
-    let digest = look_at_backup(&file).expect("sound").digest.to_string();
-    let era = format!("1:{}00000000000000ab", &digest[..16]);
-    stage.done(&stage.restore(3, &file, &format!("--era {era}")));
+    let digest = look_at_backup(&file).expect("the backup is valid").digest.to_string();
+    let generation = format!("1:{}00000000000000ab", &digest[..16]);
+    env.done(&env.restore(3, &file, &format!("--era {generation}")));
 
     let stop = Arc::new(AtomicBool::new(false));
-    let submitting = tokio::spawn(submit(stage.client(), Arc::clone(&stop)));
-    stage.cluster.start_node(2).expect("it starts");
-    let log = stage.cluster.log_file(2).to_owned();
-    until("it is refused", || {
-        let said = fs::read_to_string(&log).expect("a log");
-        let told = ["error: ", &format!("is of era {era}"), "node n1 of era 0", advice[1]];
-        told.iter().all(|words| said.contains(words)).then_some(())
+    let submitting = tokio::spawn(submit(env.client(), Arc::clone(&stop)));
+    env.cluster.start_node(2).expect("the process starts");
+    let log = env.cluster.log_file(2).to_owned();
+    until("the node is rejected", || {
+        let output = fs::read_to_string(&log).expect("a log");
+        let reported =
+            ["error: ", &format!("is of era {generation}"), "node n1 of era 0", advice[1]];
+        reported.iter().all(|fragments| output.contains(fragments)).then_some(())
     });
-    stage.cluster.kill_node(2).ok();
+    env.cluster.kill_node(2).ok();
     client.submit(spec(1_000_002)).await.expect("the others serve");
     stop.store(true, Ordering::Relaxed);
-    let acked = submitting.await.expect("it submits");
+    let acked = submitting.await.expect("the submitter finishes");
     assert!(!acked.is_empty());
     for task in acked.iter().chain([&later]) {
-        client.task(*task, Consistency::Linearizable).await.expect("nothing is put over it");
+        client
+            .task(*task, Consistency::Linearizable)
+            .await
+            .expect("existing data is not overwritten");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_id_that_was_given_before_a_backup_is_not_given_after_its_restore() {
-    let mut stage = Stage::of(1, 1).await;
+async fn restore_does_not_reuse_node_ids() {
+    let mut env = TestCluster::of(1, 1).await;
     let peer = quorate_types::member::peer_of_key(&quorate_types::Digest::of(b"a key"));
     let add = format!("cluster member add 2@127.0.0.1:9 --peer {peer}");
-    stage.done(&add);
-    let file = stage.backup("two.backup");
-    stage.cluster.stop(WITHIN);
-    fs::remove_dir_all(stage.data(1)).expect("ours");
-    stage.done(&stage.restore(1, &file, ""));
-    stage.cluster.start().expect("it starts");
-    stage.cluster.wait_all_ready(WITHIN).await.expect("it serves");
-    stage.refused(&add, 4, &[]);
+    env.done(&add);
+    let file = env.backup("two.backup");
+    env.cluster.stop(TIMEOUT);
+    fs::remove_dir_all(env.data(1)).expect("the test owns this path");
+    env.done(&env.restore(1, &file, ""));
+    env.cluster.start().expect("the process starts");
+    env.cluster.wait_all_ready(TIMEOUT).await.expect("the cluster responds");
+    env.refused(&add, 4, &[]);
 }

@@ -15,8 +15,8 @@ use quorate_types::plugin::LibraryChange;
 use quorate_types::{Digest, cbor};
 
 use crate::harness::{
-    Program, WITHIN, advances, checks_timing, client, client_with_timeout, comes, lay_out, quorate,
-    scale,
+    Program, TIMEOUT, advances, checks_timing, client, client_with_timeout, create_cluster,
+    quorate, scale, until_async,
 };
 
 pub(crate) const FAULTY: &str = env!("CARGO_BIN_EXE_quorate-faulty");
@@ -24,10 +24,10 @@ pub(crate) const FAULTY: &str = env!("CARGO_BIN_EXE_quorate-faulty");
 const CLIENTS: u64 = 32;
 
 /// The size and the faults of a council.
-struct Cast {
-    seats: u8,
+struct Scenario {
+    size: u8,
     /// The Byzantine member.
-    liar: usize,
+    byzantine: usize,
     /// A member that is killed and restarted.
     killed: Option<usize>,
     quorum: usize,
@@ -42,10 +42,10 @@ pub(crate) fn motion(client: u64, number: u64) -> Motion {
 }
 
 /// Sorts proposals by subject, to ignore the order of decision.
-pub(crate) fn sorted(motions: impl IntoIterator<Item = Motion>) -> Vec<Motion> {
-    let mut motions: Vec<Motion> = motions.into_iter().collect();
-    motions.sort_by(|one, other| (&one.topic, &one.key).cmp(&(&other.topic, &other.key)));
-    motions
+pub(crate) fn sorted(proposals: impl IntoIterator<Item = Motion>) -> Vec<Motion> {
+    let mut proposals: Vec<Motion> = proposals.into_iter().collect();
+    proposals.sort_by(|one, other| (&one.topic, &one.key).cmp(&(&other.topic, &other.key)));
+    proposals
 }
 
 /// All proposals that this node reports as decided, once it reaches this height.
@@ -54,68 +54,71 @@ pub(crate) async fn decided(client: &Client, last: u64) -> Vec<Decided> {
     let know = async {
         while after < last {
             let page = client.council_decisions(after, None, 1_000, 5_000).await;
-            let page = page.expect("it tells");
+            let page = page.expect("the node responds");
             after = page.after;
             all.extend(page.decisions);
         }
     };
-    tokio::time::timeout(WITHIN, know).await.expect("it catches up");
+    tokio::time::timeout(TIMEOUT, know).await.expect("the node catches up");
     all
 }
 
 /// The three honest members are also Raft voters; the Byzantine member is not.
 #[tokio::test(flavor = "multi_thread")]
-async fn four_decide_although_one_lies() {
-    decide(Cast { seats: 4, liar: 3, killed: None, quorum: 3 }).await;
+async fn four_members_decide_although_one_is_byzantine() {
+    decide(Scenario { size: 4, byzantine: 3, killed: None, quorum: 3 }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: processes"]
-async fn seven_decide_although_one_lies_and_another_is_killed() {
-    decide(Cast { seats: 7, liar: 1, killed: Some(3), quorum: 5 }).await;
+async fn seven_members_decide_although_one_is_byzantine_and_one_is_killed() {
+    decide(Scenario { size: 7, byzantine: 1, killed: Some(3), quorum: 5 }).await;
 }
 
 /// Every node verifies the council's certificate before it changes a slot's policy.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slot_takes_what_was_decided_and_no_forgery() {
+async fn slot_accepts_council_decision_and_rejects_forgery() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = lay_out(dir.path(), 4, Vec::new());
-    cluster.start().expect("they start");
-    cluster.wait_all_ready(WITHIN).await.expect("they serve");
+    let mut cluster = create_cluster(dir.path(), 4, Vec::new());
+    cluster.start().expect("the nodes start");
+    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes respond");
     let client = client(cluster.urls(), cluster.token());
-    let run = |verb: &str| quorate(verb, &cluster.urls(), cluster.token());
-    let done = |verb: &str| {
-        let (code, said) = run(verb);
-        assert_eq!(code, Some(0), "{verb}: {said}");
-        said
+    let run = |command: &str| quorate(command, &cluster.urls(), cluster.token());
+    let done = |command: &str| {
+        let (code, output) = run(command);
+        assert_eq!(code, Some(0), "{command}: {output}");
+        output
     };
     let folder = dir.path().display();
     let by = format!("--genesis {folder}/node-1/council/genesis.toml --operator {folder}/operator");
     // This long poll lasts for most of the client's timeout.
     let follower = client_with_timeout(cluster.urls(), cluster.token(), Duration::from_secs(10));
     let none = follower.council_decisions(0, None, 1, u64::MAX).await.expect("an answer in time");
-    assert_eq!(none.decisions, [], "nothing was decided, and who follows is told so");
+    assert_eq!(none.decisions, [], "the long poll returns no decision");
     done("policy apply round-robin");
     done(&format!("bft slot balancer --takes least-used {by}"));
-    let (code, said) = run("policy apply load-aware");
-    assert!(code == Some(5) && said.contains("takes what the council has decided"), "{said}");
+    let (code, output) = run("policy apply load-aware");
+    assert!(code == Some(5) && output.contains("takes what the council has decided"), "{output}");
     done("policy apply least-used");
-    let said = done("policy rollback");
-    assert!(said.contains("default"), "what was there before was not decided: {said}");
+    let output = done("policy rollback");
+    assert!(output.contains("default"), "what was there before was not decided: {output}");
 
     // Forge a decision for another policy.
-    let chain = client.council_chain().await.expect("they tell");
+    let chain = client.council_chain().await.expect("the nodes respond");
     let mut forged: Decision = cbor::decode(&chain, chain.len()).expect("one decision");
     let mut batch = Batch::read(&forged.body).expect("a batch");
-    let amendment = batch.amendment.as_mut().expect("a change");
-    let Change::Mandate(mandate) = &mut amendment.change else { panic!("{amendment:?}") };
+    let reconfiguration = batch.amendment.as_mut().expect("a change");
+    let Change::Mandate(mandate) = &mut reconfiguration.change else {
+        panic!("{reconfiguration:?}")
+    };
     mandate.component = Some(Digest::of(b"another"));
     forged.body = cbor::encode(&batch).into();
     forged.certificate.value = Digest::of(&forged.body);
     forged.certificate.epoch += 1;
     let decision = Value(cbor::encode(&forged).into());
-    let heed = LibraryChange::Heed(Heed { genesis: Value::default(), decision });
-    let refused = client.change_library(&heed).await.expect_err("nobody has decided it");
+    let apply_decision = LibraryChange::Heed(Heed { genesis: Value::default(), decision });
+    let refused =
+        client.change_library(&apply_decision).await.expect_err("a forged decision is rejected");
     assert!(refused.to_string().contains("the council did not decide this"), "{refused}");
     let audit = done("audit ls --limit 1");
     assert!(audit.contains("follow decision") && audit.contains("did not decide"), "{audit}");
@@ -124,21 +127,21 @@ async fn a_slot_takes_what_was_decided_and_no_forgery() {
     done("policy apply load-aware");
 }
 
-async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
+async fn decide(Scenario { size, byzantine, killed, quorum }: Scenario) {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = lay_out(dir.path(), seats, Vec::new());
+    let mut cluster = create_cluster(dir.path(), size, Vec::new());
     let start = |at: usize| {
         let folder = dir.path().join(format!("node-{}", at + 1));
         let file = folder.join("node.toml").display().to_string();
         let run = ["node", "run", "-f", &file];
         let lies = ["--fault", "equivocator"];
         let (program, flags) =
-            if at == liar { (FAULTY, &lies[..]) } else { (crate::harness::QUORATE, &[][..]) };
+            if at == byzantine { (FAULTY, &lies[..]) } else { (crate::harness::QUORATE, &[][..]) };
         let arguments: Vec<&str> = flags.iter().chain(&run).copied().collect();
         Program::start_program(program, &arguments, folder.join("log.jsonl"), &[])
     };
-    let mut nodes: Vec<Program> = (0..usize::from(seats)).map(start).collect();
-    cluster.wait_all_ready(WITHIN).await.expect("they serve");
+    let mut nodes: Vec<Program> = (0..usize::from(size)).map(start).collect();
+    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes respond");
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let honest: Vec<String> = [0, 2].map(|at: usize| urls[at].clone()).to_vec();
 
@@ -176,23 +179,23 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
     for url in &honest {
         let client = client([url.clone()], &token);
         let named = async || client.council().await.expect("a status").liars.pop();
-        comes("evidence against the Byzantine member", named).await;
+        until_async("evidence against the Byzantine member", named).await;
     }
     over.store(true, Ordering::Relaxed);
     let (mut wanted, mut last) = (BTreeMap::new(), 0);
     for (number, client) in (0..).zip(clients) {
-        let (motions, height) = client.await.expect("nobody is refused");
+        let (motions, height) = client.await.expect("no proposal is rejected");
         wanted.insert(number, motions);
         last = last.max(height);
     }
     let all = count.load(Ordering::Relaxed);
     let rate = all as f64 / begun.elapsed().as_secs_f64();
     eprintln!(
-        "{seats} members: {all} decisions, {rate:.0} a second, {} of them in the second half",
+        "{size} members: {all} decisions, {rate:.0} a second, {} of them in the second half",
         all - before
     );
     assert!(!checks_timing() || rate >= RATE_MIN, "only {rate:.0} decisions per second");
-    assert!(all > before, "it goes on without the one that was killed");
+    assert!(all > before, "the council decides without the killed member");
 
     // Every acknowledged proposal is decided once, identically on every node.
     let there = decided(&client([urls[0].clone()], &token), last).await;
@@ -215,12 +218,12 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
     }
     let standing = &standings[0];
     for standing in &standings {
-        let liars: Vec<_> = standing.liars.iter().map(|liar| liar.key).collect();
-        assert_eq!(liars, [standing.members[liar].key], "{standing:?}");
+        let accused: Vec<_> = standing.liars.iter().map(|byzantine| byzantine.key).collect();
+        assert_eq!(accused, [standing.members[byzantine].key], "{standing:?}");
     }
     let genesis = dir.path().join("node-1/council/genesis.toml");
     proves((&genesis, quorum), last, (&urls, &token), dir.path());
-    let evict = format!("bft member evict {}", standing.members[liar].key);
+    let evict = format!("bft member evict {}", standing.members[byzantine].key);
     let Some(killed) = killed else {
         let (code, said) = quorate(&evict, &honest, &token);
         assert!(code == Some(4) && said.contains("fewer than 4 members"), "{code:?}: {said}");
@@ -242,12 +245,12 @@ async fn decide(Cast { seats, liar, killed, quorum }: Cast) {
     run(format!("bft member replace {old} {new} {signed}"), "epoch 2, ");
     nodes[killed].signal("TERM");
     nodes[killed].end();
-    std::fs::rename(&next, folder.join("key")).expect("ours");
+    std::fs::rename(&next, folder.join("key")).expect("the test owns this path");
     nodes[killed] = start(killed);
-    cluster.wait_all_ready(WITHIN).await.expect("they serve");
+    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes respond");
     let renewed = client([urls[killed].clone()], &token);
     let decided = renewed.decide(&motion(CLIENTS, 1)).await.expect("a quorum is up");
-    let standing = renewed.council().await.expect("it tells");
+    let standing = renewed.council().await.expect("the node responds");
     assert!(standing.seat.is_some() && standing.barred.is_none(), "{standing:?}");
     let (proof, chain) = (dir.path().join("late"), dir.path().join("chain"));
     let files = format!("{} --chain {}", proof.display(), chain.display());
@@ -263,18 +266,22 @@ fn proves(
     dir: &Path,
 ) {
     let (proof, forged) = (dir.join("proof"), dir.join("forged"));
-    let (code, said) = quorate(&format!("bft get {height} --out {}", proof.display()), urls, token);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) =
+        quorate(&format!("bft get {height} --out {}", proof.display()), urls, token);
+    assert_eq!(code, Some(0), "{output}");
     let verify = |file: &Path| {
-        let verb = format!("bft verify {} --genesis {}", file.display(), genesis.display());
-        quorate(&verb, &[], "")
+        let command = format!("bft verify {} --genesis {}", file.display(), genesis.display());
+        quorate(&command, &[], "")
     };
-    let (code, said) = verify(&proof);
-    assert!(code == Some(0) && said.contains(&format!("decided by {quorum} members")), "{said}");
+    let (code, output) = verify(&proof);
+    assert!(
+        code == Some(0) && output.contains(&format!("decided by {quorum} members")),
+        "{output}"
+    );
     let mut bytes = std::fs::read(&proof).expect("written");
     let last = bytes.len() - 1;
     bytes[last] ^= 1;
     std::fs::write(&forged, bytes).expect("writable");
-    let (code, said) = verify(&forged);
-    assert_eq!(code, Some(7), "{said}");
+    let (code, output) = verify(&forged);
+    assert_eq!(code, Some(7), "{output}");
 }

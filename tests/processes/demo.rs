@@ -14,9 +14,9 @@ const RUNS_MAX: u32 = 5;
 fn corpus(dir: &Path) {
     let mut rng = Rng::new(7);
     for file in 0..FILES {
-        let words = if file % 20 == 0 { 20_000 } else { 200 + rng.below(800) };
+        let fragments = if file % 20 == 0 { 20_000 } else { 200 + rng.below(800) };
         let mut text = String::new();
-        for _ in 0..words {
+        for _ in 0..fragments {
             // Few words are frequent and many are rare, as in code.
             let spread = 1 << (4 + rng.below(8));
             text += &format!("fn_{:x} ", rng.below(spread));
@@ -40,9 +40,9 @@ fn demo(program: &str, faults: &[&str], options: &[&str]) -> Output {
 }
 
 fn summary(output: &Output) -> Value {
-    let said = String::from_utf8_lossy(&output.stderr);
+    let printed = String::from_utf8_lossy(&output.stderr);
     serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|error| panic!("no summary ({error}); it said: {said}"))
+        .unwrap_or_else(|error| panic!("no summary ({error}); it said: {printed}"))
 }
 
 fn number(summary: &Value, key: &str) -> u64 {
@@ -50,24 +50,24 @@ fn number(summary: &Value, key: &str) -> u64 {
 }
 
 #[test]
-fn a_killed_leader_and_a_swapped_policy_lose_nothing() {
+fn leader_kill_and_policy_swap_lose_nothing() {
     loses_nothing(&[]);
 }
 
 #[test]
-fn nor_do_they_where_shards_share_the_tasks() {
+fn sharded_demo_loses_nothing() {
     loses_nothing(&["--shards", "2"]);
 }
 
 /// Three nodes are Raft voters, and a Byzantine fourth completes the council. On busy machines,
 /// calls fail in some runs for an unknown reason; such a run is reported and retried.
 #[test]
-fn nor_do_they_while_a_member_of_the_council_lies_and_is_caught() {
-    assert!((0..2).any(|_run| lies_in_vain() == 0), "calls failed in both runs");
+fn demo_loses_nothing_and_catches_byzantine_member() {
+    assert!((0..2).any(|_run| run_with_byzantine_member() == 0), "calls failed in both runs");
 }
 
 /// Returns the number of failed calls, and asserts that nothing else went wrong.
-fn lies_in_vain() -> u64 {
+fn run_with_byzantine_member() -> u64 {
     let output = demo(env!("CARGO_BIN_EXE_quorate"), &[], &["--chaos", "kill,lie"]);
     let summary = summary(&output);
     let council = &summary["council"];
@@ -119,7 +119,7 @@ fn requeued_and_lost_nothing(options: &[&str]) -> u64 {
 }
 
 #[test]
-fn a_completion_that_is_dropped_is_found() {
+fn dropped_completion_is_detected() {
     let output =
         demo(env!("CARGO_BIN_EXE_quorate-faulty"), &["--fault", "drop-completion=40"], &[]);
     let summary = summary(&output);
@@ -128,7 +128,7 @@ fn a_completion_that_is_dropped_is_found() {
 }
 
 #[test]
-fn a_completion_that_happens_twice_is_found() {
+fn duplicate_completion_is_detected() {
     let output =
         demo(env!("CARGO_BIN_EXE_quorate-faulty"), &["--fault", "double-completion=40"], &[]);
     let summary = summary(&output);

@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::council::{decided, motion};
-use crate::mounts::{Mount, Tampered, need, signal};
 use crate::harness::{
-    self, QUORATE, WITHIN, comes, lay_out, lay_out_shards, log_lines, scale, until,
+    self, QUORATE, TIMEOUT, create_cluster, create_sharded_cluster, log_lines, scale, until,
+    until_async,
 };
+use crate::mounts::{FaultyBinary, Mount, need, signal};
 use quorate_cli::Launch;
 use quorate_cli::local::{Layout, LocalCluster};
 use quorate_client::{Client, ClientError, Link};
@@ -31,7 +32,7 @@ fn cluster(dir: &Path, nodes: u8, program: &Path) -> LocalCluster {
     let dir = Some(dir.to_owned());
     let agents = Vec::new();
     let layout = Layout { nodes, shards: 1, dir, first_api_port: None, agents, signed: false };
-    LocalCluster::lay_out(&layout, Launch::of(program)).expect("laid out")
+    LocalCluster::lay_out(&layout, Launch::of(program)).expect("the cluster files are valid")
 }
 
 fn client(cluster: &LocalCluster) -> Client {
@@ -39,7 +40,7 @@ fn client(cluster: &LocalCluster) -> Client {
 }
 
 /// A client for requests that the node is expected to refuse until they time out.
-fn impatient_client(urls: Vec<String>, token: &str) -> Client {
+fn short_timeout_client(urls: Vec<String>, token: &str) -> Client {
     harness::client_with_timeout(urls, token, Duration::from_secs(3))
 }
 
@@ -71,16 +72,16 @@ async fn replicated(client: &Client) {
         let equal = views.iter().all(|view| applied(view) == applied(&views[0]));
         (views.len() == 3 && equal).then_some(())
     };
-    comes("replication to every node", equal).await;
+    until_async("replication to every node", equal).await;
 }
 
 /// The newest version of each key that was acknowledged, with its value.
 type Puts = Arc<Mutex<BTreeMap<String, (u64, String)>>>;
 
 /// Writes this writer's keys repeatedly until the task is aborted.
-async fn put(link: Link, writer: usize, life: u64, puts: Puts) {
+async fn put(link: Link, writer: usize, boot: u64, puts: Puts) {
     for nth in 0.. {
-        let (key, value) = (format!("power/{writer}.{}", nth % 16), format!("{life}.{nth}"));
+        let (key, value) = (format!("power/{writer}.{}", nth % 16), format!("{boot}.{nth}"));
         // A failed put may have been applied, but was not acknowledged.
         if let Ok((_revision, version)) = link.put("default", &key, value.as_str().into()).await {
             puts.lock().expect("no panic").insert(key, (version, value));
@@ -89,18 +90,20 @@ async fn put(link: Link, writer: usize, life: u64, puts: Puts) {
 }
 
 /// The number of keys last written during this boot.
-fn put_in(life: u64, puts: &Puts) -> usize {
-    let (puts, begins) = (puts.lock().expect("no panic"), format!("{life}."));
+fn put_in(boot: u64, puts: &Puts) -> usize {
+    let (puts, begins) = (puts.lock().expect("no panic"), format!("{boot}."));
     puts.values().filter(|(_version, value)| value.starts_with(&begins)).count()
 }
 
 /// Asserts that every key has its acknowledged version or a newer one.
-async fn assert_all_kept(client: &Client, puts: &Puts) {
-    let link = client.connect_stream().await.expect("it serves");
+async fn assert_keys_survived(client: &Client, puts: &Puts) {
+    let link = client.connect_stream().await.expect("the cluster responds");
     let puts = puts.lock().expect("no panic").clone();
     for (key, (version, value)) in puts {
-        let (record, _as_of) =
-            link.get("default", &key, Consistency::Linearizable).await.expect("it serves");
+        let (record, _as_of) = link
+            .get("default", &key, Consistency::Linearizable)
+            .await
+            .expect("the cluster responds");
         let record = record.unwrap_or_else(|| panic!("{key} was acknowledged and is gone"));
         assert!(record.version >= version, "{key}: {version} was acknowledged, got {record:?}");
         if record.version == version {
@@ -117,25 +120,26 @@ async fn assert_all_there(client: &Client, acked: &[TaskId]) {
 }
 
 async fn ready(cluster: &mut LocalCluster) {
-    cluster.wait_all_ready(WITHIN).await.expect("ready");
+    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
 }
 
 /// Runs `quorate storage …`, and returns its exit code and output.
-fn storage(verb: &str, dir: &Path) -> (Option<i32>, String) {
+fn storage(command: &str, dir: &Path) -> (Option<i32>, String) {
     let dir = dir.to_str().expect("UTF-8");
-    let output = Command::new(QUORATE).args(["storage", verb, dir]).output().expect("it starts");
-    let words = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8_lossy(&words).into_owned())
+    let output =
+        Command::new(QUORATE).args(["storage", command, dir]).output().expect("the process starts");
+    let fragments = [output.stdout, output.stderr].concat();
+    (output.status.code(), String::from_utf8_lossy(&fragments).into_owned())
 }
 
 /// Whether a node's log has an error line with all these words.
-fn complained(log: &Path, words: &[&str]) -> bool {
+fn logged_error(log: &Path, fragments: &[&str]) -> bool {
     let lines = fs::read_to_string(log).unwrap_or_default();
-    lines.lines().any(|line| words.iter().all(|word| line.contains(word)))
+    lines.lines().any(|line| fragments.iter().all(|fragment| line.contains(fragment)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_survives_power_cuts_of_all_nodes_at_once() {
+async fn acknowledged_writes_survive_power_cuts_of_all_nodes() {
     let cuts = scale("QUORATE_POWER_CUTS", 2);
     let Some(mut mount) = need("a loop mount", Mount::ext4(600)) else { return };
     let (mut acked, puts) = (Vec::new(), Puts::default());
@@ -147,9 +151,9 @@ async fn what_was_acknowledged_survives_power_cuts_of_all_nodes_at_once() {
         ready(&mut cluster).await;
         let client = client(&cluster);
         assert_all_there(&client, &acked).await;
-        assert_all_kept(&client, &puts).await;
+        assert_keys_survived(&client, &puts).await;
         // The puts continue through the power cut.
-        let link = client.connect_stream().await.expect("it serves");
+        let link = client.connect_stream().await.expect("the cluster responds");
         let mut writing: JoinSet<()> =
             (0..WRITERS).map(|writer| put(link.clone(), writer, cut, Arc::clone(&puts))).collect();
         submit(&client, 2 * BATCHES, &mut acked).await;
@@ -157,25 +161,25 @@ async fn what_was_acknowledged_survives_power_cuts_of_all_nodes_at_once() {
         // An unsynced marker file proves that the power cut loses data.
         fs::write(mount.point.join("witness"), format!("{cut}")).expect("writable");
         for at in 0..3 {
-            signal(cluster.pid(at).expect("it runs"), "STOP");
+            signal(cluster.pid(at).expect("the node is running"), "STOP");
         }
         let copy = mount.copy_image();
         writing.shutdown().await;
         assert!(put_in(cut, &puts) > WRITERS, "cut {cut}: too few keys were put");
         drop(cluster);
-        mount.come_back_as(copy);
-        let witness = fs::read_to_string(mount.point.join("witness")).unwrap_or_default();
-        assert_ne!(witness, cut.to_string(), "what was not synced must be gone");
+        mount.remount_from(copy);
+        let marker = fs::read_to_string(mount.point.join("witness")).unwrap_or_default();
+        assert_ne!(marker, cut.to_string(), "unsynced data must be lost");
     }
     let mut cluster = cluster(&mount.point, 3, Path::new(QUORATE));
     cluster.start().expect("started");
     ready(&mut cluster).await;
     assert_all_there(&client(&cluster), &acked).await;
-    assert_all_kept(&client(&cluster), &puts).await;
-    cluster.stop(WITHIN);
+    assert_keys_survived(&client(&cluster), &puts).await;
+    cluster.stop(TIMEOUT);
     for node in 1..=3 {
-        let (code, said) = storage("verify", &mount.point.join(format!("node-{node}/data")));
-        assert_eq!(code, Some(0), "{said}");
+        let (code, output) = storage("verify", &mount.point.join(format!("node-{node}/data")));
+        assert_eq!(code, Some(0), "{output}");
     }
     let keys = puts.lock().expect("no panic");
     let versions: u64 = keys.values().map(|(version, _)| version).sum();
@@ -186,25 +190,25 @@ async fn what_was_acknowledged_survives_power_cuts_of_all_nodes_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_sync_ends_the_node_and_nothing_acknowledged_is_lost() {
+async fn failed_sync_stops_node_without_data_loss() {
     let dir = tempfile::tempdir().expect("a folder");
-    let Some(tampered) = need("strace", Tampered::new(dir.path(), QUORATE)) else { return };
+    let Some(tampered) = need("strace", FaultyBinary::new(dir.path(), QUORATE)) else { return };
     let mut cluster = cluster(dir.path(), 1, &tampered.program);
     // Late enough for the node to be serving.
     tampered.inject(1, "fsync,fdatasync:error=EIO:when=60+");
     cluster.start().expect("started");
     ready(&mut cluster).await;
-    let client = impatient_client(cluster.urls(), cluster.token());
+    let client = short_timeout_client(cluster.urls(), cluster.token());
     let mut acked = Vec::new();
-    comes("the node's exit", async || {
+    until_async("the node's exit", async || {
         acked.extend(client.submit(spec(100)).await.map(|submitted| submitted.id));
         cluster.has_ended().then_some(())
     })
     .await;
     assert!(!acked.is_empty(), "the node served before the sync failed");
-    let said = fs::read_to_string(cluster.log_file(0)).expect("a log");
-    assert!(said.contains("error: the node cannot go on: a sync in"), "{said}");
-    tampered.leave_alone(1);
+    let output = fs::read_to_string(cluster.log_file(0)).expect("a log");
+    assert!(output.contains("error: the node cannot go on: a sync in"), "{output}");
+    tampered.clear(1);
     drop(cluster);
     let mut cluster = self::cluster(dir.path(), 1, Path::new(QUORATE));
     cluster.start().expect("started");
@@ -214,13 +218,13 @@ async fn a_failed_sync_ends_the_node_and_nothing_acknowledged_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak suite: processes"]
-async fn a_node_whose_disk_lied_about_syncs_is_found_out_by_its_peers() {
+async fn peers_detect_node_whose_disk_faked_syncs() {
     let Some(mut mount) = need("a loop mount", Mount::ext4(300)) else { return };
     let dir = tempfile::tempdir().expect("a folder");
-    let Some(tampered) = need("strace", Tampered::new(dir.path(), QUORATE)) else { return };
+    let Some(tampered) = need("strace", FaultyBinary::new(dir.path(), QUORATE)) else { return };
     let mut cluster = cluster(dir.path(), 3, &tampered.program);
     let file = dir.path().join("node-3/node.toml");
-    let text = fs::read_to_string(&file).expect("laid out");
+    let text = fs::read_to_string(&file).expect("the cluster files are valid");
     let data = format!("data_dir = \"{}\"", mount.point.join("data").display());
     fs::write(&file, text.replace("data_dir = \"data\"", &data)).expect("writable");
     cluster.start().expect("started");
@@ -229,22 +233,22 @@ async fn a_node_whose_disk_lied_about_syncs_is_found_out_by_its_peers() {
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
     // After the restart, the first syncs are real and all later ones are faked.
-    cluster.kill_node(2).expect("it ran");
+    cluster.kill_node(2).expect("the node was running");
     tampered.inject(3, "fsync,fdatasync:retval=0:when=40+");
     cluster.start_node(2).expect("started");
     ready(&mut cluster).await;
     // Each batch needs a sync, so most of these are never made durable.
     submit(&client, 300, &mut acked).await;
-    signal(cluster.pid(2).expect("it runs"), "STOP");
+    signal(cluster.pid(2).expect("the node is running"), "STOP");
     let copy = mount.copy_image();
-    signal(cluster.pid(2).expect("it runs"), "KILL");
+    signal(cluster.pid(2).expect("the node is running"), "KILL");
     cluster.kill_node(2).ok();
-    mount.come_back_as(copy);
-    tampered.leave_alone(3);
+    mount.remount_from(copy);
+    tampered.clear(3);
     cluster.start_node(2).expect("started");
     let log = cluster.log_file(2).to_owned();
-    until("its peers refuse it", || {
-        complained(&log, &["error: ", "older than the node", "cluster member replace 3"])
+    until("peers reject the node", || {
+        logged_error(&log, &["error: ", "older than the node", "cluster member replace 3"])
             .then_some(())
     });
     assert_all_there(&client, &acked).await;
@@ -261,7 +265,7 @@ fn fill(mount: &Mount) -> PathBuf {
 
 /// Decisions move from the log to an archive, which needs its own space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_council_whose_disks_are_full_goes_on_when_they_are_freed() {
+async fn council_resumes_when_full_disks_are_freed() {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(400)) else { return };
     let mut cluster = cluster(&mount.point, 4, Path::new(QUORATE));
     cluster.start().expect("started");
@@ -269,59 +273,59 @@ async fn a_council_whose_disks_are_full_goes_on_when_they_are_freed() {
     let large = |number| Motion { value: "x".repeat(50_000).as_str().into(), ..motion(1, number) };
     let members: Vec<Client> =
         cluster.urls().into_iter().map(|url| harness::client([url], cluster.token())).collect();
-    let before = members[0].decide(&large(0)).await.expect("there is room").height;
+    let before = members[0].decide(&large(0)).await.expect("the disk has space").height;
     let ballast = fill(&mount);
     // The logs still have preallocated space, so the proposal is decided.
     members[0].decide(&large(1)).await.expect("a quorum is up");
     members[0].decide(&large(2)).await.expect("a quorum is up");
-    let shown = members[0].council_decisions(before, None, 1, 0).await.expect("it answers");
-    assert_eq!(shown.decisions, [], "there is no room for it");
-    fs::remove_file(&ballast).expect("ours");
+    let shown = members[0].council_decisions(before, None, 1, 0).await.expect("the node responds");
+    assert_eq!(shown.decisions, [], "the disk is full");
+    fs::remove_file(&ballast).expect("the test owns this path");
     for (number, member) in (3..).zip(&members) {
-        let height = member.decide(&large(number)).await.expect("there is room again").height;
+        let height = member.decide(&large(number)).await.expect("the disk has space again").height;
         let all = decided(member, height).await;
         assert!((0..=number).all(|one| all.iter().any(|shown| shown.motion == large(one))));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_by_name_and_serves_again_when_freed() {
+async fn full_disk_rejects_writes_until_freed() {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(100)) else { return };
     let mut cluster = cluster(&mount.point, 1, Path::new(QUORATE));
     cluster.start().expect("started");
     ready(&mut cluster).await;
     let client = client(&cluster);
-    let mut acked = vec![client.submit(spec(10)).await.expect("it serves").id];
+    let mut acked = vec![client.submit(spec(10)).await.expect("the cluster responds").id];
     let ballast = fill(&mount);
-    let impatient = impatient_client(cluster.urls(), cluster.token());
-    let deadline = Instant::now() + WITHIN;
+    let impatient = short_timeout_client(cluster.urls(), cluster.token());
+    let deadline = Instant::now() + TIMEOUT;
     let refused = loop {
         match impatient.submit_many((0..8).map(|_| spec(60_000)).collect()).await {
             Ok(answers) => {
-                let ids = answers.into_iter().map(|answer| answer.expect("nothing is wrong").id);
+                let ids = answers.into_iter().map(|answer| answer.expect("no error").id);
                 acked.extend(ids);
             }
             // A stalled machine can miss the short timeout.
             Err(ClientError::Timeout { .. }) if Instant::now() < deadline => {}
             Err(error) => break error,
         }
-        assert!(acked.len() < 1_000, "there is no room for so many");
+        assert!(acked.len() < 1_000, "the disk fills up");
     };
     let ClientError::Refused(problem) = &refused else { panic!("not a refusal: {refused}") };
     assert_eq!(problem.kind, ProblemKind::Busy, "{refused}");
     assert!(problem.detail.contains("disk is full"), "{refused}");
     // The last node that the client tries is down and gives no reason.
-    let of_two = impatient_client(
+    let of_two = short_timeout_client(
         [cluster.urls(), vec!["http://127.0.0.1:1".to_owned()]].concat(),
         cluster.token(),
     );
-    let blob = tokio::time::timeout(WITHIN / 2, of_two.put_blob(vec![1; 1 << 20].into())).await;
-    let blob = blob.expect("the minute is for a transfer").expect_err("no room");
+    let blob = tokio::time::timeout(TIMEOUT / 2, of_two.put_blob(vec![1; 1 << 20].into())).await;
+    let blob = blob.expect("the minute is for a transfer").expect_err("the disk is full");
     assert_eq!(blob.kind(), Some(ProblemKind::Busy), "{blob}");
     assert!(blob.to_string().contains("the disk of n1 is full"), "{blob}");
     assert_all_there(&client, &acked).await;
-    fs::remove_file(&ballast).expect("ours");
-    let deadline = Instant::now() + WITHIN;
+    fs::remove_file(&ballast).expect("the test owns this path");
+    let deadline = Instant::now() + TIMEOUT;
     let submitted = loop {
         match client.submit(spec(60_000)).await {
             Ok(submitted) => break submitted,
@@ -329,20 +333,21 @@ async fn a_full_disk_refuses_by_name_and_serves_again_when_freed() {
         }
     };
     acked.push(submitted.id);
-    client.put_blob(vec![1; 1 << 20].into()).await.expect("there is room");
-    cluster.kill_node(0).expect("it never ended");
+    client.put_blob(vec![1; 1 << 20].into()).await.expect("the disk has space");
+    cluster.kill_node(0).expect("the node kept running");
     cluster.start_node(0).expect("started");
     ready(&mut cluster).await;
     assert_all_there(&client, &acked).await;
 }
 
 fn copy_tree(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("`cp` is there");
+    let copied =
+        Command::new("cp").arg("-a").arg(from).arg(to).status().expect("`cp` is installed");
     assert!(copied.success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_of_a_directory_is_refused_and_the_newest_goes_on() {
+async fn stale_directory_copy_is_rejected() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = cluster(dir.path(), 3, Path::new(QUORATE));
     cluster.start().expect("started");
@@ -352,130 +357,134 @@ async fn an_old_copy_of_a_directory_is_refused_and_the_newest_goes_on() {
     submit(&client, BATCHES, &mut acked).await;
     // Copy the directory while it is in use, like a machine snapshot.
     let (data, copy) = (dir.path().join("node-2/data"), dir.path().join("copy"));
-    signal(cluster.pid(1).expect("it runs"), "STOP");
+    signal(cluster.pid(1).expect("the node is running"), "STOP");
     copy_tree(&data, &copy);
-    signal(cluster.pid(1).expect("it runs"), "CONT");
+    signal(cluster.pid(1).expect("the node is running"), "CONT");
     submit(&client, BATCHES, &mut acked).await;
     replicated(&client).await;
     // Peers record the end of a node's log before they accept its restart.
     cluster.kill_node(1).expect("the node runs");
     cluster.start_node(1).expect("the node restarts");
     ready(&mut cluster).await;
-    cluster.kill_node(1).expect("it ran");
+    cluster.kill_node(1).expect("the node was running");
     let newest = dir.path().join("newest");
-    fs::rename(&data, &newest).expect("ours");
-    fs::rename(&copy, &data).expect("ours");
+    fs::rename(&data, &newest).expect("the test owns this path");
+    fs::rename(&copy, &data).expect("the test owns this path");
     cluster.start_node(1).expect("started");
     let log = cluster.log_file(1).to_owned();
-    until("its peers refuse it", || {
-        complained(&log, &["error: ", "older than the node", "cluster member replace 2"])
+    until("peers reject the node", || {
+        logged_error(&log, &["error: ", "older than the node", "cluster member replace 2"])
             .then_some(())
     });
     cluster.kill_node(1).ok();
-    fs::remove_dir_all(&data).expect("ours");
-    fs::rename(&newest, &data).expect("ours");
+    fs::remove_dir_all(&data).expect("the test owns this path");
+    fs::rename(&newest, &data).expect("the test owns this path");
     cluster.start_node(1).expect("started");
     ready(&mut cluster).await;
     assert_all_there(&client, &acked).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rot_is_refused_at_the_start_and_named_by_verify() {
+async fn corruption_is_detected_at_startup_and_by_verify() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = lay_out(dir.path(), 1, Vec::new());
+    let mut cluster = create_cluster(dir.path(), 1, Vec::new());
     cluster.start().expect("started");
     ready(&mut cluster).await;
     let data = dir.path().join("node-1/data");
-    let (code, said) = storage("verify", &data);
-    assert_eq!(code, Some(4), "a node has it open: {said}");
-    assert!(said.contains("in use by another process"), "{said}");
+    let (code, output) = storage("verify", &data);
+    assert_eq!(code, Some(4), "a node has it open: {output}");
+    assert!(output.contains("in use by another process"), "{output}");
     let mut acked = Vec::new();
     submit(&client(&cluster), BATCHES, &mut acked).await;
-    client(&cluster).put_blob(vec![1; 100_000].into()).await.expect("kept");
-    cluster.stop(WITHIN);
-    let (code, said) = storage("verify", &data);
-    assert_eq!(code, Some(0), "{said}");
-    for word in ["log", "group g0", "state digest", "blobs", "1 with 100000 bytes"] {
-        assert!(said.contains(word), "no `{word}` in {said}");
+    client(&cluster).put_blob(vec![1; 100_000].into()).await.expect("the data is stored");
+    cluster.stop(TIMEOUT);
+    let (code, output) = storage("verify", &data);
+    assert_eq!(code, Some(0), "{output}");
+    for fragment in ["log", "group g0", "state digest", "blobs", "1 with 100000 bytes"] {
+        assert!(output.contains(fragment), "no `{fragment}` in {output}");
     }
-    let (code, said) = storage("inspect", &data);
-    assert_eq!(code, Some(0), "{said}");
-    for word in ["in order", "n1 in term", "segment 1", "live", "lives"] {
-        assert!(said.contains(word), "no `{word}` in {said}");
+    let (code, output) = storage("inspect", &data);
+    assert_eq!(code, Some(0), "{output}");
+    for fragment in ["in order", "n1 in term", "segment 1", "live", "lives"] {
+        assert!(output.contains(fragment), "no `{fragment}` in {output}");
     }
     let segment = data.join("log/00000000000000000001.wal");
-    let mut bytes = fs::read(&segment).expect("there");
+    let mut bytes = fs::read(&segment).expect("the item exists");
     bytes[4_000] ^= 0x20;
     fs::write(&segment, &bytes).expect("writable");
-    let (code, said) = storage("verify", &data);
-    assert_eq!(code, Some(7), "{said}");
-    assert!(said.contains("log/00000000000000000001.wal` is damaged at byte"), "{said}");
-    let before = fs::read(&segment).expect("there");
+    let (code, output) = storage("verify", &data);
+    assert_eq!(code, Some(7), "{output}");
+    assert!(output.contains("log/00000000000000000001.wal` is damaged at byte"), "{output}");
+    let before = fs::read(&segment).expect("the item exists");
     cluster.start().expect("started");
     until("it refuses", || cluster.has_ended().then_some(()));
     let log = cluster.log_file(0).to_owned();
-    assert!(complained(&log, &["is damaged at byte", "quorate cluster member replace"]));
-    assert_eq!(fs::read(&segment).expect("there"), before, "it is left as it is");
+    assert!(logged_error(&log, &["is damaged at byte", "quorate cluster member replace"]));
+    assert_eq!(fs::read(&segment).expect("the item exists"), before, "the file is unchanged");
     assert_eq!(storage("verify", &dir.path().join("nowhere")).0, Some(3));
     assert!(!log_lines(&log).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rot_within_one_nodes_log_is_repaired_from_its_peers() {
+async fn corrupt_log_is_repaired_from_peers() {
     rot_is_repaired(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn so_is_a_log_that_several_groups_share() {
+async fn corrupt_multi_group_log_is_repaired_from_peers() {
     rot_is_repaired(2).await;
 }
 
 async fn rot_is_repaired(shards: u16) {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = lay_out_shards(dir.path(), 3, shards, Vec::new());
+    let mut cluster = create_sharded_cluster(dir.path(), 3, shards, Vec::new());
     cluster.start().expect("started");
     ready(&mut cluster).await;
     let client = client(&cluster);
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
     replicated(&client).await;
-    cluster.kill_node(1).expect("it ran");
+    cluster.kill_node(1).expect("the node was running");
     let data = dir.path().join("node-2/data");
     let segment = data.join("log/00000000000000000001.wal");
-    let mut bytes = fs::read(&segment).expect("there");
+    let mut bytes = fs::read(&segment).expect("the item exists");
     bytes[5_000..5_600].iter_mut().for_each(|byte| *byte = !*byte);
     fs::write(&segment, &bytes).expect("writable");
     assert_eq!(storage("verify", &data).0, Some(7), "it is damaged");
     // Repair needs every other voter, so the node waits and changes nothing.
-    cluster.kill_node(2).expect("it ran");
+    cluster.kill_node(2).expect("the node was running");
     cluster.start_node(1).expect("started");
     let log = cluster.log_file(1).to_owned();
-    until("it waits for the other", || {
-        complained(&log, &["waits for every other voter"]).then_some(())
+    until("the repair waits for a voter", || {
+        logged_error(&log, &["waits for every other voter"]).then_some(())
     });
-    assert_eq!(fs::read(&segment).expect("there"), bytes, "nothing is changed until then");
+    assert_eq!(
+        fs::read(&segment).expect("the item exists"),
+        bytes,
+        "nothing is changed until then"
+    );
     cluster.start_node(2).expect("started");
     // The remaining node had no quorum; now the repair restores it.
     ready(&mut cluster).await;
     submit(&client, BATCHES, &mut acked).await;
     assert_all_there(&client, &acked).await;
     // The repaired node and one other form a quorum with all the data.
-    cluster.kill_node(0).expect("it ran");
+    cluster.kill_node(0).expect("the node was running");
     assert_all_there(&client, &acked).await;
-    cluster.stop(WITHIN);
-    let (code, said) = storage("verify", &data);
-    assert_eq!(code, Some(0), "{said}");
+    cluster.stop(TIMEOUT);
+    let (code, output) = storage("verify", &data);
+    assert_eq!(code, Some(0), "{output}");
     // With shards, the system group holds no tasks but must still be listed.
-    let groups = said.lines().filter(|line| line.starts_with("group g")).count();
-    assert_eq!(groups, if shards == 1 { 1 } else { usize::from(shards) + 1 }, "{said}");
-    assert!(complained(&log, &["written anew from other voters"]), "it says what it did");
+    let groups = output.lines().filter(|line| line.starts_with("group g")).count();
+    assert_eq!(groups, if shards == 1 { 1 } else { usize::from(shards) + 1 }, "{output}");
+    assert!(logged_error(&log, &["written anew from other voters"]), "the repair is logged");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak suite: processes"]
-async fn a_rotten_snapshot_is_replaced_by_that_of_any_one_peer() {
+async fn corrupt_snapshot_is_replaced_from_one_peer() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = lay_out(dir.path(), 3, Vec::new());
+    let mut cluster = create_cluster(dir.path(), 3, Vec::new());
     cluster.start().expect("started");
     ready(&mut cluster).await;
     let client = client(&cluster);
@@ -489,26 +498,26 @@ async fn a_rotten_snapshot_is_replaced_by_that_of_any_one_peer() {
         link.put("default", "bulk/key", value.clone()).await.expect("acknowledged");
     }
     let data = dir.path().join("node-2/data");
-    let snapshot = until("it has a snapshot", || {
+    let snapshot = until("a snapshot", || {
         let mut files =
             fs::read_dir(data.join("snapshots")).ok()?.flatten().map(|file| file.path());
         files.find(|file| file.extension().is_some_and(|ending| ending == "snap"))
     });
-    cluster.kill_node(1).expect("it ran");
-    let mut bytes = fs::read(&snapshot).expect("there");
+    cluster.kill_node(1).expect("the node was running");
+    let mut bytes = fs::read(&snapshot).expect("the item exists");
     bytes[5_000] ^= 1;
     fs::write(&snapshot, bytes).expect("writable");
     assert_eq!(storage("verify", &data).0, Some(7), "it is damaged");
-    cluster.kill_node(2).expect("it ran");
+    cluster.kill_node(2).expect("the node was running");
     cluster.start_node(1).expect("started");
     let log = cluster.log_file(1).to_owned();
-    until("it is repaired", || complained(&log, &["the snapshot was replaced"]).then_some(()));
+    until("the repair", || logged_error(&log, &["the snapshot was replaced"]).then_some(()));
     cluster.start_node(2).expect("started");
     ready(&mut cluster).await;
     // The repaired node and one other form a quorum with all the data.
-    cluster.kill_node(0).expect("it ran");
+    cluster.kill_node(0).expect("the node was running");
     assert_all_there(&client, &acked).await;
-    cluster.stop(WITHIN);
-    let (code, said) = storage("verify", &data);
-    assert_eq!(code, Some(0), "{said}");
+    cluster.stop(TIMEOUT);
+    let (code, output) = storage("verify", &data);
+    assert_eq!(code, Some(0), "{output}");
 }

@@ -5,14 +5,14 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::history::caller::Caller;
-use crate::history::checker::{Judged, judge};
-use crate::history::meter::Meter;
-use crate::history::recorder::{Asker, Load, Recorder};
-use crate::mounts::signal;
 use crate::harness::{
-    Program, QUORATE, WITHIN, advances, checks_timing, client, comes, lay_out, until,
+    Program, QUORATE, TIMEOUT, advances, checks_timing, client, create_cluster, until, until_async,
 };
+use crate::history::caller::Caller;
+use crate::history::checker::{CheckResult, check_history};
+use crate::history::meter::Meter;
+use crate::history::recorder::{Load, Recorder, Transport};
+use crate::mounts::signal;
 use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
 use quorate_types::Time;
@@ -20,18 +20,18 @@ use quorate_types::door::Consistency;
 use quorate_types::history::{Asked, End, History};
 use serde_json::Value;
 
-const SPACE: &str = "default";
+const NAMESPACE: &str = "default";
 
 async fn started(dir: &std::path::Path) -> LocalCluster {
-    let mut cluster = lay_out(dir, 3, Vec::new());
+    let mut cluster = create_cluster(dir, 3, Vec::new());
     cluster.start().expect("started");
-    cluster.wait_all_ready(WITHIN).await.expect("ready");
+    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
     cluster
 }
 
 /// Waits until a node reports itself as leader, and returns its index in the cluster.
 async fn leader_index(client: &Client) -> usize {
-    let leader = comes("a leader", async || {
+    let leader = until_async("a leader", async || {
         let views = client.cluster().await.ok()?;
         views.iter().find_map(|view| view.groups.first()?.leader.filter(|id| *id == view.node))
     });
@@ -43,10 +43,10 @@ fn quorate(cluster: &LocalCluster, arguments: &[&str]) -> Output {
     let url = cluster.urls().join(",");
     let mut command = Command::new(QUORATE);
     command.args(["--url", &url, "--token", cluster.token()]).args(arguments);
-    command.output().expect("it runs")
+    command.output().expect("the node is running")
 }
 
-fn said(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{:?}: {errors}", output.status);
     String::from_utf8(output.stdout.clone()).expect("text")
@@ -57,44 +57,45 @@ fn code(output: &Output) -> Option<i32> {
 }
 
 /// Whether the only lock or election has one waiter.
-fn one_waits(cluster: &LocalCluster, noun: &str) -> Option<()> {
-    let listed = said(&quorate(cluster, &[noun, "ls", "-o", "jsonl"]));
-    let seat: Value = serde_json::from_str(listed.lines().next()?).ok()?;
-    (seat["waiting"].as_array()?.len() == 1).then_some(())
+fn has_one_waiter(cluster: &LocalCluster, noun: &str) -> Option<()> {
+    let listed = stdout_of(&quorate(cluster, &[noun, "ls", "-o", "jsonl"]));
+    let lock_state: Value = serde_json::from_str(listed.lines().next()?).ok()?;
+    (lock_state["waiting"].as_array()?.len() == 1).then_some(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shell_puts_reads_guards_and_lists() {
+async fn cli_puts_gets_guards_and_lists_keys() {
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = started(dir.path()).await;
     let run = |arguments: &[&str]| quorate(&cluster, arguments);
-    said(&run(&["kv", "put", "app/a", "one", "--if-absent"]));
-    assert_eq!(said(&run(&["kv", "get", "app/a"])), "one");
+    stdout_of(&run(&["kv", "put", "app/a", "one", "--if-absent"]));
+    assert_eq!(stdout_of(&run(&["kv", "get", "app/a"])), "one");
     assert_eq!(code(&run(&["kv", "put", "app/a", "two", "--if-version", "7"])), Some(4));
     assert_eq!(code(&run(&["kv", "get", "app/none"])), Some(3));
     assert_eq!(code(&run(&["kv", "ls", "app"])), Some(2), "not within one first segment");
-    let listed = said(&run(&["kv", "ls", "app/", "-o", "jsonl"]));
+    let listed = stdout_of(&run(&["kv", "ls", "app/", "-o", "jsonl"]));
     let record: Value = serde_json::from_str(&listed).expect("one line of JSON");
     assert_eq!((&record["key"], &record["version"]), (&"app/a".into(), &1.into()));
     let txn = dir.path().join("txn.json");
     let text = r#"{"compare": [{"key": "app/a", "is": {"version": 1}}],
         "then": [{"put": {"key": "app/b", "value": {"text": "x"}}}]}"#;
     std::fs::write(&txn, text).expect("written");
-    let done = said(&run(&["kv", "txn", txn.to_str().expect("text"), "-o", "json"]));
+    let done = stdout_of(&run(&["kv", "txn", txn.to_str().expect("text"), "-o", "json"]));
     assert_eq!(serde_json::from_str::<Value>(&done).expect("JSON")["held"], true);
-    let deleted = said(&run(&["kv", "del", "app/", "--prefix", "-o", "json"]));
+    let deleted = stdout_of(&run(&["kv", "del", "app/", "--prefix", "-o", "json"]));
     assert_eq!(serde_json::from_str::<Value>(&deleted).expect("JSON")["deleted"]["count"], 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_runs_under_a_lock_with_a_token_that_grows() {
+async fn command_runs_under_lock_with_increasing_token() {
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = started(dir.path()).await;
     let under = |script: &str| quorate(&cluster, &["lock", "app/lock", "--", "sh", "-c", script]);
-    let token =
-        || -> u64 { said(&under("echo $QUORATE_FENCING_TOKEN")).trim().parse().expect("a number") };
+    let token = || -> u64 {
+        stdout_of(&under("echo $QUORATE_FENCING_TOKEN")).trim().parse().expect("a number")
+    };
     let first = token();
-    assert_eq!(code(&under("exit 7")), Some(7), "it ends as its command does");
+    assert_eq!(code(&under("exit 7")), Some(7), "the exit code is the command's");
     assert!(token() > first);
 
     // The holder is killed while another process waits. The TTL is far longer than the test's
@@ -108,7 +109,7 @@ async fn a_command_runs_under_a_lock_with_a_token_that_grows() {
     assert_eq!(holder.first_line(), "held\n");
     let log = dir.path().join("waiter");
     let mut waiter = Program::start(&script("echo held"), log, &[]);
-    until("the waiter waits", || one_waits(&cluster, "lock"));
+    until("the waiter waits", || has_one_waiter(&cluster, "lock"));
     let killed = Instant::now();
     holder.signal("KILL");
     assert!(waiter.end().success());
@@ -120,34 +121,35 @@ async fn a_command_runs_under_a_lock_with_a_token_that_grows() {
 fn follow(
     cluster: &LocalCluster,
     dir: &std::path::Path,
-    verb: &str,
+    command: &str,
 ) -> (Program, impl FnMut() -> Value + use<>) {
     let (url, token) = (cluster.urls().join(","), cluster.token());
-    let words = format!("--url {url} --token {token} -o jsonl {verb}");
-    let mut program = Program::start(&words.split(' ').collect::<Vec<_>>(), dir.join("log"), &[]);
+    let fragments = format!("--url {url} --token {token} -o jsonl {command}");
+    let mut program =
+        Program::start(&fragments.split(' ').collect::<Vec<_>>(), dir.join("log"), &[]);
     let lines = program.json_lines();
     (program, lines)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shell_sees_one_leader_follow_another_and_keys_change() {
+async fn cli_observes_elections_and_watches_keys() {
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = started(dir.path()).await;
-    let follow = |verb: &str| follow(&cluster, dir.path(), verb);
-    let (mut first, mut first_says) = follow("elect app/leader --value a");
-    let token = first_says()["token"].as_u64().expect("a number");
+    let follow = |command: &str| follow(&cluster, dir.path(), command);
+    let (mut first, mut first_lines) = follow("elect app/leader --value a");
+    let token = first_lines()["token"].as_u64().expect("a number");
     let (_observer, mut observed) = follow("elect observe app/leader");
     assert_eq!(observed()["holder"]["token"], token);
-    let (_second, mut second_says) = follow("elect app/leader --value b");
-    until("the second waits", || one_waits(&cluster, "elect"));
+    let (_second, mut second_lines) = follow("elect app/leader --value b");
+    until("the second waits", || has_one_waiter(&cluster, "elect"));
     first.signal("TERM");
     assert!(first.end().success(), "it resigns");
-    let next = second_says()["token"].as_u64().expect("a number");
+    let next = second_lines()["token"].as_u64().expect("a number");
     assert!(next > token);
     let holder = observed()["holder"].take();
     assert_eq!((&holder["token"], &holder["value"]["text"]), (&next.into(), &"b".into()));
 
-    let put = |value| said(&quorate(&cluster, &["-o", "json", "kv", "put", "app/a", value]));
+    let put = |value| stdout_of(&quorate(&cluster, &["-o", "json", "kv", "put", "app/a", value]));
     let one: Value = serde_json::from_str(&put("one")).expect("JSON");
     put("two");
     let after = one["put"]["revision"].as_str().unwrap_or_else(|| panic!("no revision in {one}"));
@@ -157,7 +159,7 @@ async fn a_shell_sees_one_leader_follow_another_and_keys_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_put_is_done_once_though_the_leader_is_killed() {
+async fn puts_apply_once_across_leader_kill() {
     const PUTS: u64 = 300;
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = started(dir.path()).await;
@@ -170,14 +172,14 @@ async fn each_put_is_done_once_though_the_leader_is_killed() {
         putting.spawn(async move {
             for put in 0..PUTS / 4 {
                 let value = format!("{client}/{put}");
-                link.put(SPACE, "app/a", value.as_str().into()).await.expect("acknowledged");
+                link.put(NAMESPACE, "app/a", value.as_str().into()).await.expect("acknowledged");
             }
         });
     }
     let (half, _) = tokio::join!(
         async {
             loop {
-                let read = link.get(SPACE, "app/a", Consistency::Stale).await.expect("read").0;
+                let read = link.get(NAMESPACE, "app/a", Consistency::Stale).await.expect("read").0;
                 if read.is_some_and(|record| record.version >= PUTS / 4) {
                     break cluster.kill_node(leader).expect("killed");
                 }
@@ -185,9 +187,9 @@ async fn each_put_is_done_once_though_the_leader_is_killed() {
         },
         async { while putting.join_next().await.is_some_and(|one| one.is_ok()) {} }
     );
-    assert!(!checks_timing() || half.elapsed() < WITHIN);
-    let (found, _) = link.get(SPACE, "app/a", Consistency::Linearizable).await.expect("read");
-    assert_eq!(found.expect("there").version, PUTS, "each once");
+    assert!(!checks_timing() || half.elapsed() < TIMEOUT);
+    let (found, _) = link.get(NAMESPACE, "app/a", Consistency::Linearizable).await.expect("read");
+    assert_eq!(found.expect("the item exists").version, PUTS, "each once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,15 +214,21 @@ async fn check_history_under(fault: LeaderFault) {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = started(dir.path()).await;
     let client = client(cluster.urls(), cluster.token());
-    let recorder = Recorder::new(Arc::new(Meter::new(WITHIN)));
-    let load = Load { clients: 8, keys: 4, turn: Duration::from_secs(2), deletes: true, seed: 7 };
-    let mut askers = Vec::new();
+    let recorder = Recorder::new(Arc::new(Meter::new(TIMEOUT)));
+    let load =
+        Load { clients: 8, keys: 4, rotation: Duration::from_secs(2), deletes: true, seed: 7 };
+    let mut transports = Vec::new();
     for number in 0..4 {
-        askers.push(Asker::Stream(client.connect_stream().await.expect("connected")));
-        let within = Duration::from_secs(2);
-        askers.push(Asker::Http(Caller::new(&cluster.urls(), cluster.token(), number, within)));
+        transports.push(Transport::Stream(client.connect_stream().await.expect("connected")));
+        let timeout = Duration::from_secs(2);
+        transports.push(Transport::Http(Caller::new(
+            &cluster.urls(),
+            cluster.token(),
+            number,
+            timeout,
+        )));
     }
-    let running = recorder.start(askers, load);
+    let running = recorder.start(transports, load);
     for _round in 0..2 {
         advances("puts before the fault", &recorder.puts, PUTS).await;
         let leader = leader_index(&client).await;
@@ -236,39 +244,39 @@ async fn check_history_under(fault: LeaderFault) {
             LeaderFault::Kill => cluster.start_node(leader).expect("the node restarts"),
             LeaderFault::Pause => signal(pid, "CONT"),
         }
-        cluster.wait_ready(leader, WITHIN).await.expect("ready");
+        cluster.wait_ready(leader, TIMEOUT).await.expect("ready");
     }
     advances("puts after the faults", &recorder.puts, PUTS).await;
-    let judged = judge(&recorder.stop(running).await);
-    assert!(judged.acknowledged > 100, "too few writes were recorded: {judged:?}");
-    assert!(judged.refuted.is_empty() && judged.given_up.is_empty(), "{judged:?}");
+    let result = check_history(&recorder.stop(running).await);
+    assert!(result.acknowledged > 100, "too few writes were recorded: {result:?}");
+    assert!(result.violations.is_empty() && result.inconclusive.is_empty(), "{result:?}");
 }
 
 /// Checks a sequential history of these operations.
-fn told(answers: &[(Asked, End)]) -> Judged {
+fn check_sequence(answers: &[(Asked, End)]) -> CheckResult {
     let mut history = History::default();
-    for (at, (asked, end)) in (0..).zip(answers) {
-        let place = history.call(1, "app/a", asked.clone(), Time(2 * at));
-        history.end(place, end.clone(), Time(2 * at + 1));
+    for (at, (requested, end)) in (0..).zip(answers) {
+        let index = history.call(1, "app/a", requested.clone(), Time(2 * at));
+        history.end(index, end.clone(), Time(2 * at + 1));
     }
-    judge(&history)
+    check_history(&history)
 }
 
 #[test]
-fn a_judge_sees_a_lost_write_a_stale_read_and_a_put_done_twice() {
+fn checker_detects_lost_write_stale_read_and_duplicate_put() {
     let put = |value: &str, version| (Asked::Put(value.to_owned()), End::Put(version));
     let read = |value: &str, version| (Asked::Get, End::Found(Some((value.to_owned(), version))));
     let cas = |version, end| (Asked::PutIf { version, value: "c".to_owned() }, end);
     let unknown = (Asked::Put("u".to_owned()), End::Unknown);
     let nothing = (Asked::Get, End::Found(None));
-    let sound = [
+    let valid = [
         vec![put("a", 1), put("b", 2), read("b", 2), cas(2, End::Put(3)), cas(2, End::Mismatch)],
         vec![unknown.clone(), put("a", 2), cas(0, End::Unknown), read("a", 2)],
         vec![unknown.clone(), put("a", 1), read("u", 2)],
         vec![put("a", 1), (Asked::Delete, End::Deleted(true)), nothing.clone(), put("b", 1)],
     ];
-    for history in sound {
-        assert_eq!(told(&history).refuted, Vec::<String>::new());
+    for history in valid {
+        assert_eq!(check_sequence(&history).violations, Vec::<String>::new());
     }
     let broken = [
         vec![put("a", 1), nothing],
@@ -280,6 +288,6 @@ fn a_judge_sees_a_lost_write_a_stale_read_and_a_put_done_twice() {
         vec![put("a", 1), unknown, read("u", 3)],
     ];
     for history in broken {
-        assert_eq!(told(&history).refuted.len(), 1, "{history:?}");
+        assert_eq!(check_sequence(&history).violations.len(), 1, "{history:?}");
     }
 }

@@ -15,7 +15,7 @@ use quorate_types::rng::Rng;
 use quorate_types::{NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 use tokio::sync::watch;
 
-use crate::harness::{WITHIN, comes};
+use crate::harness::{TIMEOUT, until_async};
 
 const KILLS: usize = 10;
 const LEADER_KILLS_MIN: usize = 3;
@@ -40,8 +40,8 @@ type Shared = Arc<watch::Sender<Record>>;
 
 async fn wait_for(shared: &Shared, is_so: impl FnMut(&Record) -> bool) {
     let mut changes = shared.subscribe();
-    let waited = tokio::time::timeout(WITHIN, changes.wait_for(is_so)).await;
-    drop(waited.expect("tasks come and go").expect("the test has the record"));
+    let waited = tokio::time::timeout(TIMEOUT, changes.wait_for(is_so)).await;
+    drop(waited.expect("the workload makes progress").expect("the test has the record"));
 }
 
 fn client(cluster: &LocalCluster) -> Client {
@@ -58,7 +58,7 @@ async fn submit(client: Client, shared: Shared, stop: Arc<AtomicBool>) {
         let batch: Vec<TaskSpec> = (0..8).map(|at| spec(number + at)).collect();
         number += 8;
         let answers = client.submit_many(batch).await.expect("some node serves within 30 s");
-        let acked = answers.into_iter().map(|answer| answer.expect("nothing is wrong with it").id);
+        let acked = answers.into_iter().map(|answer| answer.expect("the task is valid").id);
         shared.send_modify(|record| record.acked.extend(acked));
     }
 }
@@ -113,9 +113,9 @@ async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
     let layout =
         Layout { nodes: 3, shards: 1, dir: None, first_api_port: None, agents, signed: false };
     let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("laid out");
+    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("the cluster files are valid");
     cluster.start().expect("started");
-    cluster.wait_all_ready(WITHIN).await.expect("ready");
+    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
     let client = client(&cluster);
     let shared = Shared::default();
     let (stop_submitting, stop_working) =
@@ -128,25 +128,25 @@ async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
     let mut rng = Rng::new(1);
     let mut leaders = 0;
     for kill in 0..KILLS {
-        let leads = comes("a leader that all agree on", async || leader(&client).await).await;
+        let leads = until_async("a leader that all agree on", async || leader(&client).await).await;
         let leader_at = usize::try_from(leads.0 - 1).expect("few nodes");
         // The last kills target the leader if too few have so far.
         let must = KILLS - kill <= LEADER_KILLS_MIN.saturating_sub(leaders);
-        let drawn = usize::try_from(rng.below(3)).expect("few nodes");
-        let victim = if must { leader_at } else { drawn };
+        let sampled = usize::try_from(rng.below(3)).expect("few nodes");
+        let victim = if must { leader_at } else { sampled };
         leaders += usize::from(victim == leader_at);
         wait_for(&shared, |record| record.in_flight() >= IN_FLIGHT).await;
-        cluster.kill_node(victim).expect("it ran");
-        cluster.start_node(victim).expect("it starts again");
-        cluster.wait_ready(victim, WITHIN).await.expect("it comes back");
+        cluster.kill_node(victim).expect("the node was running");
+        cluster.start_node(victim).expect("the node restarts");
+        cluster.wait_ready(victim, TIMEOUT).await.expect("the node restarts");
     }
     assert!(leaders >= LEADER_KILLS_MIN);
 
     stop_submitting.store(true, Ordering::Relaxed);
-    submitting.await.expect("submitted to the end");
+    submitting.await.expect("the submitter finishes");
     let acked = shared.borrow().acked.clone();
     // A completion is in the log even if its acknowledgement was lost with its node.
-    comes("the end of every acknowledged task", async || {
+    until_async("the end of every acknowledged task", async || {
         let filter = TaskFilter {
             namespace: "default".to_owned(),
             state: Some(TaskState::Completed),
@@ -159,7 +159,7 @@ async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
     })
     .await;
     stop_working.store(true, Ordering::Relaxed);
-    working.await.expect("worked to the end");
+    working.await.expect("the worker finishes");
 
     let mut lost = Vec::new();
     for task in &acked {

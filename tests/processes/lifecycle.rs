@@ -6,17 +6,17 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::harness::{Program, TIMEOUT, client, create_cluster, log_lines_with, until};
 use crate::mounts::signal;
-use crate::harness::{Program, WITHIN, client, lay_out, said, until};
 use quorate_types::TaskSpec;
 
-fn node_file(dir: &Path) -> String {
+fn config_file(dir: &Path) -> String {
     dir.join("node-1/node.toml").display().to_string()
 }
 
 /// Starts the only node of a cluster, and returns its URL.
 fn run_node(dir: &Path) -> (Program, String) {
-    let file = node_file(dir);
+    let file = config_file(dir);
     let arguments = ["node", "run", "-f", &file, "-o", "json"];
     let mut node = Program::start(&arguments, dir.join("log.jsonl"), &[]);
     let url = node.first_json()["api"].as_str().expect("an address").to_owned();
@@ -24,19 +24,19 @@ fn run_node(dir: &Path) -> (Program, String) {
 }
 
 #[test]
-fn a_node_that_is_told_to_stop_closes_its_log_and_ends_with_0() {
+fn signal_closes_log_and_exits_with_0() {
     let dir = tempfile::tempdir().expect("a folder");
-    let cluster = lay_out(dir.path(), 1, Vec::new());
+    let cluster = create_cluster(dir.path(), 1, Vec::new());
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let opened = || {
-        let opened = said(&dir.path().join("log.jsonl"), "data directory opened");
+        let opened = log_lines_with(&dir.path().join("log.jsonl"), "data directory opened");
         opened.last().map(|line| line["fields"]["closed_in_order"].clone())
     };
     for (signal, before) in [("TERM", false), ("INT", true), ("KILL", true), ("TERM", false)] {
         let (mut node, url) = run_node(dir.path());
         // A node that is ready has written to its log.
         let ready = async || client([url.clone()], cluster.token()).ready().await;
-        until("it is ready", || runtime.block_on(ready()).ok());
+        until("the node is ready", || runtime.block_on(ready()).ok());
         assert_eq!(opened(), Some(before.into()), "after the end before SIG{signal}");
         node.signal(signal);
         let status = node.end();
@@ -45,12 +45,12 @@ fn a_node_that_is_told_to_stop_closes_its_log_and_ends_with_0() {
 }
 
 #[test]
-fn a_second_signal_does_not_wait_for_requests_under_way() {
+fn second_signal_skips_in_flight_requests() {
     let dir = tempfile::tempdir().expect("a folder");
-    let cluster = lay_out(dir.path(), 1, Vec::new());
+    let cluster = create_cluster(dir.path(), 1, Vec::new());
     let (mut node, url) = run_node(dir.path());
     let address = url.strip_prefix("http://").expect("plain HTTP");
-    let mut slow = TcpStream::connect(address).expect("it serves");
+    let mut slow = TcpStream::connect(address).expect("the cluster responds");
     let head = format!(
         "PUT /v1/blobs HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\n\
          content-length: 10\r\n\r\nhalf",
@@ -59,10 +59,12 @@ fn a_second_signal_does_not_wait_for_requests_under_way() {
     slow.write_all(head.as_bytes()).expect("taken");
     // A response on a later connection proves that the earlier one was accepted.
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    runtime.block_on(client([url.clone()], cluster.token()).metrics()).expect("it serves");
+    runtime
+        .block_on(client([url.clone()], cluster.token()).metrics())
+        .expect("the cluster responds");
     node.signal("TERM");
     let connected = || TcpStream::connect(address).ok();
-    until("the door closes", || connected().is_none().then_some(()));
+    until("the API closes", || connected().is_none().then_some(()));
     node.signal("TERM");
     let status = node.end();
     let log = std::fs::read_to_string(dir.path().join("log.jsonl")).expect("written");
@@ -71,21 +73,23 @@ fn a_second_signal_does_not_wait_for_requests_under_way() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_lost_its_directory_is_refused_and_the_others_serve() {
+async fn voter_that_lost_its_directory_is_rejected() {
     let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = lay_out(dir.path(), 3, Vec::new());
+    let mut cluster = create_cluster(dir.path(), 3, Vec::new());
     cluster.start().expect("started");
-    cluster.wait_all_ready(WITHIN).await.expect("ready");
-    cluster.kill_node(1).expect("it ran");
+    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    cluster.kill_node(1).expect("the node was running");
     let data = dir.path().join("node-2/data");
-    let kept = dir.path().join("node-2/kept");
-    std::fs::rename(&data, &kept).expect("moved away");
+    let stored = dir.path().join("node-2/kept");
+    std::fs::rename(&data, &stored).expect("moved away");
 
-    cluster.start_node(1).expect("it starts");
-    let refused = cluster.wait_ready(1, WITHIN).await.expect_err("it must not vote").to_string();
-    for words in ["node n2 has voted from the directory", "remembers", "Put the old directory back"]
+    cluster.start_node(1).expect("the process starts");
+    let refused =
+        cluster.wait_ready(1, TIMEOUT).await.expect_err("the node must not rejoin").to_string();
+    for fragments in
+        ["node n2 has voted from the directory", "remembers", "Put the old directory back"]
     {
-        assert!(refused.contains(words), "no `{words}` in: {refused}");
+        assert!(refused.contains(fragments), "no `{fragments}` in: {refused}");
     }
     let others = client([cluster.urls()[0].clone(), cluster.urls()[2].clone()], cluster.token());
     let spec = TaskSpec { capabilities: vec!["echo".to_owned()], ..TaskSpec::default() };
@@ -93,9 +97,9 @@ async fn a_voter_that_lost_its_directory_is_refused_and_the_others_serve() {
 
     // The rejected process has exited and released its directory lock.
     std::fs::remove_dir_all(&data).expect("the new one");
-    std::fs::rename(&kept, &data).expect("put back");
-    cluster.start_node(1).expect("it starts");
-    cluster.wait_ready(1, WITHIN).await.expect("with its memory it is welcome");
+    std::fs::rename(&stored, &data).expect("put back");
+    cluster.start_node(1).expect("the process starts");
+    cluster.wait_ready(1, TIMEOUT).await.expect("the node rejoins with its data");
     cluster.stop(Duration::from_secs(10));
 }
 
@@ -119,14 +123,14 @@ fn dev_leaves_neither_processes_nor_directories_behind() {
         let dev_log = dir.path().join("dev.log");
         let mut dev = Program::start(&["dev", "-o", "json"], dev_log.clone(), &variables);
         let up = dev.first_json();
-        let urls = up["urls"].as_array().expect("doors").clone();
+        let urls = up["urls"].as_array().expect("API addresses").clone();
         assert_eq!(urls.len(), 3);
         assert!(Path::new(up["data"].as_str().expect("a folder")).starts_with(&temporary));
         let file = Path::new(up["data"].as_str().expect("a folder")).join("node-2/node.toml");
-        kill_whoever_runs(&file);
+        kill_process_using(&file);
         let again = format!("quorate node run -f {}", file.display());
-        let told = || std::fs::read_to_string(&dev_log).is_ok_and(|log| log.contains(&again));
-        until("it says how to start node 2 again", || told().then_some(()));
+        let reported = || std::fs::read_to_string(&dev_log).is_ok_and(|log| log.contains(&again));
+        until("the restart hint for node 2", || reported().then_some(()));
         dev.signal(signal);
         assert_eq!(dev.end().code(), Some(0), "SIG{signal}");
         for url in &urls {
@@ -138,12 +142,12 @@ fn dev_leaves_neither_processes_nor_directories_behind() {
         let json = |text: &str| serde_json::from_str::<serde_json::Value>(text).expect("JSON");
         let named = std::fs::read_to_string(&context).ok().map(|text| json(&text));
         let before = running.map(|_listener| json(&other));
-        assert_eq!(named, before, "whom commands ask after SIG{signal}");
+        assert_eq!(named, before, "the context after SIG{signal}");
     }
 }
 
 /// Kills the process that has this file as an argument.
-fn kill_whoever_runs(file: &Path) {
+fn kill_process_using(file: &Path) {
     let processes = std::fs::read_dir("/proc").expect("Linux").flatten();
     let runs = |process: &std::fs::DirEntry| {
         let given = std::fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
@@ -151,11 +155,11 @@ fn kill_whoever_runs(file: &Path) {
     };
     let found =
         processes.filter(runs).find_map(|process| process.file_name().to_str()?.parse().ok());
-    signal(found.expect("it runs"), "KILL");
+    signal(found.expect("the node is running"), "KILL");
 }
 
 #[test]
-fn an_interrupted_demo_leaves_neither_processes_nor_directories_behind() {
+fn interrupted_demo_leaves_no_processes_or_directories() {
     for signal in ["INT", "TERM"] {
         let dir = tempfile::tempdir().expect("a folder");
         let (temporary, corpus) = (dir.path().join("tmp"), dir.path().join("corpus"));
@@ -183,14 +187,16 @@ fn an_interrupted_demo_leaves_neither_processes_nor_directories_behind() {
             .filter(|file| file.exists())
             .collect();
         assert_eq!(node_files.len(), 3);
-        let doors: Vec<_> = node_files
+        let api_urls: Vec<_> = node_files
             .iter()
-            .map(|file| quorate_node::NodeConfig::read(file).expect("as written").api.listen)
+            .map(|file| {
+                quorate_node::NodeConfig::read(file).expect("a valid config file").api.listen
+            })
             .collect();
         demo.signal(signal);
         assert_eq!(demo.end().code(), Some(1), "SIG{signal}");
-        for door in doors {
-            assert!(TcpStream::connect(door).is_err(), "{door} still answers");
+        for api in api_urls {
+            assert!(TcpStream::connect(api).is_err(), "{api} still answers");
         }
         let left = std::fs::read_dir(&temporary).expect("readable").count();
         assert_eq!(left, 0, "directories after SIG{signal}");

@@ -6,27 +6,27 @@
 
 #[path = "../../host/adapters/wasm/tests/guests/mod.rs"]
 mod guests;
+mod harness;
 mod history;
 mod mounts;
-mod harness;
 
 mod agents;
 mod backups;
 mod bad_input;
+mod byzantine;
 mod cli;
 mod compat;
 mod council;
 mod demo;
 mod disks;
+mod feature_levels;
 mod keys;
 mod kills;
-mod feature_levels;
-mod byzantine;
 mod lifecycle;
 mod membership;
 mod metrics;
-mod readme;
 mod plugin_trust;
+mod readme;
 mod surface;
 mod swaps;
 mod tracing;

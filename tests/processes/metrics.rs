@@ -12,7 +12,8 @@ use quorate_types::{Faults, Reply, Request, Submission, TaskSpec};
 
 fn secret(file: &Path, text: &str) {
     std::fs::write(file, text).expect("writable");
-    std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600)).expect("ours");
+    std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600))
+        .expect("the test owns this path");
 }
 
 /// Starts a single-node cluster that hosts a search agent.
@@ -44,7 +45,7 @@ async fn start(dir: &Path) -> Node {
     );
     let file = dir.join("node.toml");
     std::fs::write(&file, text).expect("writable");
-    let config = NodeConfig::read(&file).expect("sound");
+    let config = NodeConfig::read(&file).expect("the backup is valid");
     let node = Node::start(&config, &Faults::none(), None).await.expect("started");
     let ready = async {
         while node.door().ready().is_err() {
@@ -82,18 +83,18 @@ fn samples(page: &str) -> BTreeMap<String, f64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_room_counts_and_the_page_keeps_its_conventions() {
+async fn every_subsystem_exports_well_formed_metrics() {
     let dir = tempfile::tempdir().expect("a folder");
     let node = start(dir.path()).await;
-    let door = node.door();
-    let before = samples(&door.metrics());
+    let api = node.door();
+    let before = samples(&api.metrics());
     let spec = TaskSpec { capabilities: vec!["nobody".to_owned()], ..TaskSpec::default() };
     let submit = Request::Submit(vec![Submission { spec, nonce: (1, 1, 1) }]);
-    let Ok(Reply::Submitted(answers)) = door.ask(submit, 60_000).await else {
+    let Ok(Reply::Submitted(answers)) = api.ask(submit, 60_000).await else {
         panic!("it leads by itself")
     };
-    let id = answers[0].as_ref().expect("nothing is wrong with it").id;
-    door.ask(Request::Task(id, Consistency::Linearizable), 60_000).await.expect("it is there");
+    let id = answers[0].as_ref().expect("the task is valid").id;
+    api.ask(Request::Task(id, Consistency::Linearizable), 60_000).await.expect("the item exists");
     let call = CallSpec {
         namespace: "default".to_owned(),
         capabilities: vec!["code-search".to_owned()],
@@ -104,10 +105,10 @@ async fn every_room_counts_and_the_page_keeps_its_conventions() {
         trace: quorate_types::TraceId(1),
         key: None,
     };
-    let ended = door.call(call).next().await.expect("an end");
-    assert!(ended.is_err(), "the agent refuses what is no query");
+    let ended = api.call(call).next().await.expect("an end");
+    assert!(ended.is_err(), "the agent rejects an invalid query");
 
-    let after = samples(&door.metrics());
+    let after = samples(&api.metrics());
     let grew = |name: &str| after[name] - before[name];
     assert!(grew("quorate_log_syncs_total") >= 1.0, "a submit is fsynced");
     assert!(grew("quorate_log_written_bytes_total") > 0.0);
@@ -136,13 +137,13 @@ async fn every_room_counts_and_the_page_keeps_its_conventions() {
     assert_eq!(compiled(&after, "policy", "compiler"), 1.0, "the first policy");
     assert_eq!(compiled(&after, "agent", "compiler"), 1.0, "the searcher");
     // A service handle keeps the data directory locked.
-    drop(door);
+    drop(api);
     node.stop().await;
 
     let again = start(dir.path()).await;
     let warm = samples(&again.door().metrics());
     for engine in ["policy", "agent"] {
-        assert_eq!(compiled(&warm, engine, "disk"), 1.0, "{engine}: sealed by the life before");
+        assert_eq!(compiled(&warm, engine, "disk"), 1.0, "{engine}: cached by the previous run");
         assert_eq!(compiled(&warm, engine, "compiler"), 0.0, "{engine}");
     }
     again.stop().await;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::guests::PolicyGuest;
-use crate::harness::{QUORATE, WITHIN, client, quorate};
+use crate::harness::{QUORATE, TIMEOUT, client, quorate};
 use quorate_cli::Launch;
 use quorate_cli::local::{Layout, LocalCluster};
 use quorate_client::{Client, ClientError, PolicySource, PolicyTerms};
@@ -24,9 +24,10 @@ async fn strict(dir: &Path) -> (LocalCluster, Client) {
         agents: Vec::new(),
         signed: true,
     };
-    let mut cluster = LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("laid out");
-    cluster.start().expect("they start");
-    cluster.wait_all_ready(WITHIN).await.expect("they are ready");
+    let mut cluster =
+        LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("the cluster files are valid");
+    cluster.start().expect("the nodes start");
+    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
     let client = client(cluster.urls(), cluster.token());
     (cluster, client)
 }
@@ -49,20 +50,20 @@ async fn apply(client: &Client, component: Vec<u8>) -> Result<(), ClientError> {
     client.apply_policy("balancer", source, terms).await.map(drop)
 }
 
-async fn denied(client: &Client, component: Vec<u8>, why: &str) {
+async fn denied(client: &Client, component: Vec<u8>, reason: &str) {
     let refused = apply(client, component).await;
     let Err(ClientError::Refused(problem)) = refused else { panic!("{refused:?}") };
     assert_eq!(problem.kind, ProblemKind::Denied, "{problem:?}");
-    assert!(problem.detail.contains(why), "{}", problem.detail);
+    assert!(problem.detail.contains(reason), "{}", problem.detail);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_unsigned_tampered_older_or_wants_too_much_is_denied_on_record() {
+async fn untrusted_plugins_are_denied_and_audited() {
     let dir = tempfile::tempdir().expect("a folder");
     let (cluster, client) = strict(dir.path()).await;
     let shipped = PolicySource::Builtin("round-robin".to_owned());
     let applied = client.apply_policy("balancer", shipped, Plan::default()).await;
-    applied.expect("what ships with the node needs no signature");
+    applied.expect("built-in plugins need no signature");
 
     let component = PolicyGuest::named("guest").component();
     let signed = |version, grants: &[&str]| {
@@ -73,11 +74,14 @@ async fn what_is_unsigned_tampered_older_or_wants_too_much_is_denied_on_record()
     let key = quorate_proof::publisher_of(&SEED);
     let publisher = Publisher { key, name: "acme".to_owned(), grants: BTreeSet::new() };
     client.change_library(&LibraryChange::Trust(publisher)).await.expect("trusted");
-    apply(&client, signed("1.1.0", &[])).await.expect("it is theirs");
+    apply(&client, signed("1.1.0", &[])).await.expect("a trusted plugin is accepted");
 
     let mut tampered = signed("1.2.0", &[]);
     // Corrupt the name that `describe` returns.
-    let name = tampered.windows(5).position(|five| five == b"guest").expect("it has a name");
+    let name = tampered
+        .windows(5)
+        .position(|five| five == b"guest")
+        .expect("the component contains its name");
     tampered[name] = b'G';
     denied(&client, tampered, "changed after it was signed").await;
     denied(&client, signed("1.0.9", &[]), "older than 1.1.0").await;
@@ -88,36 +92,36 @@ async fn what_is_unsigned_tampered_older_or_wants_too_much_is_denied_on_record()
         let node = crate::harness::client([url], cluster.token());
         let denied = node.audit(100).await.expect("the audit").into_iter();
         let denied: Vec<String> = denied.filter_map(|entry| entry.denied).collect();
-        let words = ["asks for", "older than", "changed after", "does not trust", "nobody has"];
-        assert_eq!(denied.len(), words.len(), "{denied:?}");
-        for (why, word) in denied.iter().zip(words) {
-            assert!(why.contains(word), "`{why}` does not say `{word}`");
+        let fragments = ["asks for", "older than", "changed after", "does not trust", "nobody has"];
+        assert_eq!(denied.len(), fragments.len(), "{denied:?}");
+        for (reason, fragment) in denied.iter().zip(fragments) {
+            assert!(reason.contains(fragment), "`{reason}` does not say `{fragment}`");
         }
     }
-    held_by_name(&cluster, dir.path(), &component);
+    assert_registry_commands(&cluster, dir.path(), &component);
 }
 
 /// The same through the CLI: sign, push, apply by name and fetch.
-fn held_by_name(cluster: &LocalCluster, dir: &Path, component: &[u8]) {
+fn assert_registry_commands(cluster: &LocalCluster, dir: &Path, component: &[u8]) {
     let run = |line: &str| quorate(line, &cluster.urls(), cluster.token());
     let (file, key) = (dir.join("fewest.wasm"), dir.join("own.key"));
     std::fs::write(&file, component).expect("writable");
     let (file, key) = (file.display(), key.display());
-    let (code, said) = run(&format!("plugin push {file}"));
-    assert_eq!(code, Some(2), "it is not signed: {said}");
-    let (code, said) = run(&format!("plugin sign {file} --version 2.0.0 --key {key} -o json"));
-    assert_eq!(code, Some(0), "{said}");
-    let publisher = said.split("\"publisher\": \"").nth(1).and_then(|rest| rest.get(..64));
+    let (code, output) = run(&format!("plugin push {file}"));
+    assert_eq!(code, Some(2), "it is not signed: {output}");
+    let (code, output) = run(&format!("plugin sign {file} --version 2.0.0 --key {key} -o json"));
+    assert_eq!(code, Some(0), "{output}");
+    let publisher = output.split("\"publisher\": \"").nth(1).and_then(|rest| rest.get(..64));
     let publisher = publisher.expect("its key is shown");
-    let (code, said) = run(&format!("plugin push {file}"));
-    assert_eq!(code, Some(5), "nobody trusts it yet: {said}");
+    let (code, output) = run(&format!("plugin push {file}"));
+    assert_eq!(code, Some(5), "nobody trusts it yet: {output}");
     let pulled = dir.join("again.wasm");
     let impostor = dir.join("impostor.wasm");
     std::fs::write(&impostor, PolicyGuest::named("other").component()).expect("writable");
     let other = impostor.display().to_string();
     let impostor = impostor.display();
     let line = format!("plugin sign {impostor} --version 2.0.0 --name fewest --key {key}");
-    assert_eq!(run(&line).0, Some(0), "whoever has the key may");
+    assert_eq!(run(&line).0, Some(0), "the key holder can publish");
     let impostor = format!("policy apply {impostor}");
     for line in [
         format!("plugin trust {publisher} --name me"),
@@ -136,8 +140,8 @@ fn held_by_name(cluster: &LocalCluster, dir: &Path, component: &[u8]) {
         "plugin distrust myself".to_owned(),
         "audit ls".to_owned(),
     ] {
-        let (code, said) = run(&line);
-        let (wanted, word) = match line.as_str() {
+        let (code, output) = run(&line);
+        let (wanted, fragment) = match line.as_str() {
             // The version is ambiguous.
             "policy apply fewest" => (3, "next: quorate policy apply fewest@2.0.0"),
             line if line == impostor => (5, "which is another component"),
@@ -148,9 +152,9 @@ fn held_by_name(cluster: &LocalCluster, dir: &Path, component: &[u8]) {
             "policy replay fewest@2.0.0" => (3, "no node has decided"),
             _sound => (0, ""),
         };
-        assert_eq!(code, Some(wanted), "{line}: {said}");
-        assert!(said.contains(word), "{said}");
+        assert_eq!(code, Some(wanted), "{line}: {output}");
+        assert!(output.contains(fragment), "{output}");
     }
     assert!(pulled.exists());
-    assert_eq!(run("policy apply fewest@2.0.0").0, Some(3), "it is held no more");
+    assert_eq!(run("policy apply fewest@2.0.0").0, Some(3), "the plugin is removed");
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::guests::{self, PolicyGuest};
 use crate::harness::{
-    WITHIN, advances, agent, checks_timing, client, lay_out, quorate, scale, terms,
+    TIMEOUT, advances, agent, checks_timing, client, create_cluster, quorate, scale, terms,
 };
 use quorate_cli::local::LocalCluster;
 use quorate_client::{CallRequest, Client, ClientError, PolicySource, PolicyTerms};
@@ -26,13 +26,13 @@ const TASKS_MIN: f64 = 200.0;
 /// The policies of odd and even epochs. Both export state, and neither can import the other's.
 const NAMES: [&str; 2] = ["peak-ewma", "round-robin"];
 
-struct House {
+struct TestCluster {
     client: Client,
     cluster: LocalCluster,
     _dir: tempfile::TempDir,
 }
 
-impl House {
+impl TestCluster {
     /// Three nodes, each with an agent that responds at once.
     async fn open() -> Self {
         Self::with_pauses([0; 3]).await
@@ -55,15 +55,16 @@ impl House {
             std::fs::write(&plugin, component).expect("writable");
             agents.push(vec![agent(&format!("dig-{node}"), &plugin.display().to_string(), 8)]);
         }
-        let mut cluster = lay_out(dir.path(), 3, agents);
-        cluster.start().expect("they start");
-        cluster.wait_all_ready(WITHIN).await.expect("they are ready");
+        let mut cluster = create_cluster(dir.path(), 3, agents);
+        cluster.start().expect("the nodes start");
+        cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
         let client = client(cluster.urls(), cluster.token());
         Self { client, cluster, _dir: dir }
     }
 
     async fn slot(&self) -> PolicyView {
-        let policies = self.client.policies(Consistency::Linearizable).await.expect("they serve");
+        let policies =
+            self.client.policies(Consistency::Linearizable).await.expect("the nodes respond");
         policies.policies.into_iter().next().expect("a policy was applied")
     }
 }
@@ -75,29 +76,29 @@ struct Seen {
     answered: AtomicU64,
     submitted: AtomicU64,
     /// The latest requested epoch, and the latest acknowledged one.
-    begun: AtomicU64,
+    requested: AtomicU64,
     applied: AtomicU64,
 }
 
 impl Seen {
     /// For tests that do not track epochs.
     fn of_any_epoch() -> Self {
-        Self { begun: AtomicU64::new(u64::MAX), ..Self::default() }
+        Self { requested: AtomicU64::new(u64::MAX), ..Self::default() }
     }
 
-    fn goes_on(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.over.load(Ordering::Relaxed)
     }
 }
 
 /// Calls continuously, retrying the errors that a node failure can cause.
 async fn call(client: Client, seen: Arc<Seen>) {
-    while seen.goes_on() {
+    while seen.is_running() {
         let mut request = CallRequest::new("dig", "x");
         (request.idempotent, request.deadline) = (true, Duration::from_secs(30));
         let before = seen.applied.load(Ordering::Relaxed);
         let reply = client.call(&request).await.expect("no call fails");
-        let (epoch, after) = (reply.policy_epoch.0, seen.begun.load(Ordering::Relaxed));
+        let (epoch, after) = (reply.policy_epoch.0, seen.requested.load(Ordering::Relaxed));
         // A node applies an entry a moment after its leader.
         assert!(epoch + 1 >= before && epoch <= after, "{epoch} between {before} and {after}");
         seen.answered.fetch_add(1, Ordering::Relaxed);
@@ -106,7 +107,7 @@ async fn call(client: Client, seen: Arc<Seen>) {
 
 /// Applies a built-in policy. If a node may fail meanwhile, retries until acknowledged.
 async fn apply(client: Client, name: &'static str, plan: Plan, loses: bool) -> PolicyView {
-    let deadline = Instant::now() + WITHIN;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let source = PolicySource::Builtin(name.to_owned());
         match client.apply_policy("balancer", source, plan.clone()).await {
@@ -118,7 +119,7 @@ async fn apply(client: Client, name: &'static str, plan: Plan, loses: bool) -> P
 
 async fn submit(client: Client, seen: Arc<Seen>, owner: usize) -> Vec<TaskId> {
     let mut tasks = Vec::new();
-    while seen.goes_on() {
+    while seen.is_running() {
         let key = Some(format!("task-{owner}-{}", tasks.len()));
         let spec = TaskSpec {
             capabilities: vec!["dig".to_owned()],
@@ -134,14 +135,14 @@ async fn submit(client: Client, seen: Arc<Seen>, owner: usize) -> Vec<TaskId> {
 #[tokio::test(flavor = "multi_thread")]
 async fn policies_swap_under_load_and_no_request_fails() {
     let swaps = scale("QUORATE_SWAPS", 10);
-    let mut house = House::open().await;
+    let mut env = TestCluster::open().await;
     let seen = Arc::new(Seen::default());
     let callers: Vec<_> =
-        (0..CALLERS).map(|_| tokio::spawn(call(house.client.clone(), Arc::clone(&seen)))).collect();
+        (0..CALLERS).map(|_| tokio::spawn(call(env.client.clone(), Arc::clone(&seen)))).collect();
     let owners: Vec<_> = (0..OWNERS)
-        .map(|owner| tokio::spawn(submit(house.client.clone(), Arc::clone(&seen), owner)))
+        .map(|owner| tokio::spawn(submit(env.client.clone(), Arc::clone(&seen), owner)))
         .collect();
-    let began = Instant::now();
+    let started = Instant::now();
     let plan = Plan { soak_ms: 0, ..Plan::default() };
     advances("tasks before the first swap", &seen.submitted, 10).await;
     for swap in 1..=swaps {
@@ -150,21 +151,21 @@ async fn policies_swap_under_load_and_no_request_fails() {
         let name = NAMES[usize::from(swap % 2 == 0)];
         let lost = usize::try_from(swap / 10 % 3).expect("one of three");
         let loses = swap % 10 == 0;
-        seen.begun.store(swap, Ordering::Relaxed);
-        let applying = tokio::spawn(apply(house.client.clone(), name, plan.clone(), loses));
+        seen.requested.store(swap, Ordering::Relaxed);
+        let applying = tokio::spawn(apply(env.client.clone(), name, plan.clone(), loses));
         if loses {
             // Kill a node while the swap is in flight.
-            house.cluster.kill_node(lost).expect("it runs");
+            env.cluster.kill_node(lost).expect("the node is running");
         }
-        let applied = applying.await.expect("it is applied");
+        let applied = applying.await.expect("the policy is applied");
         seen.applied.store(swap, Ordering::Relaxed);
         assert_eq!((applied.name.as_str(), applied.epoch), (name, PolicyEpoch(swap)));
         if loses {
-            house.cluster.start_node(lost).expect("it starts");
-            house.cluster.wait_ready(lost, WITHIN).await.expect("it comes back");
+            env.cluster.start_node(lost).expect("the process starts");
+            env.cluster.wait_ready(lost, TIMEOUT).await.expect("the node restarts");
         }
     }
-    let took = began.elapsed().as_secs_f64();
+    let took = started.elapsed().as_secs_f64();
     seen.over.store(true, Ordering::Relaxed);
     for caller in callers {
         caller.await.expect("no call fails");
@@ -174,12 +175,12 @@ async fn policies_swap_under_load_and_no_request_fails() {
         tasks.extend(owner.await.expect("no task is refused"));
     }
     for task in &tasks {
-        let ended = tokio::time::timeout(WITHIN, house.client.wait(*task)).await;
-        let ended = ended.expect("no task is lost").expect("they serve");
+        let ended = tokio::time::timeout(TIMEOUT, env.client.wait(*task)).await;
+        let ended = ended.expect("no task is lost").expect("the nodes respond");
         assert_eq!(ended.state, TaskState::Completed, "{ended:?}");
     }
     for task in tasks.iter().step_by(tasks.len() / 100 + 1) {
-        let why = house.client.why(*task, Consistency::Stale).await.expect("it is known");
+        let why = env.client.why(*task, Consistency::Stale).await.expect("the node is known");
         for decision in &why.why.decisions {
             let epoch = decision.policy_epoch.0;
             let named = epoch == 0 || decision.policy == NAMES[usize::from(epoch % 2 == 0)];
@@ -193,7 +194,7 @@ async fn policies_swap_under_load_and_no_request_fails() {
     eprintln!(
         "{swaps} swaps under {calls:.0} calls/s and {submitted:.0} tasks/s: none failed, none lost"
     );
-    assert!(answered > swaps && tasks.len() > 10, "there was work all the while");
+    assert!(answered > swaps && tasks.len() > 10, "tasks ran throughout");
     let enough = calls >= CALLS_MIN && submitted >= TASKS_MIN;
     assert!(
         !checks_timing() || enough,
@@ -202,56 +203,62 @@ async fn policies_swap_under_load_and_no_request_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_is_led_by_hand() {
-    let house = House::open().await;
+async fn rollout_is_controlled_manually() {
+    let env = TestCluster::open().await;
     let run = |line: &str, word: &str| {
-        let (code, said) = quorate(line, &house.cluster.urls(), house.cluster.token());
-        assert!(code == Some(0) && said.contains(word), "{line}: {code:?}: {said}");
+        let (code, output) = quorate(line, &env.cluster.urls(), env.cluster.token());
+        assert!(code == Some(0) && output.contains(word), "{line}: {code:?}: {output}");
     };
     run("policy apply round-robin --soak 0s --wait", "activated");
     run("policy promote", "round-robin");
     run("policy apply least-used --canary 5%,25% --soak 10m", "least-used has 5%");
-    house.client.call(&CallRequest::new("dig", "x")).await.expect("an answer");
+    env.client.call(&CallRequest::new("dig", "x")).await.expect("an answer");
     run("policy diff", "least-used");
     run("policy promote", "soaks");
     run("policy history", "activated");
     run("policy rollback", "round-robin");
-    assert_eq!(house.slot().await.name, "round-robin");
-    let (code, said) = quorate("policy promote", &house.cluster.urls(), house.cluster.token());
-    assert!(code == Some(4) && said.contains("`least-used` was taken back"), "{code:?}: {said}");
+    assert_eq!(env.slot().await.name, "round-robin");
+    let (code, output) = quorate("policy promote", &env.cluster.urls(), env.cluster.token());
+    assert!(
+        code == Some(4) && output.contains("`least-used` was taken back"),
+        "{code:?}: {output}"
+    );
 
     // A command that waits for the soak period reports that another policy replaced its own.
-    let (urls, token) = (house.cluster.urls(), house.cluster.token().to_owned());
+    let (urls, token) = (env.cluster.urls(), env.cluster.token().to_owned());
     let line = "policy apply least-used --soak 10m --wait";
     let waits = tokio::task::spawn_blocking(move || quorate(line, &urls, &token));
-    let comes = async { while house.slot().await.name != "least-used" {} };
-    tokio::time::timeout(WITHIN, comes).await.expect("it comes");
+    let until_async = async { while env.slot().await.name != "least-used" {} };
+    tokio::time::timeout(TIMEOUT, until_async).await.expect("the operation completes");
     run("policy apply peak-ewma --soak 0s", "peak-ewma");
-    let (code, said) = waits.await.expect("it ends");
-    assert!(code == Some(4) && said.contains("took its place"), "{code:?}: {said}");
+    let (code, output) = waits.await.expect("the process exits");
+    assert!(code == Some(4) && output.contains("took its place"), "{code:?}: {output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_decided_is_explained_and_another_policy_is_tried_on_it() {
-    let house = House::open().await;
+async fn decisions_are_explained_and_replayed_with_another_policy() {
+    let env = TestCluster::open().await;
     let first = PolicySource::Builtin("round-robin".to_owned());
-    house.client.apply_policy("balancer", first, Plan::default()).await.expect("it is applied");
+    env.client
+        .apply_policy("balancer", first, Plan::default())
+        .await
+        .expect("the policy is applied");
     for _call in 0..90 {
         let mut request = CallRequest::new("dig", "x");
         request.idempotent = true;
-        house.client.call(&request).await.expect("an answer");
+        env.client.call(&request).await.expect("an answer");
     }
-    let run = |verb: &str| {
-        let (code, said) = quorate(verb, &house.cluster.urls(), house.cluster.token());
-        assert_eq!(code, Some(0), "{verb}: {said}");
-        said
+    let run = |command: &str| {
+        let (code, output) = quorate(command, &env.cluster.urls(), env.cluster.token());
+        assert_eq!(code, Some(0), "{command}: {output}");
+        output
     };
     let explained = run("policy explain --last 2");
     assert!(explained.contains("Ok after") && explained.contains("[dig]"), "{explained}");
     // The calls that each agent would have received, in ascending order.
     let shares = |policy: &str| {
-        let verb = format!("policy replay --since 9m --candidate {policy} -o json");
-        let replayed: serde_json::Value = serde_json::from_str(&run(&verb)).expect("JSON");
+        let command = format!("policy replay --since 9m --candidate {policy} -o json");
+        let replayed: serde_json::Value = serde_json::from_str(&run(&command)).expect("JSON");
         assert_eq!(replayed["decisions"], 90);
         let shares = replayed["shares"].as_object().expect("by agent").values();
         let mut shares: Vec<u64> = shares.filter_map(|pair| pair[1].as_u64()).collect();
@@ -261,43 +268,41 @@ async fn what_was_decided_is_explained_and_another_policy_is_tried_on_it() {
     let turns = shares("round-robin");
     assert!(turns.iter().all(|turn| (27..=33).contains(turn)), "{turns:?}");
     assert_eq!(shares("least-used"), [0, 0, 90], "one call at a time leaves nobody busy");
-    let (code, said) =
-        quorate("policy replay no-such", &house.cluster.urls(), house.cluster.token());
-    assert_eq!(code, Some(3), "{said}");
+    let (code, output) = quorate("policy replay no-such", &env.cluster.urls(), env.cluster.token());
+    assert_eq!(code, Some(3), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: processes"]
-async fn hostile_policies_cost_no_request_and_no_leader() {
-    let house = House::open().await;
+async fn hostile_policies_cost_no_requests_or_leadership() {
+    let env = TestCluster::open().await;
     let seen = Arc::new(Seen::of_any_epoch());
     let callers: Vec<_> =
-        (0..2).map(|_| tokio::spawn(call(house.client.clone(), Arc::clone(&seen)))).collect();
-    let before = terms(&house.client).await;
+        (0..2).map(|_| tokio::spawn(call(env.client.clone(), Arc::clone(&seen)))).collect();
+    let before = terms(&env.client).await;
     let (mut refused, mut forced) = (0, 0);
-    for (misdeed, component) in guests::corpus::hostile().into_iter().chain(guests::corpus::slow())
-    {
+    for (attack, component) in guests::corpus::hostile().into_iter().chain(guests::corpus::slow()) {
         let source = PolicySource::Component(component.into(), "hostile".to_owned());
         let plan = Plan { soak_ms: 0, ..Plan::default() };
-        match house.client.apply_policy("balancer", source.clone(), plan.clone()).await {
+        match env.client.apply_policy("balancer", source.clone(), plan.clone()).await {
             Ok(_view) => {}
             // A policy that compiles too slowly is rejected up front.
-            Err(ClientError::Refused(_)) if misdeed.contains("compile") => refused += 1,
+            Err(ClientError::Refused(_)) if attack.contains("compile") => refused += 1,
             Err(ClientError::Refused(_)) => {
                 refused += 1;
                 let terms = PolicyTerms { force: true, plan, ..PolicyTerms::default() };
-                let came = house.client.apply_policy("balancer", source, terms).await;
-                came.unwrap_or_else(|error| panic!("one that {misdeed} is not forced: {error}"));
+                let came = env.client.apply_policy("balancer", source, terms).await;
+                came.unwrap_or_else(|error| panic!("one that {attack} is not forced: {error}"));
                 forced += 1;
             }
-            Err(error) => panic!("one that {misdeed}: {error}"),
+            Err(error) => panic!("one that {attack}: {error}"),
         }
-        advances(&format!("calls after a policy that {misdeed}"), &seen.answered, 5).await;
+        advances(&format!("calls after a policy that {attack}"), &seen.answered, 5).await;
     }
     eprintln!("{refused} refused, {forced} forced all the same and answered for natively");
     assert!(refused >= 30 && forced >= 30, "{refused} and {forced}");
     if checks_timing() {
-        assert_eq!(terms(&house.client).await, before, "a leader missed its heartbeats");
+        assert_eq!(terms(&env.client).await, before, "a leader missed its heartbeats");
     }
     seen.over.store(true, Ordering::Relaxed);
     for caller in callers {
@@ -307,54 +312,54 @@ async fn hostile_policies_cost_no_request_and_no_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: processes"]
-async fn one_that_is_slower_does_not_outlive_its_canary() {
+async fn slower_policy_fails_its_canary() {
     // Round-robin sends a third of the calls to the slow agent.
-    let house = House::with_pauses([1, 1, 250]).await;
+    let env = TestCluster::with_pauses([1, 1, 250]).await;
     let trusted = Plan { soak_ms: 0, ..Plan::default() };
     let first = PolicySource::Builtin("peak-ewma".to_owned());
-    house.client.apply_policy("balancer", first, trusted).await.expect("it is applied");
+    env.client.apply_policy("balancer", first, trusted).await.expect("the policy is applied");
     let seen = Arc::new(Seen::of_any_epoch());
     let callers: Vec<_> =
-        (0..CALLERS).map(|_| tokio::spawn(call(house.client.clone(), Arc::clone(&seen)))).collect();
+        (0..CALLERS).map(|_| tokio::spawn(call(env.client.clone(), Arc::clone(&seen)))).collect();
     let canary = Stage { share_ppm: 250_000, span_ms: 600_000 };
     let limits = "p99>+20%".parse().expect("limits");
     let plan = Plan { stages: vec![canary], limits, ..Plan::default() };
     let slower = PolicySource::Builtin("round-robin".to_owned());
-    house.client.apply_policy("balancer", slower, plan).await.expect("it is offered");
-    let deadline = Instant::now() + WITHIN;
+    env.client.apply_policy("balancer", slower, plan).await.expect("the policy is accepted");
+    let deadline = Instant::now() + TIMEOUT;
     let slot = loop {
-        let slot = house.slot().await;
+        let slot = env.slot().await;
         if slot.rollout.is_none() {
             break slot;
         }
-        let trial = house.client.policy_trial("balancer").await.expect("they serve");
+        let trial = env.client.policy_trial("balancer").await.expect("the nodes respond");
         assert!(Instant::now() < deadline, "{slot:?}: {trial:?}");
     };
     seen.over.store(true, Ordering::Relaxed);
     for caller in callers {
         caller.await.expect("no call fails");
     }
-    let last = slot.history.last().expect("it is on record");
+    let last = slot.history.last().expect("the event is recorded");
     eprintln!("{}: {}", last.name, last.note);
     assert_eq!((slot.name.as_str(), last.turn), ("peak-ewma", Turn::RolledBack));
     assert!(last.note.contains("p99"), "{last:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_traps_goes_back_by_itself() {
-    let house = House::open().await;
+async fn trapping_policy_is_rolled_back() {
+    let env = TestCluster::open().await;
     let first = PolicySource::Builtin("round-robin".to_owned());
     // A policy that is still soaking is not a rollback target.
     let trusted = Plan { soak_ms: 0, ..Plan::default() };
-    let applied = house.client.apply_policy("balancer", first, trusted).await;
-    applied.expect("it is applied");
+    let applied = env.client.apply_policy("balancer", first, trusted).await;
+    applied.expect("the policy is applied");
     let seen = Arc::new(Seen::of_any_epoch());
-    let caller = tokio::spawn(call(house.client.clone(), Arc::clone(&seen)));
+    let caller = tokio::spawn(call(env.client.clone(), Arc::clone(&seen)));
     let bad = || {
         // The admission check uses other pool sizes, so it misses this trap.
-        let misdeed = "(if (i32.eq (global.get $count) (i32.const 3)) (then (unreachable)))";
+        let attack = "(if (i32.eq (global.get $count) (i32.const 3)) (then (unreachable)))";
         let guest = PolicyGuest::named("round-robin");
-        let guest = guest.before("pick", misdeed).before("pick-batch", misdeed);
+        let guest = guest.before("pick", attack).before("pick-batch", attack);
         PolicySource::Component(guest.component().into(), "bad".to_owned())
     };
     let shadow = Stage { share_ppm: 0, span_ms: 600_000 };
@@ -363,11 +368,11 @@ async fn one_that_traps_goes_back_by_itself() {
         // In a shadow stage, the policy routes no real request.
         (Plan { stages: vec![shadow], ..Plan::default() }, PolicyEpoch(3)),
     ] {
-        let applied = house.client.apply_policy("balancer", bad(), plan).await;
-        applied.expect("it looks sound");
-        let deadline = Instant::now() + WITHIN;
+        let applied = env.client.apply_policy("balancer", bad(), plan).await;
+        applied.expect("the policy passes admission");
+        let deadline = Instant::now() + TIMEOUT;
         let slot = loop {
-            let slot = house.slot().await;
+            let slot = env.slot().await;
             if slot.rollout.is_none() {
                 break slot;
             }
@@ -375,9 +380,13 @@ async fn one_that_traps_goes_back_by_itself() {
         };
         assert_eq!((slot.name.as_str(), slot.epoch), ("round-robin", epoch));
         let back = slot.history.iter().rfind(|step| step.turn == Turn::RolledBack);
-        let back = back.expect("it is on record");
-        let begun = slot.history.iter().find(|step| step.epoch == back.epoch).expect("as is this");
-        eprintln!("taken back after {:?}: {}", back.at.since(begun.at), back.note);
+        let back = back.expect("the event is recorded");
+        let requested = slot
+            .history
+            .iter()
+            .find(|step| step.epoch == back.epoch)
+            .expect("the policy passes admission");
+        eprintln!("taken back after {:?}: {}", back.at.since(requested.at), back.note);
         assert!(back.note.contains("native fallback"), "{back:?}");
     }
     seen.over.store(true, Ordering::Relaxed);

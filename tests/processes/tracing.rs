@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use crate::guests;
-use crate::harness::{self, Program, agent, client, lay_out, log_lines, until};
+use crate::harness::{self, Program, agent, client, create_cluster, log_lines, until};
 use quorate_client::Client;
 use quorate_types::NodeId;
 use reqwest::header::CONTENT_TYPE;
@@ -14,7 +14,7 @@ const TASK_TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const CALL_TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 /// An agent that logs and returns its name.
-const SAYS_WHO: &str = "(call $log (i32.const 1) (i32.const 64) (i32.const 6))
+const LOGS_NAME: &str = "(call $log (i32.const 1) (i32.const 64) (i32.const 6))
     (call $inline (i32.const 64) (i32.const 6))";
 
 /// A running cluster of three whose nodes log everything.
@@ -30,10 +30,10 @@ impl Traced {
     fn start() -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         let plugin = dir.path().join("digger.wasm");
-        std::fs::write(&plugin, guests::agent(&["log"], SAYS_WHO)).expect("writable");
+        std::fs::write(&plugin, guests::agent(&["log"], LOGS_NAME)).expect("writable");
         // Only the third node hosts an agent, so that routing leads to another node.
         let digger = agent("digger", plugin.to_str().expect("UTF-8"), 4);
-        let laid = lay_out(dir.path(), 3, vec![Vec::new(), Vec::new(), vec![digger]]);
+        let laid = create_cluster(dir.path(), 3, vec![Vec::new(), Vec::new(), vec![digger]]);
         let (token, data) = (laid.token().to_owned(), dir.path().display().to_string());
         let context = dir.path().join("context.json").display().to_string();
         let variables = [("QUORATE_LOG", "info,quorate=debug"), ("QUORATE_CONTEXT", &context)];
@@ -61,7 +61,7 @@ impl Traced {
 
     /// Waits for a node to log a line with this trace, target and message.
     #[track_caller]
-    fn heard(&self, node: usize, trace: &str, target: &str, message: &str) -> Value {
+    fn wait_for_log(&self, node: usize, trace: &str, target: &str, message: &str) -> Value {
         until(&format!("node {node} logs `{message}` of {target} under {trace}"), || {
             log_lines(&self.logs[node]).into_iter().find(|line| {
                 line["target"].as_str().is_some_and(|found| found.starts_with(target))
@@ -76,7 +76,7 @@ impl Traced {
 fn traces(line: &Value) -> Vec<&str> {
     let spans = line["spans"].as_array().into_iter().flatten();
     let places = spans.chain([&line["fields"], &line["span"]]);
-    places.filter_map(|place| place["trace"].as_str()).collect()
+    places.filter_map(|index| index["trace"].as_str()).collect()
 }
 
 async fn leader(client: &Client) -> usize {
@@ -86,7 +86,7 @@ async fn leader(client: &Client) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_submit_and_a_call_have_one_trace_from_the_door_to_the_component() {
+async fn trace_id_propagates_from_api_to_plugin() {
     let cluster = Traced::start();
     let everyone = client(cluster.urls.clone(), &cluster.token);
     let leads = leader(&everyone).await;
@@ -94,26 +94,26 @@ async fn a_submit_and_a_call_have_one_trace_from_the_door_to_the_component() {
 
     let spec = json!({ "capabilities": ["dig"], "idempotency_key": "one" });
     cluster.post(first, "/v1/tasks", TASK_TRACE, spec).await;
-    cluster.heard(first, TASK_TRACE, "quorate_api", "answered");
-    let placed = cluster.heard(leads, TASK_TRACE, "quorate_kernel", "task placed");
+    cluster.wait_for_log(first, TASK_TRACE, "quorate_api", "answered");
+    let placed = cluster.wait_for_log(leads, TASK_TRACE, "quorate_kernel", "task placed");
     assert_eq!(placed["fields"]["policy"], "peak-ewma");
     assert_eq!(placed["fields"]["policy_epoch"], 0);
-    cluster.heard(leads, TASK_TRACE, "quorate_kernel", "submission proposed");
+    cluster.wait_for_log(leads, TASK_TRACE, "quorate_kernel", "submission proposed");
     for node in 0..3 {
-        cluster.heard(node, TASK_TRACE, "quorate_crank", "applied");
+        cluster.wait_for_log(node, TASK_TRACE, "quorate_crank", "applied");
     }
-    cluster.heard(hosts, TASK_TRACE, "quorate_wasm", "work begins");
-    cluster.heard(hosts, TASK_TRACE, "quorate::agent", "digger");
-    cluster.heard(hosts, TASK_TRACE, "quorate_wasm", "work ended");
+    cluster.wait_for_log(hosts, TASK_TRACE, "quorate_wasm", "work begins");
+    cluster.wait_for_log(hosts, TASK_TRACE, "quorate::agent", "digger");
+    cluster.wait_for_log(hosts, TASK_TRACE, "quorate_wasm", "work ended");
 
-    let said = cluster.post(first, "/v1/call/dig", CALL_TRACE, json!({})).await;
-    assert_eq!(said.text().await.expect("whole"), "digger");
-    cluster.heard(first, CALL_TRACE, "quorate_api", "answered");
-    let routed = cluster.heard(first, CALL_TRACE, "quorate_dispatch", "call routed");
+    let output = cluster.post(first, "/v1/call/dig", CALL_TRACE, json!({})).await;
+    assert_eq!(output.text().await.expect("whole"), "digger");
+    cluster.wait_for_log(first, CALL_TRACE, "quorate_api", "answered");
+    let routed = cluster.wait_for_log(first, CALL_TRACE, "quorate_dispatch", "call routed");
     assert_eq!(routed["fields"]["node"], "n3");
     assert_eq!(routed["fields"]["policy_epoch"], 0);
-    cluster.heard(hosts, CALL_TRACE, "quorate_wasm", "work begins");
-    cluster.heard(hosts, CALL_TRACE, "quorate::agent", "digger");
+    cluster.wait_for_log(hosts, CALL_TRACE, "quorate_wasm", "work begins");
+    cluster.wait_for_log(hosts, CALL_TRACE, "quorate::agent", "digger");
     for node in 0..3 {
         let logged = log_lines(&cluster.logs[node]);
         let both =

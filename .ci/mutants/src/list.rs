@@ -25,21 +25,21 @@ pub struct Mutant {
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct Span {
     /// The first character.
-    pub start: Place,
+    pub start: Position,
     /// The character after the last.
-    pub end: Place,
+    pub end: Position,
 }
 
 /// A one-based position, in characters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub struct Place {
+pub struct Position {
     /// The line.
     pub line: usize,
     /// The column.
     pub column: usize,
 }
 
-impl From<proc_macro2::LineColumn> for Place {
+impl From<proc_macro2::LineColumn> for Position {
     fn from(place: proc_macro2::LineColumn) -> Self {
         Self { line: place.line, column: place.column + 1 }
     }

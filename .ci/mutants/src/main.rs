@@ -14,9 +14,9 @@
 //! Known differences from cargo-mutants: operands keep their precedence when an operator is
 //! replaced, and a mutant that hangs a test counts as caught.
 
+mod list;
 mod outcomes;
 mod runner;
-mod list;
 mod tree;
 mod weave;
 
@@ -28,9 +28,9 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
-use crate::outcomes::{Fate, Fates};
-use crate::runner::Tests;
 use crate::list::Mutant;
+use crate::outcomes::{Outcome, Outcomes};
+use crate::runner::Tests;
 use crate::tree::Tree;
 
 const PACKAGES: [&str; 6] = [
@@ -73,7 +73,7 @@ fn main() -> Result<()> {
     }
     let mut table = Vec::new();
     for package in &packages {
-        table.push(judge_package(&root, package, &options)?);
+        table.push(test_package(&root, package, &options)?);
     }
     println!("| crate | mutants | unviable | viable | caught | missed | caught % |");
     println!("|---|---|---|---|---|---|---|");
@@ -83,20 +83,20 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn judge_package(root: &Path, package: &str, options: &Options) -> Result<String> {
-    let begun = Instant::now();
+fn test_package(root: &Path, package: &str, options: &Options) -> Result<String> {
+    let started = Instant::now();
     let mutants = list::list(root, package)?;
-    let mut fates = Fates::new();
+    let mut outcomes = Outcomes::new();
     if options.again {
-        fates = outcomes::settled(root, package, &mutants)?;
+        outcomes = outcomes::settled(root, package, &mutants)?;
     }
     let tree = Tree::copy(root)?;
-    let mut without: BTreeSet<usize> = fates.keys().copied().collect();
+    let mut without: BTreeSet<usize> = outcomes.keys().copied().collect();
     let (built, inside) = tree.weave(package, &mutants, &mut without)?;
     // Another package may be built in this tree meanwhile.
     tree.unweave(&mutants)?;
     for refused in without {
-        fates.entry(refused).or_insert(Fate::Unviable);
+        outcomes.entry(refused).or_insert(Outcome::Unviable);
     }
     let tests = Tests::survey(built, &options.skipped)?;
     eprintln!(
@@ -104,72 +104,72 @@ fn judge_package(root: &Path, package: &str, options: &Options) -> Result<String
          reach {} of them",
         mutants.len(),
         inside.len(),
-        begun.elapsed().as_secs(),
+        started.elapsed().as_secs(),
         tests.took().as_secs_f64(),
         tests.reached().len(),
     );
-    fates.extend(judge_switched(&tests, &mutants, &inside, options.jobs)?);
-    outcomes::keep(root, package, &mutants, &fates)?;
+    outcomes.extend(test_switched(&tests, &mutants, &inside, options.jobs)?);
+    outcomes::keep(root, package, &mutants, &outcomes)?;
     if options.alone {
-        judge_alone(&tree, package, &mutants, &mut fates, &tests)?;
-        outcomes::keep(root, package, &mutants, &fates)?;
+        test_alone(&tree, package, &mutants, &mut outcomes, &tests)?;
+        outcomes::keep(root, package, &mutants, &outcomes)?;
     }
-    Ok(row(package, &mutants, &fates, begun))
+    Ok(row(package, &mutants, &outcomes, started))
 }
 
-fn judge_switched(
+fn test_switched(
     tests: &Tests,
     mutants: &[Mutant],
     inside: &BTreeSet<usize>,
     jobs: usize,
-) -> Result<Fates> {
+) -> Result<Outcomes> {
     let queue: Vec<usize> = inside.iter().copied().collect();
     let next = AtomicUsize::new(0);
-    let fates = Mutex::new(Fates::new());
+    let outcomes = Mutex::new(Outcomes::new());
     std::thread::scope(|scope| {
         let work = || -> Result<()> {
             while let Some(number) = queue.get(next.fetch_add(1, Ordering::Relaxed)) {
-                let fate = tests.judge(*number)?;
-                if let (Fate::Missed(by), Some(mutant)) = (&fate, mutants.get(number - 1)) {
+                let outcome = tests.test_mutant(*number)?;
+                if let (Outcome::Missed(by), Some(mutant)) = (&outcome, mutants.get(number - 1)) {
                     eprintln!("missed, {by} tests reach it: {}", mutant.name);
                 }
-                fates.lock().expect("no worker panicked").insert(*number, fate);
+                outcomes.lock().expect("no worker panicked").insert(*number, outcome);
             }
             Ok(())
         };
         let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|worker| worker.join().expect("no worker panicked"))
     })?;
-    Ok(fates.into_inner().expect("no worker panicked"))
+    Ok(outcomes.into_inner().expect("no worker panicked"))
 }
 
 /// Builds and tests the mutants without a switch, one by one.
-fn judge_alone(
+fn test_alone(
     tree: &Tree,
     package: &str,
     mutants: &[Mutant],
-    fates: &mut Fates,
+    outcomes: &mut Outcomes,
     tests: &Tests,
 ) -> Result<()> {
     tree.permit(mutants)?;
     for (number, mutant) in (1..).zip(mutants) {
-        if fates.contains_key(&number) {
+        if outcomes.contains_key(&number) {
             continue;
         }
         let source = tree.original(&mutant.file)?;
-        let fate = if weave::in_let_chain(&source, mutant)? {
-            Fate::Unviable
+        let outcome = if weave::in_let_chain(&source, mutant)? {
+            Outcome::Unviable
         } else {
             tree.write(&mutant.file, replaced(&source, mutant).as_bytes())?;
-            let fate = match tree.build(package)? {
-                Ok(built) => tests.judge_alone(&built)?,
-                Err(_refused) => Fate::Unviable,
+            let outcome = match tree.build(package)? {
+                Ok(built) => tests.test_alone(&built)?,
+                Err(_refused) => Outcome::Unviable,
             };
             tree.restore(&mutant.file)?;
-            fate
+            outcome
         };
-        eprintln!("{package}, alone: {fate}: {}", mutant.name);
-        fates.insert(number, fate);
+        eprintln!("{package}, alone: {outcome}: {}", mutant.name);
+        outcomes.insert(number, outcome);
     }
     tree.unweave(mutants)
 }
@@ -179,7 +179,7 @@ fn replaced(source: &str, mutant: &Mutant) -> String {
     let mut out = String::new();
     for (line, text) in (1..).zip(source.split_inclusive('\n')) {
         for (column, letter) in (1..).zip(text.chars()) {
-            let here = list::Place { line, column };
+            let here = list::Position { line, column };
             if here == mutant.span.start {
                 out.push(' ');
                 out.push_str(&mutant.replacement);
@@ -193,15 +193,15 @@ fn replaced(source: &str, mutant: &Mutant) -> String {
     out
 }
 
-fn row(package: &str, mutants: &[Mutant], fates: &Fates, begun: Instant) -> String {
-    let count = |is: fn(&Fate) -> bool| fates.values().filter(|fate| is(fate)).count();
-    let unviable = count(|fate| matches!(fate, Fate::Unviable));
-    let caught = count(|fate| matches!(fate, Fate::Caught(_) | Fate::Hung(_)));
-    let missed = count(|fate| matches!(fate, Fate::Missed(_)));
+fn row(package: &str, mutants: &[Mutant], outcomes: &Outcomes, started: Instant) -> String {
+    let count = |is: fn(&Outcome) -> bool| outcomes.values().filter(|outcome| is(outcome)).count();
+    let unviable = count(|outcome| matches!(outcome, Outcome::Unviable));
+    let caught = count(|outcome| matches!(outcome, Outcome::Caught(_) | Outcome::Hung(_)));
+    let missed = count(|outcome| matches!(outcome, Outcome::Missed(_)));
     let viable = caught + missed;
     let percent = 100.0 * caught as f64 / viable.max(1) as f64;
-    let unjudged = mutants.len() - fates.len();
-    eprintln!("{package}: {} s in all; {unjudged} not tested", begun.elapsed().as_secs());
+    let untested = mutants.len() - outcomes.len();
+    eprintln!("{package}: {} s in all; {untested} not tested", started.elapsed().as_secs());
     format!(
         "| {package} | {} | {unviable} | {viable} | {caught} | {missed} | {percent:.1} |",
         mutants.len()

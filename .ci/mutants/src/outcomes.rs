@@ -11,7 +11,7 @@ use crate::list::Mutant;
 
 /// The outcome of testing a mutant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum Outcome {
     /// The mutant does not compile.
     Unviable,
     /// This test failed.
@@ -22,7 +22,7 @@ pub enum Fate {
     Missed(usize),
 }
 
-impl fmt::Display for Fate {
+impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unviable => write!(f, "unviable"),
@@ -33,13 +33,13 @@ impl fmt::Display for Fate {
     }
 }
 
-fn parse(text: &str) -> Option<Fate> {
+fn parse(text: &str) -> Option<Outcome> {
     let (word, rest) = text.split_once(' ').unwrap_or((text, ""));
     Some(match word {
-        "unviable" => Fate::Unviable,
-        "caught" => Fate::Caught(rest.to_owned()),
-        "hung" => Fate::Hung(rest.to_owned()),
-        "missed" => Fate::Missed(rest.parse().ok()?),
+        "unviable" => Outcome::Unviable,
+        "caught" => Outcome::Caught(rest.to_owned()),
+        "hung" => Outcome::Hung(rest.to_owned()),
+        "missed" => Outcome::Missed(rest.parse().ok()?),
         _other => return None,
     })
 }
@@ -49,29 +49,30 @@ fn path_of(root: &Path, package: &str) -> PathBuf {
 }
 
 /// Outcomes by mutant number.
-pub type Fates = BTreeMap<usize, Fate>;
+pub type Outcomes = BTreeMap<usize, Outcome>;
 
 /// The last run's outcomes that need no retest: all but the missed mutants.
-pub fn settled(root: &Path, package: &str, mutants: &[Mutant]) -> Result<Fates> {
+pub fn settled(root: &Path, package: &str, mutants: &[Mutant]) -> Result<Outcomes> {
     let path = path_of(root, package);
     let text = fs::read_to_string(&path)
         .with_context(|| format!("no run to go on from: {}", path.display()))?;
-    let known: BTreeMap<&str, Fate> = text
+    let known: BTreeMap<&str, Outcome> = text
         .lines()
         .filter_map(|line| line.split_once('\t'))
-        .filter_map(|(fate, name)| Some((name, parse(fate)?)))
-        .filter(|(_name, fate)| !matches!(fate, Fate::Missed(_)))
+        .filter_map(|(outcome, name)| Some((name, parse(outcome)?)))
+        .filter(|(_name, outcome)| !matches!(outcome, Outcome::Missed(_)))
         .collect();
     let numbered = (1..).zip(mutants);
     Ok(numbered.filter_map(|(at, one)| Some((at, known.get(&*one.name)?.clone()))).collect())
 }
 
 /// Stores the outcomes.
-pub fn keep(root: &Path, package: &str, mutants: &[Mutant], fates: &Fates) -> Result<()> {
+pub fn keep(root: &Path, package: &str, mutants: &[Mutant], outcomes: &Outcomes) -> Result<()> {
     let mut lines = String::new();
     for (number, mutant) in (1..).zip(mutants) {
-        let fate = fates.get(&number).map_or_else(|| "unjudged".to_owned(), Fate::to_string);
-        lines.push_str(&format!("{fate}\t{}\n", mutant.name));
+        let outcome =
+            outcomes.get(&number).map_or_else(|| "unjudged".to_owned(), Outcome::to_string);
+        lines.push_str(&format!("{outcome}\t{}\n", mutant.name));
     }
     let path = path_of(root, package);
     fs::create_dir_all(root.join("target/mutants"))?;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::outcomes::Fate;
+use crate::outcomes::Outcome;
 use crate::tree::Built;
 
 /// A test's timeout is this plus five times its baseline duration.
@@ -20,7 +20,7 @@ const RECENT_MAX: usize = 6;
 const QUICK: Duration = Duration::from_millis(500);
 
 /// A test's run without a mutant.
-struct Sound {
+struct Baseline {
     name: String,
     took: Duration,
 }
@@ -28,7 +28,7 @@ struct Sound {
 /// A package's tests, and the mutants that each reaches.
 pub struct Tests {
     built: Built,
-    tests: Vec<Sound>,
+    tests: Vec<Baseline>,
     by_mutant: BTreeMap<usize, Vec<usize>>,
     /// Tests that caught a mutant, most recent first.
     recent: Mutex<Vec<usize>>,
@@ -56,12 +56,12 @@ impl Built {
             .stderr(Stdio::null())
             .spawn()
             .context("cannot run a test")?;
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             if let Some(status) = child.try_wait()? {
                 return Ok(if status.success() { End::Passed } else { End::Failed });
             }
-            if begun.elapsed() > limit {
+            if started.elapsed() > limit {
                 child.kill()?;
                 child.wait()?;
                 return Ok(End::Hung);
@@ -97,14 +97,14 @@ impl Tests {
                 continue;
             }
             let _absent = fs::remove_file(&seen);
-            let begun = Instant::now();
+            let started = Instant::now();
             let envs = [("MUTANTS_SEEN", seen.display().to_string())];
             let end = built.run(&name, &envs, Duration::from_secs(600))?;
             ensure!(matches!(end, End::Passed), "{name} fails without a mutant");
             for number in fs::read_to_string(&seen).unwrap_or_default().lines() {
                 by_mutant.entry(number.parse()?).or_default().push(tests.len());
             }
-            tests.push(Sound { name, took: begun.elapsed() });
+            tests.push(Baseline { name, took: started.elapsed() });
         }
         for by in by_mutant.values_mut() {
             by.sort_by_key(|test| tests[*test].took);
@@ -118,38 +118,38 @@ impl Tests {
     }
 
     /// Tests a mutant that has a switch in the binary.
-    pub fn judge(&self, number: usize) -> Result<Fate> {
+    pub fn test_mutant(&self, number: usize) -> Result<Outcome> {
         let by = self.by_mutant.get(&number).map_or(&[][..], Vec::as_slice);
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let is_quick = |test: &usize| self.tests[*test].took < QUICK;
         let recent = recent.into_iter().filter(is_quick).filter(|test| by.contains(test));
         let mut order: Vec<usize> = recent.take(RECENT_MAX).collect();
         order.extend(by.iter().filter(|test| !order.contains(test)).copied().collect::<Vec<_>>());
-        self.judge_by(&order, &self.built, number)
+        self.run_in_order(&order, &self.built, number)
     }
 
     /// Tests a mutant that was built separately.
-    pub fn judge_alone(&self, built: &Built) -> Result<Fate> {
+    pub fn test_alone(&self, built: &Built) -> Result<Outcome> {
         let mut order: Vec<usize> = (0..self.tests.len()).collect();
         order.sort_by_key(|test| self.tests[*test].took);
-        self.judge_by(&order, built, 0)
+        self.run_in_order(&order, built, 0)
     }
 
-    fn judge_by(&self, order: &[usize], built: &Built, number: usize) -> Result<Fate> {
+    fn run_in_order(&self, order: &[usize], built: &Built, number: usize) -> Result<Outcome> {
         for &nth in order {
             let test = &self.tests[nth];
             let envs = [("MUTANT", number.to_string())];
-            let fate = match built.run(&test.name, &envs, test.took * 5 + GRACE)? {
+            let outcome = match built.run(&test.name, &envs, test.took * 5 + GRACE)? {
                 End::Passed => continue,
-                End::Failed => Fate::Caught(test.name.clone()),
-                End::Hung => Fate::Hung(test.name.clone()),
+                End::Failed => Outcome::Caught(test.name.clone()),
+                End::Hung => Outcome::Hung(test.name.clone()),
             };
             let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
             recent.retain(|other| *other != nth);
             recent.insert(0, nth);
-            return Ok(fate);
+            return Ok(outcome);
         }
-        Ok(Fate::Missed(order.len()))
+        Ok(Outcome::Missed(order.len()))
     }
 
     /// Mutants that some test reaches.

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 
-use crate::list::{Mutant, Place};
+use crate::list::{Mutant, Position};
 use crate::weave::{Fixed, regions, switchboard, weave};
 
 /// Lints that would refuse a mutant which cargo-mutants would run.
@@ -81,15 +81,7 @@ impl Tree {
     /// Builds the package's tests, or returns the compiler's errors.
     pub fn build(&self, package: &str) -> Result<Result<Built, Vec<Value>>> {
         let output = Command::new("cargo")
-            .args([
-                "test",
-                "--offline",
-                "--no-run",
-                "--message-format",
-                "json",
-                "-p",
-                package,
-            ])
+            .args(["test", "--offline", "--no-run", "--message-format", "json", "-p", package])
             .args(suite(package))
             .current_dir(&self.root)
             .env("CARGO_TARGET_DIR", &self.target)
@@ -215,14 +207,17 @@ fn called_by_constant(error: &Value) -> Option<String> {
 }
 
 /// The innermost mutants at an error's primary spans, or else at its secondary spans.
-fn blamed(error: &Value, places: &BTreeMap<String, Vec<(usize, Place, Place)>>) -> BTreeSet<usize> {
+fn blamed(
+    error: &Value,
+    places: &BTreeMap<String, Vec<(usize, Position, Position)>>,
+) -> BTreeSet<usize> {
     let mut blamed = [BTreeSet::new(), BTreeSet::new()];
     let children = error["children"].as_array().into_iter().flatten();
     for told in children.chain([error]) {
         for span in told["spans"].as_array().into_iter().flatten() {
             let place = |line: &str, column: &str| {
                 let number = |name: &str| usize::try_from(span[name].as_u64()?).ok();
-                Some(Place { line: number(line)?, column: number(column)? })
+                Some(Position { line: number(line)?, column: number(column)? })
             };
             let file = span["file_name"].as_str().unwrap_or_default();
             let (Some(regions), Some(start)) =

@@ -16,7 +16,7 @@ use syn::visit::Visit;
 use syn::visit_mut::{self, VisitMut};
 use syn::{BinOp, Block, Expr, ReturnType, Signature, Type, TypeParamBound, UnOp, parse_quote};
 
-use crate::list::{Genre, Mutant, Place};
+use crate::list::{Genre, Mutant, Position};
 
 /// Code for the crate root that selects the active mutant or, if there is none, records which of
 /// the `count` mutants a test reaches.
@@ -93,7 +93,7 @@ struct Weaver<'f> {
     fixed: &'f Fixed,
     /// The type of the enclosing `impl`.
     owner: Option<String>,
-    places: BTreeMap<(Place, Genre), Vec<(usize, TokenStream)>>,
+    places: BTreeMap<(Position, Genre), Vec<(usize, TokenStream)>>,
     numbers: BTreeSet<usize>,
 }
 
@@ -150,9 +150,9 @@ fn hidden_iterator(sig: &Signature) -> Option<TokenStream> {
         _ => false,
     };
     let bounds = &hidden.bounds;
-    let lives = bounds.iter().any(|bound| matches!(bound, TypeParamBound::Lifetime(_)));
-    let lives = if lives { quote!() } else { quote!(+ '_) };
-    bounds.iter().any(is_iterator).then(|| quote!(#bounds #lives))
+    let lifetime = bounds.iter().any(|bound| matches!(bound, TypeParamBound::Lifetime(_)));
+    let lifetime = if lifetime { quote!() } else { quote!(+ '_) };
+    bounds.iter().any(is_iterator).then(|| quote!(#bounds #lifetime))
 }
 
 /// Whether a function has an early return.
@@ -291,13 +291,13 @@ impl Weaver<'_> {
 }
 
 /// The position of each inserted mutant, for attributing compile errors.
-pub fn regions(source: &str) -> Result<Vec<(usize, Place, Place)>> {
+pub fn regions(source: &str) -> Result<Vec<(usize, Position, Position)>> {
     let mut finder = Finder(Vec::new());
     finder.visit_file(&syn::parse_file(source).context("cannot parse what was woven")?);
     Ok(finder.0)
 }
 
-struct Finder(Vec<(usize, Place, Place)>);
+struct Finder(Vec<(usize, Position, Position)>);
 
 impl<'ast> Visit<'ast> for Finder {
     fn visit_expr_if(&mut self, node: &'ast syn::ExprIf) {
@@ -317,10 +317,10 @@ impl<'ast> Visit<'ast> for Finder {
 
 /// Whether the mutant is in a let chain, where `&&` cannot become `||`.
 pub fn in_let_chain(source: &str, mutant: &Mutant) -> Result<bool> {
-    struct Chains(Place, bool);
+    struct Chains(Position, bool);
     impl<'ast> Visit<'ast> for Chains {
         fn visit_expr_binary(&mut self, both: &'ast syn::ExprBinary) {
-            let here = Place::from(both.op.span().start()) == self.0;
+            let here = Position::from(both.op.span().start()) == self.0;
             let and = matches!(both.op, BinOp::And(_));
             self.1 |= here && and && (has_let(&both.left) || has_let(&both.right));
             syn::visit::visit_expr_binary(self, both);

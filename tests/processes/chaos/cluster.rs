@@ -14,24 +14,24 @@ use quorate_node::NodeConfig;
 use quorate_types::NodeId;
 use quorate_types::view::NodeView;
 
-use crate::switch::{Air, address};
-use crate::proxy::Doors;
+use crate::harness::{QUORATE, TIMEOUT, quorate};
 use crate::mounts::{Mount, text};
+use crate::netns::Netns;
 use crate::plan::Plan;
-use crate::netns::Space;
-use crate::harness::{QUORATE, WITHIN, quorate};
+use crate::proxy::Proxies;
+use crate::switch::{Network, address};
 
 /// Enough for a log, two snapshots and temporary files.
 const IMAGE_MEBIBYTES: u64 = 600;
 /// Small enough to fill quickly, and larger than a retained log.
 const SMALL_MEBIBYTES: u64 = 600;
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The cluster with its network and disks.
-pub(crate) struct Town {
+pub(crate) struct ChaosCluster {
     pub(crate) cluster: LocalCluster,
-    _doors: Doors,
-    pub(crate) air: Air,
+    _proxies: Proxies,
+    pub(crate) network: Network,
     pub(crate) client: Client,
     pub(crate) nodes: usize,
     /// Node IDs by index. A replacement node gets a new ID.
@@ -43,11 +43,11 @@ pub(crate) struct Town {
     pub(crate) small: Mount,
 }
 
-impl Town {
+impl ChaosCluster {
     /// Creates and starts the cluster. Fails with the reason if the machine lacks a prerequisite.
-    pub(crate) async fn found(dir: &Path, plan: &Plan) -> Result<Self, String> {
+    pub(crate) async fn start(dir: &Path, plan: &Plan) -> Result<Self, String> {
         let nodes = plan.nodes;
-        let air = Air::new(usize::from(nodes), plan.seed)?;
+        let network = Network::new(usize::from(nodes), plan.seed)?;
         let (image, small) = (Mount::ext4(IMAGE_MEBIBYTES)?, Mount::tmpfs(SMALL_MEBIBYTES)?);
         let launch = Launch::of(inside(dir, plan.fault.as_deref()));
         let layout = Layout {
@@ -58,21 +58,22 @@ impl Town {
             agents: Vec::new(),
             signed: false,
         };
-        let mut cluster = LocalCluster::lay_out(&layout, launch).expect("laid out");
+        let mut cluster =
+            LocalCluster::lay_out(&layout, launch).expect("the cluster files are valid");
         let nodes = usize::from(nodes);
         let files: Vec<PathBuf> =
             (1..=nodes).map(|id| dir.join(format!("node-{id}/node.toml"))).collect();
-        let served = settle(&files);
+        let served = assign_addresses(&files);
         move_data(&files[nodes - 2], &image.point);
         move_data(&files[nodes - 1], &small.point);
-        let doors = Doors::open(air.spaces(), &served).expect("free a moment ago");
+        let proxies = Proxies::open(network.namespaces(), &served).expect("the ports are free");
         cluster.start().expect("started");
-        cluster.wait_all_ready(WITHIN).await.expect("ready");
+        cluster.wait_all_ready(TIMEOUT).await.expect("ready");
         let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
-        options.timeout = PATIENCE;
+        options.timeout = REQUEST_TIMEOUT;
         let client = Client::new(options).expect("a client");
         let ids = (1..=layout.nodes).map(|id| NodeId(u64::from(id))).collect();
-        Ok(Self { cluster, _doors: doors, air, client, nodes, ids, files, image, small })
+        Ok(Self { cluster, _proxies: proxies, network, client, nodes, ids, files, image, small })
     }
 
     /// The leader's index, if a majority responds and all responses agree.
@@ -98,7 +99,7 @@ impl Town {
 
     /// A running node's process ID.
     pub(crate) fn pid(&self, at: usize) -> u32 {
-        self.cluster.pid(at).expect("it runs")
+        self.cluster.pid(at).expect("the node is running")
     }
 
     /// The ID of the node at this index.
@@ -108,7 +109,7 @@ impl Town {
 
     /// Each node's data directory.
     pub(crate) fn directories(&self) -> Vec<PathBuf> {
-        let config = |file: &PathBuf| NodeConfig::read(file).expect("as written");
+        let config = |file: &PathBuf| NodeConfig::read(file).expect("a valid config file");
         self.files.iter().map(|file| config(file).node.data_dir).collect()
     }
 
@@ -119,30 +120,30 @@ impl Town {
         let old = self.ids[at];
         let new = NodeId(self.ids.iter().map(|id| id.0).max().unwrap_or(0) + 1);
         self.ids[at] = new;
-        std::fs::remove_dir_all(&self.directories()[at]).expect("ours");
+        std::fs::remove_dir_all(&self.directories()[at]).expect("the test owns this path");
         let key = self.files[at].with_file_name("key");
-        std::fs::write(&key, quorate_node::new_key()).expect("ours, and of mode 0600 already");
+        std::fs::write(&key, quorate_node::new_key()).expect("the key file is writable");
         let mut members: Vec<Member> = self.ids.iter().zip(&self.files).map(member).collect();
         let port = members[at].address.port() + 1;
         members[at].address.set_port(port);
         let (peer, address) = (&members[at].peer, members[at].address);
         rewrite(&self.files[at], at, &members);
-        self.cluster.start_node(at).expect("it starts");
-        let verb = format!("cluster member replace {} {}@{address} --peer {peer}", old.0, new.0);
-        let (code, said) = self.quorate(verb).await;
-        if code == Some(0) { Ok(()) } else { Err(format!("{old} was not replaced: {said}")) }
+        self.cluster.start_node(at).expect("the process starts");
+        let command = format!("cluster member replace {} {}@{address} --peer {peer}", old.0, new.0);
+        let (code, output) = self.quorate(command).await;
+        if code == Some(0) { Ok(()) } else { Err(format!("{old} was not replaced: {output}")) }
     }
 
     /// Runs a CLI command against the cluster.
-    pub(crate) async fn quorate(&self, verb: String) -> (Option<i32>, String) {
+    pub(crate) async fn quorate(&self, command: String) -> (Option<i32>, String) {
         let (urls, token) = (self.cluster.urls(), self.cluster.token().to_owned());
-        let ran = tokio::task::spawn_blocking(move || quorate(&verb, &urls, &token));
+        let ran = tokio::task::spawn_blocking(move || quorate(&command, &urls, &token));
         ran.await.expect("no panic")
     }
 
     /// Waits until every node is ready.
-    pub(crate) async fn whole(&mut self) -> Result<(), String> {
-        let ready = self.cluster.wait_all_ready(WITHIN).await;
+    pub(crate) async fn wait_ready(&mut self) -> Result<(), String> {
+        let ready = self.cluster.wait_all_ready(TIMEOUT).await;
         ready.map_err(|error| format!("{error:#}"))
     }
 }
@@ -158,20 +159,22 @@ fn inside(dir: &Path, fault: Option<&str>) -> PathBuf {
     let script = format!(
         "#!/bin/sh\nnode=\"${{*##*/node-}}\"\nexec nsenter --net=\"/run/netns/{}${{node%%/*}}\" \
          {quorate} \"$@\"\n",
-        Space::prefix()
+        Netns::prefix()
     );
     std::fs::write(&program, script).expect("writable");
     let mode = std::fs::Permissions::from_mode(0o700);
-    std::fs::set_permissions(&program, mode).expect("ours");
+    std::fs::set_permissions(&program, mode).expect("the test owns this path");
     program
 }
 
 /// Moves each peer address from loopback to the node's own IP. Returns the API addresses.
-fn settle(files: &[PathBuf]) -> Vec<SocketAddr> {
-    let configs: Vec<NodeConfig> =
-        files.iter().map(|file| NodeConfig::read(file).expect("laid out")).collect();
+fn assign_addresses(files: &[PathBuf]) -> Vec<SocketAddr> {
+    let configs: Vec<NodeConfig> = files
+        .iter()
+        .map(|file| NodeConfig::read(file).expect("the cluster files are valid"))
+        .collect();
     for file in files {
-        let mut text = std::fs::read_to_string(file).expect("laid out");
+        let mut text = std::fs::read_to_string(file).expect("the cluster files are valid");
         for (node, config) in configs.iter().enumerate() {
             let old = config.node.listen;
             let new = SocketAddr::new(address(node).into(), old.port());
@@ -183,9 +186,9 @@ fn settle(files: &[PathBuf]) -> Vec<SocketAddr> {
 }
 
 fn move_data(file: &Path, mount: &Path) {
-    let words = std::fs::read_to_string(file).expect("laid out");
+    let args = std::fs::read_to_string(file).expect("the cluster files are valid");
     let data = format!("data_dir = \"{}\"", text(&mount.join("data")));
-    std::fs::write(file, words.replace("data_dir = \"data\"", &data)).expect("writable");
+    std::fs::write(file, args.replace("data_dir = \"data\"", &data)).expect("writable");
 }
 
 /// A member entry of a config file.
@@ -196,17 +199,17 @@ struct Member {
 }
 
 fn member((id, file): (&NodeId, &PathBuf)) -> Member {
-    let config = NodeConfig::read(file).expect("as written");
-    let key = std::fs::read_to_string(config.node.key_file).expect("laid out");
+    let config = NodeConfig::read(file).expect("a valid config file");
+    let key = std::fs::read_to_string(config.node.key_file).expect("the cluster files are valid");
     let peer = quorate_node::peer_id_of(&key).expect("a key");
     Member { id: *id, peer, address: config.node.listen }
 }
 
 /// Rewrites a config file for a node that joins the cluster.
 fn rewrite(file: &Path, at: usize, members: &[Member]) {
-    let text = std::fs::read_to_string(file).expect("laid out");
-    let mut table: toml::Table = text.parse().expect("laid out");
-    let number = |id: NodeId| toml::Value::Integer(i64::try_from(id.0).expect("few"));
+    let text = std::fs::read_to_string(file).expect("the cluster files are valid");
+    let mut table: toml::Table = text.parse().expect("the cluster files are valid");
+    let number = |id: NodeId| toml::Value::Integer(i64::try_from(id.0).expect("a small number"));
     let node = table["node"].as_table_mut().expect("a section");
     node.insert("id".to_owned(), number(members[at].id));
     node.insert("joins".to_owned(), true.into());

@@ -8,12 +8,12 @@ use quorate_types::history::{Asked, End};
 use quorate_types::rng::Rng;
 use tokio::time::sleep;
 
-use crate::switch::Way;
+use crate::cluster::ChaosCluster;
+use crate::harness::{TIMEOUT, log_lines_with};
 use crate::history::caller::Caller;
 use crate::mounts::signal;
 use crate::plan::{Kind, below, shuffle};
-use crate::harness::{WITHIN, said};
-use crate::cluster::Town;
+use crate::switch::LinkState;
 use crate::workload::Workers;
 
 /// The delay on half of the links.
@@ -39,95 +39,99 @@ const FILLERS: usize = 8;
 const LONG_MIN: Duration = Duration::from_secs(6);
 const LONG_MORE_MS: u64 = 6_000;
 
-type Done = Result<Instant, String>;
+type Injected = Result<Instant, String>;
 
 /// Injects a fault for a random duration, then heals it.
-pub(crate) async fn befall(
-    town: &mut Town,
+pub(crate) async fn inject_fault(
+    chaos: &mut ChaosCluster,
     workers: &mut Workers,
     kind: Kind,
     rng: &mut Rng,
-) -> Done {
-    let dwell = if matches!(kind, Kind::LeaderPausedLong | Kind::IsolatedLong) {
+) -> Injected {
+    let hold = if matches!(kind, Kind::LeaderPausedLong | Kind::IsolatedLong) {
         LONG_MIN + Duration::from_millis(rng.below(LONG_MORE_MS))
     } else {
         Duration::from_millis(500 + rng.below(1_000))
     };
     match kind {
         Kind::FollowerKilled => {
-            let victim = follower(town, rng).await?;
-            kill(town, &[victim], dwell).await
+            let victim = follower(chaos, rng).await?;
+            kill(chaos, &[victim], hold).await
         }
         Kind::LeaderKilled => {
-            let victim = leader(town).await?;
-            kill(town, &[victim], dwell).await
+            let victim = leader(chaos).await?;
+            kill(chaos, &[victim], hold).await
         }
-        Kind::LeadersInCascade => cascade(town, dwell).await,
+        Kind::LeadersInCascade => cascade(chaos, hold).await,
         Kind::LeaderPaused | Kind::LeaderPausedLong => {
-            let pid = town.pid(leader(town).await?);
+            let pid = chaos.pid(leader(chaos).await?);
             let at = Instant::now();
             signal(pid, "STOP");
-            sleep(dwell).await;
+            sleep(hold).await;
             signal(pid, "CONT");
             Ok(at)
         }
         Kind::OneWay => {
-            let (leader, other) = (leader(town).await?, follower(town, rng).await?);
+            let (leader, other) = (leader(chaos).await?, follower(chaos, rng).await?);
             let link = if rng.below(2) == 0 { (leader, other) } else { (other, leader) };
-            spoil(town, &[link], Way::Cut, dwell).await
+            degrade_links(chaos, &[link], LinkState::Cut, hold).await
         }
         Kind::Isolated | Kind::IsolatedLong => {
-            let victim = below(rng, town.nodes);
-            let mut links = town.air.links();
+            let victim = below(rng, chaos.nodes);
+            let mut links = chaos.network.links();
             links.retain(|(from, to)| *from == victim || *to == victim);
-            spoil(town, &links, Way::Cut, dwell).await
+            degrade_links(chaos, &links, LinkState::Cut, hold).await
         }
         Kind::HalfLate => {
-            let mut links = town.air.links();
+            let mut links = chaos.network.links();
             shuffle(&mut links, rng);
             links.truncate(links.len() / 2);
-            spoil(town, &links, Way::Late(LATE_MS), dwell).await
+            degrade_links(chaos, &links, LinkState::Late(LATE_MS), hold).await
         }
         Kind::Lossy => {
-            let links = town.air.links();
-            spoil(town, &links, Way::Lossy(LOST), dwell).await
+            let links = chaos.network.links();
+            degrade_links(chaos, &links, LinkState::Lossy(LOST), hold).await
         }
         Kind::AgentsKilled => {
             let at = Instant::now();
             workers.kill_some(rng);
-            sleep(dwell).await;
+            sleep(hold).await;
             workers.fill();
             Ok(at)
         }
-        Kind::SyncFails => sync_fails(town, rng).await,
-        Kind::DiskFull => disk_full(town, dwell).await,
+        Kind::SyncFails => sync_fails(chaos, rng).await,
+        Kind::DiskFull => disk_full(chaos, hold).await,
         Kind::PowerCut => {
             let at = Instant::now();
-            cut_power(town).map(|()| at)
+            cut_power(chaos).map(|()| at)
         }
-        Kind::SyncLies => sync_lies(town, dwell).await,
+        Kind::SyncLies => sync_lies(chaos, hold).await,
         Kind::LeaderMoved => {
-            let to = town.id(follower(town, rng).await?).0;
+            let to = chaos.id(follower(chaos, rng).await?).0;
             let at = Instant::now();
-            let (code, said) = town.quorate(format!("cluster leader transfer --to {to}")).await;
-            if code == Some(0) { Ok(at) } else { Err(format!("it was refused: {said}")) }
+            let (code, output) = chaos.quorate(format!("cluster leader transfer --to {to}")).await;
+            if code == Some(0) {
+                Ok(at)
+            } else {
+                Err(format!("the transfer was rejected: {output}"))
+            }
         }
         Kind::Restarted => {
-            let victim = below(rng, town.nodes);
+            let victim = below(rng, chaos.nodes);
             let at = Instant::now();
-            signal(town.pid(victim), "TERM");
-            let status = ended(town, victim).await?;
-            assert!(status.success(), "told to stop, node {} ended with {status}", victim + 1);
-            start(town, victim);
+            signal(chaos.pid(victim), "TERM");
+            let status = ended(chaos, victim).await?;
+            assert!(status.success(), "node {} exited with {status} on SIGTERM", victim + 1);
+            start(chaos, victim);
             Ok(at)
         }
     }
 }
 
-async fn leader(town: &Town) -> Result<usize, String> {
+async fn leader(chaos: &ChaosCluster) -> Result<usize, String> {
     let until = Instant::now() + Duration::from_secs(5);
     loop {
-        match town.leader().await {
+        match chaos.leader().await {
             Some(leader) => return Ok(leader),
             None if Instant::now() >= until => return Err("no leader was agreed on".to_owned()),
             None => sleep(Duration::from_millis(10)).await,
@@ -135,69 +139,74 @@ async fn leader(town: &Town) -> Result<usize, String> {
     }
 }
 
-async fn follower(town: &Town, rng: &mut Rng) -> Result<usize, String> {
-    let leader = leader(town).await?;
-    Ok((leader + 1 + below(rng, town.nodes - 1)) % town.nodes)
+async fn follower(chaos: &ChaosCluster, rng: &mut Rng) -> Result<usize, String> {
+    let leader = leader(chaos).await?;
+    Ok((leader + 1 + below(rng, chaos.nodes - 1)) % chaos.nodes)
 }
 
-fn start(town: &mut Town, at: usize) {
-    town.cluster.start_node(at).expect("it starts");
+fn start(chaos: &mut ChaosCluster, at: usize) {
+    chaos.cluster.start_node(at).expect("the process starts");
 }
 
-async fn kill(town: &mut Town, victims: &[usize], dwell: Duration) -> Done {
+async fn kill(chaos: &mut ChaosCluster, victims: &[usize], hold: Duration) -> Injected {
     let mut at = None;
     for victim in victims {
-        let killed = town.cluster.kill_node(*victim).expect("it ran");
+        let killed = chaos.cluster.kill_node(*victim).expect("the node was running");
         at.get_or_insert(killed);
     }
-    sleep(dwell).await;
-    victims.iter().for_each(|victim| start(town, *victim));
-    at.ok_or_else(|| "nobody to kill".to_owned())
+    sleep(hold).await;
+    victims.iter().for_each(|victim| start(chaos, *victim));
+    at.ok_or_else(|| "no node to kill".to_owned())
 }
 
 /// Kills successive leaders, down to the smallest quorum.
-async fn cascade(town: &mut Town, dwell: Duration) -> Done {
-    let most = (town.nodes - 1) / 2;
+async fn cascade(chaos: &mut ChaosCluster, hold: Duration) -> Injected {
+    let most = (chaos.nodes - 1) / 2;
     if most < 2 {
-        return Err(format!("{} nodes bear the loss of {most}", town.nodes));
+        return Err(format!("{} nodes tolerate only {most} failures", chaos.nodes));
     }
     let mut dead = Vec::new();
     let mut at = None;
-    let mut why = None;
+    let mut reason = None;
     while dead.len() < most {
-        match leader(town).await {
+        match leader(chaos).await {
             Ok(leader) if dead.contains(&leader) => sleep(Duration::from_millis(10)).await,
             Ok(leader) => {
-                let killed = town.cluster.kill_node(leader).expect("it ran");
+                let killed = chaos.cluster.kill_node(leader).expect("the node was running");
                 at.get_or_insert(killed);
                 dead.push(leader);
             }
             Err(error) => {
-                why = Some(error);
+                reason = Some(error);
                 break;
             }
         }
     }
-    sleep(dwell).await;
-    dead.iter().for_each(|victim| start(town, *victim));
-    match why {
-        Some(why) => Err(format!("after {} of {most}: {why}", dead.len())),
-        None => at.ok_or_else(|| "nobody to kill".to_owned()),
+    sleep(hold).await;
+    dead.iter().for_each(|victim| start(chaos, *victim));
+    match reason {
+        Some(reason) => Err(format!("after {} of {most}: {reason}", dead.len())),
+        None => at.ok_or_else(|| "no node to kill".to_owned()),
     }
 }
 
-async fn spoil(town: &Town, links: &[(usize, usize)], way: Way, dwell: Duration) -> Done {
+async fn degrade_links(
+    chaos: &ChaosCluster,
+    links: &[(usize, usize)],
+    link_state: LinkState,
+    hold: Duration,
+) -> Injected {
     let at = Instant::now();
-    links.iter().for_each(|(from, to)| town.air.set(*from, *to, way));
-    sleep(dwell).await;
-    town.air.clear();
+    links.iter().for_each(|(from, to)| chaos.network.set(*from, *to, link_state));
+    sleep(hold).await;
+    chaos.network.clear();
     Ok(at)
 }
 
-async fn ended(town: &mut Town, at: usize) -> Result<std::process::ExitStatus, String> {
-    let until = Instant::now() + WITHIN;
+async fn ended(chaos: &mut ChaosCluster, at: usize) -> Result<std::process::ExitStatus, String> {
+    let until = Instant::now() + TIMEOUT;
     loop {
-        if let Some(status) = town.ended(at) {
+        if let Some(status) = chaos.ended(at) {
             return Ok(status);
         }
         if Instant::now() >= until {
@@ -220,7 +229,7 @@ impl Tracer {
             .stdin(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
-        Self(child.expect("it was there a moment ago"))
+        Self(child.expect("strace is installed"))
     }
 }
 
@@ -250,35 +259,35 @@ async fn is_traced(pid: u32) -> bool {
 }
 
 /// Makes a node's syncs fail. The node must exit with an error and recover on restart.
-async fn sync_fails(town: &mut Town, rng: &mut Rng) -> Done {
-    let victim = below(rng, town.nodes);
+async fn sync_fails(chaos: &mut ChaosCluster, rng: &mut Rng) -> Injected {
+    let victim = below(rng, chaos.nodes);
     let at = Instant::now();
-    let pid = town.pid(victim);
+    let pid = chaos.pid(victim);
     let tracer = Tracer::on(pid, "fsync,fdatasync:error=EIO");
     let traced = is_traced(pid).await;
-    let status = ended(town, victim).await;
+    let status = ended(chaos, victim).await;
     drop(tracer);
     if !traced {
         if status.is_ok() {
-            start(town, victim);
+            start(chaos, victim);
         }
-        return Err("nothing could make its syncs fail".to_owned());
+        return Err("strace could not attach".to_owned());
     }
     // The load causes a thousand syncs per second, and all have failed.
-    let status = status.unwrap_or_else(|why| panic!("while no sync worked, {why}"));
-    assert!(!status.success(), "after a failed sync node {} ended as if well", victim + 1);
-    start(town, victim);
+    let status = status.unwrap_or_else(|reason| panic!("while no sync worked, {reason}"));
+    assert!(!status.success(), "node {} exited with 0 after a failed sync", victim + 1);
+    start(chaos, victim);
     Ok(at)
 }
 
 /// Fills a node's disk until the node notices. Repeated puts of a large value use up its
 /// preallocated space.
-async fn disk_full(town: &mut Town, dwell: Duration) -> Done {
-    let last = town.nodes - 1;
-    let log = town.cluster.log_file(last).to_owned();
-    let noticed = || FULL.map(|notice| said(&log, notice).len()).iter().sum::<usize>();
+async fn disk_full(chaos: &mut ChaosCluster, hold: Duration) -> Injected {
+    let last = chaos.nodes - 1;
+    let log = chaos.cluster.log_file(last).to_owned();
+    let noticed = || FULL.map(|notice| log_lines_with(&log, notice).len()).iter().sum::<usize>();
     let before = noticed();
-    let ballast = town.small.point.join("ballast");
+    let ballast = chaos.small.point.join("ballast");
     let at = Instant::now();
     let file = std::fs::File::create(&ballast).map_err(|error| error.to_string())?;
     // Refill repeatedly, because the node frees old log segments.
@@ -290,7 +299,7 @@ async fn disk_full(town: &mut Town, dwell: Duration) -> Done {
         };
         assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
     };
-    let (urls, token) = (town.cluster.urls(), town.cluster.token());
+    let (urls, token) = (chaos.cluster.urls(), chaos.cluster.token());
     let large = Asked::Put("x".repeat(LARGE_BYTES));
     let fill = async |number| {
         let mut caller = Caller::new(&urls, token, number, USE_UP_MAX);
@@ -298,62 +307,63 @@ async fn disk_full(town: &mut Town, dwell: Duration) -> Done {
             fill_up();
             for _put in 0..8 {
                 // The result is irrelevant: the node's log shows when the disk is full.
-                let _end: End = caller.ask("filler/large", &large).await;
+                let _end: End = caller.send("filler/large", &large).await;
             }
         }
     };
     futures::future::join_all((0..FILLERS).map(fill)).await;
-    sleep(dwell).await;
+    sleep(hold).await;
     drop(file);
-    std::fs::remove_file(&ballast).expect("ours");
-    if let Some(status) = town.ended(last) {
-        return Err(format!("for want of space the node ended with {status}: {}", log.display()));
+    std::fs::remove_file(&ballast).expect("the test owns this path");
+    if let Some(status) = chaos.ended(last) {
+        return Err(format!("on a full disk the node exited with {status}: {}", log.display()));
     }
     if noticed() == before { Err("the node did not notice".to_owned()) } else { Ok(at) }
 }
 
 /// Discards the unsynced writes of the node on the disk image, and restarts it.
-fn cut_power(town: &mut Town) -> Result<(), String> {
-    let victim = town.nodes - 2;
-    std::fs::write(town.image.point.join("witness"), at_random()).expect("writable");
-    signal(town.pid(victim), "STOP");
-    let copy = town.image.copy_image();
-    town.cluster.kill_node(victim).expect("it ran");
-    let before = std::fs::read(town.image.point.join("witness")).expect("written");
-    town.image.come_back_as(copy);
-    let after = std::fs::read(town.image.point.join("witness")).unwrap_or_default();
-    assert_ne!(before, after, "what was not synced must be gone");
-    start(town, victim);
+fn cut_power(chaos: &mut ChaosCluster) -> Result<(), String> {
+    let victim = chaos.nodes - 2;
+    std::fs::write(chaos.image.point.join("witness"), unique_marker()).expect("writable");
+    signal(chaos.pid(victim), "STOP");
+    let copy = chaos.image.copy_image();
+    chaos.cluster.kill_node(victim).expect("the node was running");
+    let before = std::fs::read(chaos.image.point.join("witness")).expect("written");
+    chaos.image.remount_from(copy);
+    let after = std::fs::read(chaos.image.point.join("witness")).unwrap_or_default();
+    assert_ne!(before, after, "unsynced data must be lost");
+    start(chaos, victim);
     Ok(())
 }
 
 /// Cuts the power after syncs that falsely reported success. Peers must detect the node's lost
 /// entries and reject it, and a new node replaces it.
-async fn sync_lies(town: &mut Town, dwell: Duration) -> Done {
-    let victim = town.nodes - 2;
-    let log = town.cluster.log_file(victim).to_owned();
+async fn sync_lies(chaos: &mut ChaosCluster, hold: Duration) -> Injected {
+    let victim = chaos.nodes - 2;
+    let log = chaos.cluster.log_file(victim).to_owned();
     let at = Instant::now();
-    let tracer = Tracer::on(town.pid(victim), "fsync,fdatasync:retval=0");
-    sleep(dwell).await;
-    let cut = cut_power(town);
+    let tracer = Tracer::on(chaos.pid(victim), "fsync,fdatasync:retval=0");
+    sleep(hold).await;
+    let cut = cut_power(chaos);
     drop(tracer);
     cut?;
-    let until = Instant::now() + WITHIN;
+    let until = Instant::now() + TIMEOUT;
     while Instant::now() < until {
-        if town.ended(victim).is_some() {
+        if chaos.ended(victim).is_some() {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
-            let told = text.lines().rev().take(20).any(|line| line.contains("older than the node"));
-            assert!(told, "it must be refused by name: {}", log.display());
-            return town.replace(victim).await.map(|()| at);
+            let reported =
+                text.lines().rev().take(20).any(|line| line.contains("older than the node"));
+            assert!(reported, "the node must report its stale data: {}", log.display());
+            return chaos.replace(victim).await.map(|()| at);
         }
-        if town.cluster.wait_ready(victim, Duration::from_millis(100)).await.is_ok() {
-            return Err("the disk had kept everything".to_owned());
+        if chaos.cluster.wait_ready(victim, Duration::from_millis(100)).await.is_ok() {
+            return Err("the power cut lost no data".to_owned());
         }
     }
     Err("the node neither served nor ended".to_owned())
 }
 
 /// Unique content for the marker file.
-fn at_random() -> String {
+fn unique_marker() -> String {
     format!("{:?}", std::time::SystemTime::now())
 }

@@ -14,17 +14,17 @@ const PREFIX: &str = "quorate-";
 
 /// A network namespace, deleted on drop.
 #[derive(Debug)]
-pub(crate) struct Space {
+pub(crate) struct Netns {
     name: String,
 }
 
-impl Space {
+impl Netns {
     /// Creates a node's namespace.
     pub(crate) fn new(node: usize) -> Result<Self, String> {
-        let space = Self { name: format!("{}{node}", Self::prefix()) };
-        run("ip", &["netns", "add", &space.name])?;
-        space.ip("link set lo up")?;
-        Ok(space)
+        let netns = Self { name: format!("{}{node}", Self::prefix()) };
+        run("ip", &["netns", "add", &netns.name])?;
+        netns.ip("link set lo up")?;
+        Ok(netns)
     }
 
     /// The prefix of this run's namespace names.
@@ -46,9 +46,9 @@ impl Space {
     }
 
     /// Runs `ip` in the namespace.
-    pub(crate) fn ip(&self, words: &str) -> Result<(), String> {
-        let words: Vec<&str> = ["-n", &self.name].into_iter().chain(words.split(' ')).collect();
-        run("ip", &words)
+    pub(crate) fn ip(&self, args: &str) -> Result<(), String> {
+        let args: Vec<&str> = ["-n", &self.name].into_iter().chain(args.split(' ')).collect();
+        run("ip", &args)
     }
 
     /// Runs a closure on a new thread inside the namespace.
@@ -56,17 +56,18 @@ impl Space {
         &self,
         act: impl FnOnce() -> T + Send + 'static,
     ) -> std::thread::JoinHandle<T> {
-        let file = File::open(format!("/run/netns/{}", self.name)).expect("it was made");
+        let file = File::open(format!("/run/netns/{}", self.name)).expect("the namespace exists");
         std::thread::spawn(move || {
             let kind = Some(LinkNameSpaceType::Network);
-            move_into_link_name_space(file.as_fd(), kind).expect("who made it may enter it");
+            move_into_link_name_space(file.as_fd(), kind)
+                .expect("permission to enter the namespace");
             drop(file);
             act()
         })
     }
 }
 
-impl Drop for Space {
+impl Drop for Netns {
     fn drop(&mut self) {
         run("ip", &["netns", "del", &self.name]).ok();
     }

@@ -8,7 +8,7 @@ use quorate_types::rng::Rng;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// The duration of fault injection.
-    pub(crate) span: Duration,
+    pub(crate) duration: Duration,
     pub(crate) nodes: u8,
     pub(crate) seed: u64,
     /// The number of key-value clients.
@@ -62,24 +62,29 @@ impl Goal {
 
 impl Plan {
     /// Parses the command line. The default is the one-minute run.
-    pub(crate) fn read(words: &[String]) -> Self {
-        let strange = words.iter().find(|word| {
-            word.starts_with("--")
-                && !OWN.contains(&word.as_str())
-                && !THEIRS.contains(&word.as_str())
+    pub(crate) fn read(args: &[String]) -> Self {
+        let unknown = args.iter().find(|arg| {
+            arg.starts_with("--")
+                && !CHAOS_FLAGS.contains(&arg.as_str())
+                && !LIBTEST_FLAGS.contains(&arg.as_str())
         });
         // Without any chaos flag, unknown flags are libtest's and are ignored.
-        let is_own = |word: &String| OWN.iter().any(|own| word.starts_with(own));
-        let strange = strange.filter(|_word| words.iter().any(is_own));
-        assert_eq!(strange, None, "chaos takes {}, each with a value behind it", OWN.join(" "));
+        let is_own = |arg: &String| CHAOS_FLAGS.iter().any(|own| arg.starts_with(own));
+        let unknown = unknown.filter(|_word| args.iter().any(is_own));
+        assert_eq!(
+            unknown,
+            None,
+            "chaos takes {}, each followed by a value",
+            CHAOS_FLAGS.join(" ")
+        );
         let value = |name: &str| {
-            let at = words.iter().position(|word| word == name)?;
-            words.get(at + 1).map(String::as_str)
+            let at = args.iter().position(|arg| arg == name)?;
+            args.get(at + 1).map(String::as_str)
         };
         let number = |name: &str, default: u64| {
             value(name).map_or(default, |text| text.parse().expect("a number"))
         };
-        let few = |name, default| u8::try_from(number(name, default)).expect("few");
+        let few = |name, default| u8::try_from(number(name, default)).expect("a small number");
         let minutes = number("--minutes", 0);
         let brief = minutes == 0;
         let (seconds, nodes, clients) = if brief { (60, 5, 48) } else { (60 * minutes, 7, 96) };
@@ -88,13 +93,13 @@ impl Plan {
             |names| names.split(',').map(|name| Kind::named(name).expect("a kind")).collect(),
         );
         Self {
-            span: Duration::from_secs(number("--seconds", seconds)),
+            duration: Duration::from_secs(number("--seconds", seconds)),
             nodes: few("--nodes", nodes),
             seed: number("--seed", 1),
             clients: u32::from(few("--clients", clients)),
             workers: usize::from(few("--workers", 10)),
             tasks: number("--tasks", 100),
-            goal: Goal::new(usize::try_from(minutes).expect("few"), &kinds),
+            goal: Goal::new(usize::try_from(minutes).expect("a small number"), &kinds),
             kinds,
             fault: value("--fault").map(str::to_owned),
             recovery_max: Duration::from_secs(if brief { 3 } else { 10 }),
@@ -104,7 +109,7 @@ impl Plan {
 }
 
 /// The chaos flags, followed by the libtest flags that are ignored.
-const OWN: [&str; 9] = [
+const CHAOS_FLAGS: [&str; 9] = [
     "--minutes",
     "--seconds",
     "--nodes",
@@ -115,7 +120,7 @@ const OWN: [&str; 9] = [
     "--only",
     "--fault",
 ];
-const THEIRS: [&str; 6] =
+const LIBTEST_FLAGS: [&str; 6] =
     ["--nocapture", "--no-capture", "--quiet", "--exact", "--show-output", "--include-ignored"];
 
 /// A long run needs this many fault kinds, including those in the list below.
@@ -224,7 +229,7 @@ impl Kind {
 
 /// Kinds that take ten seconds or more, and so run in only some rounds.
 const LONG: [Kind; 3] = [Kind::SyncLies, Kind::LeaderPausedLong, Kind::IsolatedLong];
-const ROUNDS_A_LONG_ONE: usize = 4;
+const LONG_FAULT_PERIOD: usize = 4;
 /// Kinds left out of the one-minute run, which has time for only one slow fault.
 const LONG_RUN: [Kind; 2] = [Kind::SyncLies, Kind::LeaderPausedLong];
 
@@ -243,7 +248,7 @@ impl Schedule {
     pub(crate) fn next(&mut self, rng: &mut Rng) -> Option<Kind> {
         if self.left.is_empty() {
             self.left.clone_from(&self.kinds);
-            if !self.rounds.is_multiple_of(ROUNDS_A_LONG_ONE)
+            if !self.rounds.is_multiple_of(LONG_FAULT_PERIOD)
                 && self.kinds.iter().any(|kind| !LONG.contains(kind))
             {
                 self.left.retain(|kind| !LONG.contains(kind));

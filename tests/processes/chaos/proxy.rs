@@ -8,30 +8,30 @@ use std::thread::JoinHandle;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use crate::netns::Space;
+use crate::netns::Netns;
 
 /// The proxies of all nodes, running until dropped.
-pub(crate) struct Doors {
+pub(crate) struct Proxies {
     close: Option<watch::Sender<()>>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Doors {
+impl Proxies {
     /// Starts one proxy per namespace and API address.
-    pub(crate) fn open(spaces: &[Space], served: &[SocketAddr]) -> std::io::Result<Self> {
+    pub(crate) fn open(namespaces: &[Netns], served: &[SocketAddr]) -> std::io::Result<Self> {
         let (close, closed) = watch::channel(());
         let mut threads = Vec::new();
-        for (space, at) in spaces.iter().zip(served) {
+        for (netns, at) in namespaces.iter().zip(served) {
             let listener = TcpListener::bind(at)?;
             listener.set_nonblocking(true)?;
             let (at, closed) = (*at, closed.clone());
-            threads.push(space.inside(move || stand(listener, at, closed)));
+            threads.push(netns.inside(move || serve(listener, at, closed)));
         }
         Ok(Self { close: Some(close), threads })
     }
 }
 
-impl Drop for Doors {
+impl Drop for Proxies {
     fn drop(&mut self) {
         drop(self.close.take());
         for thread in self.threads.drain(..) {
@@ -40,10 +40,11 @@ impl Drop for Doors {
     }
 }
 
-fn stand(listener: TcpListener, at: SocketAddr, mut closed: watch::Receiver<()>) {
+fn serve(listener: TcpListener, at: SocketAddr, mut closed: watch::Receiver<()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
-        let listener = tokio::net::TcpListener::from_std(listener).expect("it does not block");
+        let listener =
+            tokio::net::TcpListener::from_std(listener).expect("a non-blocking listener");
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,

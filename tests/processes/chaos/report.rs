@@ -23,23 +23,23 @@ pub(crate) struct Fault {
 
 /// The table row of one fault kind.
 #[derive(Default)]
-struct Line {
+struct Row {
     counted: usize,
     slow: usize,
-    alone: usize,
-    undone: Vec<String>,
+    unobserved: usize,
+    not_injected: Vec<String>,
 }
 
 /// The faults that counted, in total and by kind.
-pub(crate) struct Tally {
+pub(crate) struct Coverage {
     pub(crate) counted: usize,
     pub(crate) kinds: BTreeMap<Kind, usize>,
     pub(crate) table: String,
 }
 
-impl Tally {
+impl Coverage {
     /// Describes the shortfall if the run injected too few faults.
-    pub(crate) fn misses(&self, goal: &Goal) -> Option<String> {
+    pub(crate) fn shortfall(&self, goal: &Goal) -> Option<String> {
         let Goal { faults, of_each, kinds, named, rate: _ } = goal;
         let counted = |kind: &Kind| self.kinds.get(kind).copied().unwrap_or(0);
         let enough = self.kinds.keys().filter(|kind| counted(kind) >= *of_each).count();
@@ -47,8 +47,9 @@ impl Tally {
         let few: Vec<&str> = few.map(|kind| kind.name()).collect();
         (self.counted < *faults || enough < *kinds || !few.is_empty()).then(|| {
             format!(
-                "the run is void: {} faults counted of {faults}, {enough} kinds of {kinds} had \
-                 {of_each}, and too few were {few:?}",
+                "the run injected too few faults: {} of {faults} counted, {enough} of {kinds} \
+                 kinds reached {of_each}, required kinds below that: {few:?}; run longer or on \
+                 an idle machine",
                 self.counted
             )
         })
@@ -56,20 +57,22 @@ impl Tally {
 }
 
 /// Classifies each fault by the preceding load and the operations in flight.
-pub(crate) fn tally(
+pub(crate) fn coverage(
     faults: &[Fault],
     rate_min: u32,
     meter: &Meter,
     history: &History,
-    begun: Instant,
-) -> Tally {
-    let mut lines = BTreeMap::<Kind, Line>::new();
+    started_at: Instant,
+) -> Coverage {
+    let mut lines = BTreeMap::<Kind, Row>::new();
     for fault in faults {
         let line = lines.entry(fault.kind).or_default();
         match &fault.at {
-            Err(why) => line.undone.push(why.clone()),
+            Err(reason) => line.not_injected.push(reason.clone()),
             Ok(at) if meter.rate(*at, WINDOW) < f64::from(rate_min) => line.slow += 1,
-            Ok(at) if !under_way(history, Time::ZERO + (*at - begun)) => line.alone += 1,
+            Ok(at) if !is_in_flight(history, Time::ZERO + (*at - started_at)) => {
+                line.unobserved += 1
+            }
             Ok(_at) => line.counted += 1,
         }
     }
@@ -78,24 +81,27 @@ pub(crate) fn tally(
         "fault",
         "counted",
         format!("< {rate_min} op/s"),
-        "none under way",
-        "not done"
+        "none in flight",
+        "skipped"
     );
     for (kind, line) in &lines {
-        let Line { counted, slow, alone, undone } = line;
+        let Row { counted, slow, unobserved, not_injected } = line;
         let name = kind.name();
-        table += &format!("{name:<26} {counted:>7} {slow:>11} {alone:>13} {:>8}\n", undone.len());
-        for why in undone {
-            table += &format!("    not done: {}\n", why.trim());
+        table += &format!(
+            "{name:<26} {counted:>7} {slow:>11} {unobserved:>13} {:>8}\n",
+            not_injected.len()
+        );
+        for reason in not_injected {
+            table += &format!("    skipped: {}\n", reason.trim());
         }
     }
     let kinds: BTreeMap<Kind, usize> =
         lines.iter().map(|(kind, line)| (*kind, line.counted)).collect();
-    Tally { counted: kinds.values().sum(), kinds, table }
+    Coverage { counted: kinds.values().sum(), kinds, table }
 }
 
 /// Whether an operation was in flight at `at`. Operations are sorted by call time.
-fn under_way(history: &History, at: Time) -> bool {
+fn is_in_flight(history: &History, at: Time) -> bool {
     let operations = &history.operations;
     let end = operations.partition_point(|one| one.called < at);
     let recent = |called: Time| at.0.saturating_sub(called.0) < nanos(OPERATION_MAX);
@@ -106,6 +112,6 @@ fn under_way(history: &History, at: Time) -> bool {
         .any(|one| one.returned.is_none_or(|returned| returned > at))
 }
 
-fn nanos(span: Duration) -> u64 {
-    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use quorate_types::rng::Rng;
 use rustix::ioctl::{Setter, ioctl};
 
-use crate::netns::Space;
+use crate::netns::Netns;
 
 /// Large frames spare the switch most of its work.
 const MTU: usize = 9_000;
@@ -28,7 +28,7 @@ const TAP_PLAIN: u16 = 0x1002;
 
 /// The state of a directed link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum LinkState {
     Clear,
     Cut,
     /// Drops this many frames per thousand.
@@ -43,12 +43,12 @@ type Due = Reverse<(Instant, u64, usize, Vec<u8>)>;
 struct Switch {
     taps: Vec<File>,
     /// Loss per thousand and delay in milliseconds, packed, by sender and receiver.
-    ways: Vec<AtomicU32>,
+    link_states: Vec<AtomicU32>,
 }
 
 impl Switch {
-    fn way(&self, from: usize, to: usize) -> &AtomicU32 {
-        &self.ways[from * self.taps.len() + to]
+    fn link_state(&self, from: usize, to: usize) -> &AtomicU32 {
+        &self.link_states[from * self.taps.len() + to]
     }
 
     fn deliver(&self, to: usize, frame: &[u8]) {
@@ -58,9 +58,9 @@ impl Switch {
 }
 
 /// The network of one run.
-pub(crate) struct Air {
+pub(crate) struct Network {
     switch: Arc<Switch>,
-    spaces: Vec<Space>,
+    namespaces: Vec<Netns>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -73,24 +73,25 @@ fn number(node: usize) -> u8 {
     u8::try_from(node + 1).expect("few nodes")
 }
 
-impl Air {
+impl Network {
     /// Creates one namespace per node, joined by healthy links.
     pub(crate) fn new(nodes: usize, seed: u64) -> Result<Self, String> {
-        Space::sweep();
-        let spaces = (0..nodes).map(|node| Space::new(node + 1)).collect::<Result<Vec<_>, _>>()?;
+        Netns::sweep();
+        let namespaces =
+            (0..nodes).map(|node| Netns::new(node + 1)).collect::<Result<Vec<_>, _>>()?;
         let mut taps = Vec::new();
-        for (node, space) in spaces.iter().enumerate() {
-            let tap = space.inside(open_tap).join().expect("no panic");
+        for (node, netns) in namespaces.iter().enumerate() {
+            let tap = netns.inside(open_tap).join().expect("no panic");
             taps.push(tap.map_err(|error| format!("a TAP device: {error}"))?);
             let [a, b, c, d, e] = MAC;
             let number = number(node);
             let mac = format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{number:02x}");
-            space.ip(&format!("link set net0 address {mac} mtu {MTU}"))?;
-            space.ip(&format!("addr add {}/24 dev net0", address(node)))?;
-            space.ip("link set net0 up")?;
+            netns.ip(&format!("link set net0 address {mac} mtu {MTU}"))?;
+            netns.ip(&format!("addr add {}/24 dev net0", address(node)))?;
+            netns.ip("link set net0 up")?;
         }
-        let ways = (0..nodes * nodes).map(|_| AtomicU32::new(0)).collect();
-        let switch = Arc::new(Switch { taps, ways });
+        let link_states = (0..nodes * nodes).map(|_| AtomicU32::new(0)).collect();
+        let switch = Arc::new(Switch { taps, link_states });
         let (late, due) = mpsc::channel();
         let mut rng = Rng::new(seed);
         let mut threads: Vec<_> = (0..nodes)
@@ -101,29 +102,29 @@ impl Air {
             .collect();
         let delayed = Arc::clone(&switch);
         threads.push(std::thread::spawn(move || delay(&delayed, &due)));
-        Ok(Self { switch, spaces, threads })
+        Ok(Self { switch, namespaces, threads })
     }
 
     /// The namespaces, by node.
-    pub(crate) fn spaces(&self) -> &[Space] {
-        &self.spaces
+    pub(crate) fn namespaces(&self) -> &[Netns] {
+        &self.namespaces
     }
 
     /// Sets the state of a directed link.
-    pub(crate) fn set(&self, from: usize, to: usize, way: Way) {
-        let (lost, late) = match way {
-            Way::Clear => (0, 0),
-            Way::Cut => (1_000, 0),
-            Way::Lossy(lost) => (lost, 0),
-            Way::Late(late) => (0, late),
+    pub(crate) fn set(&self, from: usize, to: usize, link_state: LinkState) {
+        let (lost, late) = match link_state {
+            LinkState::Clear => (0, 0),
+            LinkState::Cut => (1_000, 0),
+            LinkState::Lossy(lost) => (lost, 0),
+            LinkState::Late(late) => (0, late),
         };
         let packed = u32::from(lost) << 16 | u32::from(late);
-        self.switch.way(from, to).store(packed, Ordering::Relaxed);
+        self.switch.link_state(from, to).store(packed, Ordering::Relaxed);
     }
 
     /// All directed links.
     pub(crate) fn links(&self) -> Vec<(usize, usize)> {
-        let nodes = self.spaces.len();
+        let nodes = self.namespaces.len();
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         pairs.filter(|(from, to)| from != to).collect()
     }
@@ -131,16 +132,16 @@ impl Air {
     /// Heals every link.
     pub(crate) fn clear(&self) {
         for (from, to) in self.links() {
-            self.set(from, to, Way::Clear);
+            self.set(from, to, LinkState::Clear);
         }
     }
 }
 
-impl Drop for Air {
+impl Drop for Network {
     fn drop(&mut self) {
         // Deleting a device ends the thread that reads it.
-        for space in &self.spaces {
-            space.ip("link del net0").ok();
+        for netns in &self.namespaces {
+            netns.ip("link del net0").ok();
         }
         for thread in self.threads.drain(..) {
             thread.join().ok();
@@ -151,7 +152,7 @@ impl Drop for Air {
 /// The fields of `struct ifreq` that `TUNSETIFF` reads.
 #[repr(C)]
 #[derive(Debug)]
-struct Wanted {
+struct IfReq {
     name: [u8; 16],
     flags: u16,
     rest: [u8; 22],
@@ -159,12 +160,12 @@ struct Wanted {
 
 fn open_tap() -> std::io::Result<File> {
     let file = File::options().read(true).write(true).open("/dev/net/tun")?;
-    let mut wanted = Wanted { name: [0; 16], flags: TAP_PLAIN, rest: [0; 22] };
-    wanted.name[..4].copy_from_slice(b"net0");
+    let mut request = IfReq { name: [0; 16], flags: TAP_PLAIN, rest: [0; 22] };
+    request.name[..4].copy_from_slice(b"net0");
     #[expect(unsafe_code, reason = "there is no other way to a TAP device")]
     // SAFETY: the call reads a `struct ifreq`, whose size and layout `IfReq` matches.
     unsafe {
-        ioctl(&file, Setter::<TUNSETIFF, Wanted>::new(wanted))?;
+        ioctl(&file, Setter::<TUNSETIFF, IfReq>::new(request))?;
     }
     Ok(file)
 }
@@ -181,8 +182,8 @@ fn read(switch: &Switch, node: usize, late: &mpsc::Sender<Due>, mut rng: Rng) {
             if to == node || receiver.is_some_and(|one| one != to) {
                 continue;
             }
-            let way = switch.way(node, to).load(Ordering::Relaxed);
-            let (lost, wait) = (u64::from(way >> 16), u64::from(way & 0xffff));
+            let link_state = switch.link_state(node, to).load(Ordering::Relaxed);
+            let (lost, wait) = (u64::from(link_state >> 16), u64::from(link_state & 0xffff));
             if lost > 0 && rng.below(1_000) < lost {
                 continue;
             }

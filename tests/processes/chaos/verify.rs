@@ -12,12 +12,12 @@ use quorate_types::{Digest, Index, Payload, TaskId, TaskState, Time};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::history::caller::Caller;
+use crate::cluster::ChaosCluster;
 use crate::harness::quorate;
-use crate::cluster::Town;
-use crate::workload::{Books, Record};
+use crate::history::caller::Caller;
+use crate::workload::{Record, TaskLog};
 
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const PAGE: u32 = 1_000;
 /// Concurrent clients for the final read of all keys.
 const READERS: usize = 16;
@@ -32,144 +32,149 @@ pub(crate) struct Tasks {
     /// Completed more than once, or under another lease than the ledger has.
     pub(crate) twice: Vec<String>,
     /// Completions missing from the event stream.
-    pub(crate) untold: Vec<String>,
+    pub(crate) missing_events: Vec<String>,
 }
 
 /// A task as the ledger stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Kept {
+pub(crate) struct StoredTask {
     pub(crate) state: TaskState,
     pub(crate) result: Option<String>,
 }
 
 /// Waits for all tasks to complete, and checks them.
-pub(crate) async fn tasks(town: &Town, books: &Books) -> Result<Tasks, String> {
-    let until = Instant::now() + WITHIN;
+pub(crate) async fn tasks(chaos: &ChaosCluster, task_log: &TaskLog) -> Result<Tasks, String> {
+    let until = Instant::now() + TIMEOUT;
     loop {
-        let kept = all_tasks(town).await?;
-        let done = kept.values().all(|task| task.state == TaskState::Completed) && {
-            let record = books.record();
+        let stored = all_tasks(chaos).await?;
+        let done = stored.values().all(|task| task.state == TaskState::Completed) && {
+            let record = task_log.record();
             record.broken.is_some()
-                || record.acked.iter().all(|task| record.told.contains_key(task))
+                || record.acked.iter().all(|task| record.streamed.contains_key(task))
         };
         if done || Instant::now() >= until {
-            return Ok(compare(&books.record(), &kept));
+            return Ok(compare(&task_log.record(), &stored));
         }
         sleep(Duration::from_millis(500)).await;
     }
 }
 
-async fn all_tasks(town: &Town) -> Result<BTreeMap<TaskId, Kept>, String> {
-    let mut kept = BTreeMap::new();
+async fn all_tasks(chaos: &ChaosCluster) -> Result<BTreeMap<TaskId, StoredTask>, String> {
+    let mut stored = BTreeMap::new();
     let namespace = "default".to_owned();
     let mut filter = TaskFilter { namespace, limit: PAGE, ..TaskFilter::default() };
     loop {
-        let page = town.client.tasks(&filter, Consistency::Linearizable).await;
+        let page = chaos.client.tasks(&filter, Consistency::Linearizable).await;
         let page = page.map_err(|error| format!("tasks cannot be listed: {error}"))?;
         for task in page.tasks {
             let result = task.result.map(|result| match result {
                 Payload::Inline(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
                 Payload::Blob { digest, .. } => digest.to_string(),
             });
-            kept.insert(task.id, Kept { state: task.state, result });
+            stored.insert(task.id, StoredTask { state: task.state, result });
         }
         filter.cursor = page.cursor;
         if filter.cursor.is_none() {
-            return Ok(kept);
+            return Ok(stored);
         }
     }
 }
 
 /// Compares the clients' record with the ledger.
-pub(crate) fn compare(record: &Record, kept: &BTreeMap<TaskId, Kept>) -> Tasks {
+pub(crate) fn compare(record: &Record, stored: &BTreeMap<TaskId, StoredTask>) -> Tasks {
     let mut tasks = Tasks {
         acknowledged: record.acked.len(),
         completions: record.completed.len(),
         ..Tasks::default()
     };
     for task in &record.acked {
-        match kept.get(task) {
-            Some(Kept { state: TaskState::Completed, .. }) => {}
-            Some(kept) => tasks.lost.push(format!("{task} is {}", kept.state)),
-            None => tasks.lost.push(format!("{task} is not there")),
+        match stored.get(task) {
+            Some(StoredTask { state: TaskState::Completed, .. }) => {}
+            Some(stored) => tasks.lost.push(format!("{task} is {}", stored.state)),
+            None => tasks.lost.push(format!("{task} is missing")),
         }
     }
-    for (task, tokens) in record.told.iter().filter(|(_task, tokens)| tokens.len() > 1) {
-        tasks.twice.push(format!("{task}: the stream told of {tokens:?}"));
+    for (task, tokens) in record.streamed.iter().filter(|(_task, tokens)| tokens.len() > 1) {
+        tasks.twice.push(format!("{task}: the event stream reported {tokens:?}"));
     }
     match &record.broken {
-        Some(why) => tasks.untold.push(format!("the event stream ended: {why}")),
+        Some(why) => tasks.missing_events.push(format!("the event stream ended: {why}")),
         None => {
-            let untold = record.acked.iter().filter(|task| !record.told.contains_key(task));
-            tasks.untold.extend(untold.map(|task| format!("{task}: no event of its completion")));
+            let missing_events =
+                record.acked.iter().filter(|task| !record.streamed.contains_key(task));
+            tasks
+                .missing_events
+                .extend(missing_events.map(|task| format!("{task}: no event of its completion")));
         }
     }
     for (task, tokens) in &record.completed {
-        let result = kept.get(task).and_then(|kept| kept.result.as_deref());
-        let told = tokens.iter().map(ToString::to_string).collect::<Vec<_>>();
-        if told.len() != 1 || result != Some(told[0].as_str()) {
-            tasks.twice.push(format!("{task}: {told:?} were acknowledged, {result:?} is kept"));
+        let result = stored.get(task).and_then(|stored| stored.result.as_deref());
+        let streamed = tokens.iter().map(ToString::to_string).collect::<Vec<_>>();
+        if streamed.len() != 1 || result != Some(streamed[0].as_str()) {
+            tasks
+                .twice
+                .push(format!("{task}: {streamed:?} were acknowledged, {result:?} is stored"));
         }
     }
     tasks
 }
 
 /// Reads every key in the history, and appends the reads to it.
-pub(crate) async fn read_all(town: &Town, begun: Instant, history: &mut History) {
+pub(crate) async fn read_all(chaos: &ChaosCluster, started_at: Instant, history: &mut History) {
     let keys: Vec<String> = history.by_key().into_keys().map(str::to_owned).collect();
     let mut running = JoinSet::new();
     for (reader, part) in keys.chunks(keys.len().div_ceil(READERS).max(1)).enumerate() {
         let part = part.to_vec();
-        let within = Duration::from_secs(10);
-        let urls = town.cluster.urls();
-        let mut caller = Caller::new(&urls, town.cluster.token(), reader, within);
+        let timeout = Duration::from_secs(10);
+        let urls = chaos.cluster.urls();
+        let mut caller = Caller::new(&urls, chaos.cluster.token(), reader, timeout);
         running.spawn(async move {
             let mut read = Vec::new();
             for key in part {
-                let called = Time::ZERO + begun.elapsed();
-                let end = caller.ask(&key, &Asked::Get).await;
-                assert_ne!(end, End::Failed, "all is healed, and {key} cannot be read");
-                read.push((key, called, end, Time::ZERO + begun.elapsed()));
+                let called = Time::ZERO + started_at.elapsed();
+                let end = caller.send(&key, &Asked::Get).await;
+                assert_ne!(end, End::Failed, "cannot read {key} after all faults were healed");
+                read.push((key, called, end, Time::ZERO + started_at.elapsed()));
             }
             read
         });
     }
     while let Some(read) = running.join_next().await {
         for (key, called, end, returned) in read.expect("no panic") {
-            let place = history.call(u32::MAX, &key, Asked::Get, called);
-            history.end(place, end, returned);
+            let index = history.call(u32::MAX, &key, Asked::Get, called);
+            history.end(index, end, returned);
         }
     }
 }
 
 /// Errors from `quorate storage verify` on the stopped nodes' directories.
-pub(crate) fn directories(town: &Town) -> Vec<String> {
+pub(crate) fn directories(chaos: &ChaosCluster) -> Vec<String> {
     let verify = |directory: &PathBuf| {
-        let (code, said) = quorate(&format!("storage verify {}", directory.display()), &[], "");
-        (code != Some(0)).then(|| format!("{}: {said}", directory.display()))
+        let (code, output) = quorate(&format!("storage verify {}", directory.display()), &[], "");
+        (code != Some(0)).then(|| format!("{}: {output}", directory.display()))
     };
-    town.directories().iter().filter_map(verify).collect()
+    chaos.directories().iter().filter_map(verify).collect()
 }
 
 /// Panics in the nodes' logs.
-pub(crate) fn panics(town: &Town) -> Vec<String> {
+pub(crate) fn panics(chaos: &ChaosCluster) -> Vec<String> {
     let mut found = Vec::new();
-    for at in 0..town.nodes {
-        let text = std::fs::read_to_string(town.cluster.log_file(at)).unwrap_or_default();
+    for at in 0..chaos.nodes {
+        let text = std::fs::read_to_string(chaos.cluster.log_file(at)).unwrap_or_default();
         let mut lines = text.lines();
         while let Some(line) = lines.by_ref().find(|line| line.contains("panicked at")) {
-            let why = lines.next().unwrap_or_default();
-            found.push(format!("the node at place {at}: {line} {why}"));
+            let reason = lines.next().unwrap_or_default();
+            found.push(format!("the node at index {at}: {line} {reason}"));
         }
     }
     found
 }
 
 /// Waits until all nodes have applied the same index, and returns their common state digest.
-pub(crate) async fn one_state(town: &Town) -> Result<(Index, Digest), String> {
-    let until = Instant::now() + WITHIN;
+pub(crate) async fn common_state(chaos: &ChaosCluster) -> Result<(Index, Digest), String> {
+    let until = Instant::now() + TIMEOUT;
     loop {
-        let views = town.all().await.unwrap_or_default();
+        let views = chaos.all().await.unwrap_or_default();
         let mut states = BTreeMap::<Index, Vec<Digest>>::new();
         for group in views.iter().flat_map(|view| &view.groups) {
             states.entry(group.applied_index).or_default().push(group.state_digest);
@@ -180,12 +185,12 @@ pub(crate) async fn one_state(town: &Town) -> Result<(Index, Digest), String> {
             }
         }
         if let [(index, digests)] = &states.iter().collect::<Vec<_>>()[..]
-            && digests.len() == town.nodes
+            && digests.len() == chaos.nodes
         {
             return Ok((**index, digests[0]));
         }
         if Instant::now() >= until {
-            return Err(format!("nodes did not come to one index: {states:?}"));
+            return Err(format!("nodes did not reach the same index: {states:?}"));
         }
         sleep(Duration::from_millis(200)).await;
     }

@@ -24,7 +24,7 @@ const BATCH: u64 = 10;
 /// Leases that a worker holds at once.
 const SLOTS: u32 = 16;
 /// Short enough for a worker to try another node before its lease expires.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The tasks as clients observed them.
 #[derive(Default)]
@@ -34,19 +34,19 @@ pub(crate) struct Record {
     /// Acknowledged completions, by task.
     pub(crate) completed: BTreeMap<TaskId, BTreeSet<Token>>,
     /// Completions seen on the event stream, by task.
-    pub(crate) told: BTreeMap<TaskId, Vec<Option<Token>>>,
+    pub(crate) streamed: BTreeMap<TaskId, Vec<Option<Token>>>,
     /// The error that ended the event stream, which should survive every fault without a gap.
     pub(crate) broken: Option<String>,
 }
 
 /// State shared by the submitter and the workers.
 #[derive(Clone)]
-pub(crate) struct Books {
+pub(crate) struct TaskLog {
     record: Arc<Mutex<Record>>,
     meter: Arc<Meter>,
 }
 
-impl Books {
+impl TaskLog {
     pub(crate) fn new(meter: Arc<Meter>) -> Self {
         Self { record: Arc::default(), meter }
     }
@@ -57,8 +57,14 @@ impl Books {
 }
 
 /// Submits tasks at this rate until stopped.
-pub(crate) async fn submit(client: Client, books: Books, a_second: u64, stop: Arc<AtomicBool>) {
-    let every = Duration::from_secs(BATCH) / u32::try_from(a_second.max(1)).expect("few");
+pub(crate) async fn submit(
+    client: Client,
+    task_log: TaskLog,
+    per_second: u64,
+    stop: Arc<AtomicBool>,
+) {
+    let every =
+        Duration::from_secs(BATCH) / u32::try_from(per_second.max(1)).expect("a small number");
     let mut pace = tokio::time::interval(every);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !stop.load(Ordering::Relaxed) {
@@ -68,21 +74,21 @@ pub(crate) async fn submit(client: Client, books: Books, a_second: u64, stop: Ar
         let Ok(answers) = client.submit_many(specs).await else { continue };
         let acked: Vec<TaskId> =
             answers.into_iter().flatten().map(|submitted| submitted.id).collect();
-        books.meter.served(u64::try_from(acked.len()).expect("few"));
-        books.record().acked.extend(acked);
+        task_log.meter.served(u64::try_from(acked.len()).expect("a small number"));
+        task_log.record().acked.extend(acked);
     }
 }
 
 /// Records the completions on the event stream.
-pub(crate) async fn watch(mut events: EventStream, books: Books) {
+pub(crate) async fn watch(mut events: EventStream, task_log: TaskLog) {
     while let Some(seen) = events.next().await {
         match seen {
             Ok(Seen {
                 kind: EventKind::Task { task, state: TaskState::Completed, token, .. },
                 ..
-            }) => books.record().told.entry(task).or_default().push(token),
+            }) => task_log.record().streamed.entry(task).or_default().push(token),
             Ok(_other) => {}
-            Err(error) => books.record().broken = Some(error.to_string()),
+            Err(error) => task_log.record().broken = Some(error.to_string()),
         }
     }
 }
@@ -95,16 +101,16 @@ fn spec() -> TaskSpec {
 pub(crate) struct Workers {
     urls: String,
     token: String,
-    books: Books,
+    task_log: TaskLog,
     running: BTreeMap<usize, Child>,
     count: usize,
 }
 
 impl Workers {
-    pub(crate) fn start(urls: &[String], token: &str, books: Books, count: usize) -> Self {
+    pub(crate) fn start(urls: &[String], token: &str, task_log: TaskLog, count: usize) -> Self {
         let running = BTreeMap::new();
         let mut workers =
-            Self { urls: urls.join(","), token: token.to_owned(), books, running, count };
+            Self { urls: urls.join(","), token: token.to_owned(), task_log, running, count };
         workers.fill();
         workers
     }
@@ -127,16 +133,16 @@ impl Workers {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("it starts");
+            .expect("the process starts");
         let out = child.stdout.take().expect("piped");
-        let books = self.books.clone();
+        let task_log = self.task_log.clone();
         std::thread::spawn(move || {
             for line in BufReader::new(out).lines().map_while(Result::ok) {
                 let done = line.split_once(' ').expect("a task and a token");
                 let (task, token) = (done.0.parse().expect("a task"), done.1.parse());
                 let token = token.expect("a token");
-                books.record().completed.entry(task).or_default().insert(token);
-                books.meter.served(1);
+                task_log.record().completed.entry(task).or_default().insert(token);
+                task_log.meter.served(1);
             }
         });
         child
@@ -172,10 +178,10 @@ pub(crate) async fn worker(number: &str) {
         std::io::stdin().lines().for_each(drop);
         std::process::exit(0);
     });
-    let variable = |name| std::env::var(name).expect("a worker is told where to work");
+    let variable = |name| std::env::var(name).expect("the parent sets this variable");
     let urls: Vec<String> = variable("QUORATE_URL").split(',').map(str::to_owned).collect();
     let mut options = ClientOptions::new(urls, Some(variable("QUORATE_TOKEN")));
-    options.timeout = PATIENCE;
+    options.timeout = REQUEST_TIMEOUT;
     let client = Client::new(options).expect("a client");
     let agent = Register {
         namespace: "default".to_owned(),
@@ -196,7 +202,7 @@ pub(crate) async fn worker(number: &str) {
                 let result = Payload::Inline(token.to_string().into());
                 if client.complete(task, token, result).await.is_ok() {
                     let line = format!("{task} {token}\n");
-                    std::io::stdout().write_all(line.as_bytes()).expect("whoever started it reads");
+                    std::io::stdout().write_all(line.as_bytes()).expect("the parent reads stdout");
                 }
             }
         }

@@ -34,13 +34,13 @@ struct Shell {
 
 /// A command's exit code and output.
 #[derive(Debug)]
-struct Ended {
+struct Finished {
     code: i32,
     out: String,
     err: String,
 }
 
-impl Ended {
+impl Finished {
     #[track_caller]
     fn is(self, code: i32) -> Self {
         assert_eq!(self.code, code, "{self:?}");
@@ -48,8 +48,8 @@ impl Ended {
     }
 
     #[track_caller]
-    fn says(self, words: &str) -> Self {
-        assert!(self.err.contains(words), "no `{words}` in {self:?}");
+    fn says(self, fragments: &str) -> Self {
+        assert!(self.err.contains(fragments), "no `{fragments}` in {self:?}");
         self
     }
 
@@ -85,7 +85,7 @@ impl Shell {
         command
     }
 
-    async fn run(&self, arguments: &[&str]) -> Ended {
+    async fn run(&self, arguments: &[&str]) -> Finished {
         end(self.command(arguments)).await
     }
 
@@ -96,9 +96,9 @@ impl Shell {
     }
 
     /// Starts an external worker that echoes each task's input until the test ends.
-    async fn employ(&self, capability: &str) {
+    async fn start_worker(&self, capability: &str) {
         let options = ClientOptions::new([self.url.clone()], Some(TOKEN.to_owned()));
-        let client = Client::new(options).expect("a sound address");
+        let client = Client::new(options).expect("a valid address");
         let register = Register {
             namespace: "default".to_owned(),
             name: "echo".to_owned(),
@@ -110,7 +110,7 @@ impl Shell {
             loop {
                 let wait = Duration::from_secs(60);
                 let taken = client.take(me.id, me.incarnation, &[], 4, wait).await;
-                for grant in taken.expect("work or an orderly end") {
+                for grant in taken.expect("a task or a clean shutdown") {
                     let (task, token) = (grant.lease.task, grant.lease.token);
                     client.complete(task, token, grant.spec.input).await.expect("completed");
                 }
@@ -119,11 +119,11 @@ impl Shell {
     }
 }
 
-async fn end(mut command: Command) -> Ended {
+async fn end(mut command: Command) -> Finished {
     let run = tokio::time::timeout(Duration::from_secs(60), command.output());
-    let output = run.await.expect("it ends").expect("it starts");
+    let output = run.await.expect("the process exits").expect("the process starts");
     let text = |bytes| String::from_utf8(bytes).expect("text");
-    Ended {
+    Finished {
         code: output.status.code().expect("no signal"),
         out: text(output.stdout),
         err: text(output.stderr),
@@ -131,9 +131,9 @@ async fn end(mut command: Command) -> Ended {
 }
 
 #[tokio::test]
-async fn a_task_goes_from_the_shell_to_a_worker_and_back() {
+async fn task_round_trips_through_worker() {
     let shell = Shell::open().await;
-    shell.employ("echo").await;
+    shell.start_worker("echo").await;
     let submit = ["task", "submit", "--capability", "echo", "--input", "hello", "--wait"];
     let waited = shell.run(&submit).await.is(0);
     let last = waited.out.lines().last().expect("a last state");
@@ -147,12 +147,12 @@ async fn a_task_goes_from_the_shell_to_a_worker_and_back() {
 }
 
 #[tokio::test]
-async fn a_task_that_does_not_complete_ends_its_watch_with_1() {
+async fn watch_of_unsuccessful_task_exits_with_1() {
     let shell = Shell::open().await;
     let id = shell.run(&["task", "submit", "-c", "nobody", "-l", "a=b"]).await.is(0).out;
     let id = id.trim();
-    let why = shell.run(&["task", "why", id, "-o", "json"]).await.is(0).json();
-    assert_eq!(why["waits"], "no agent has offered a slot");
+    let reason = shell.run(&["task", "why", id, "-o", "json"]).await.is(0).json();
+    assert_eq!(reason["waits"], "no agent has offered a slot");
     let cancelled = shell.run(&["task", "cancel", id, "-o", "json"]).await.is(0).json();
     assert_eq!(cancelled, json!({ "id": id, "cancelled": true }));
     let watched = shell.run(&["task", "watch", id]).await.is(1);
@@ -160,11 +160,11 @@ async fn a_task_that_does_not_complete_ends_its_watch_with_1() {
 }
 
 #[tokio::test]
-async fn whoever_asks_for_what_no_agent_can_do_is_told_what_they_can() {
+async fn unknown_capability_lists_available_ones() {
     let shell = Shell::open().await;
-    shell.employ("echo").await;
+    shell.start_worker("echo").await;
     // Wait for the worker to poll, or the submission is rejected.
-    let takes = |(asked, _): &(Request, u64)| matches!(asked, Request::Take { .. });
+    let takes = |(requested, _): &(Request, u64)| matches!(requested, Request::Take { .. });
     shell.toy.until(|inside| inside.asked.iter().any(takes)).await;
     let mut hosted = shell.toy.inside().agents.values().next().cloned().expect("registered");
     (hosted.id, hosted.spec.hosted) = (AgentId(99), true);
@@ -180,7 +180,7 @@ async fn whoever_asks_for_what_no_agent_can_do_is_told_what_they_can() {
     assert!(!busy.err.contains("known are"), "{busy:?}");
 
     let mut command = shell.command(&["task", "submit", "-c", "ecko", "--wait"]);
-    let mut running = command.stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut running = command.stderr(Stdio::piped()).spawn().expect("the process starts");
     let mut lines = BufReader::new(running.stderr.take().expect("piped")).lines();
     let note = async {
         loop {
@@ -190,14 +190,14 @@ async fn whoever_asks_for_what_no_agent_can_do_is_told_what_they_can() {
             }
         }
     };
-    let note = tokio::time::timeout(Duration::from_secs(60), note).await.expect("in time");
+    let note = tokio::time::timeout(Duration::from_secs(60), note).await.expect("no timeout");
     assert!(note.contains("no agent has offered a slot; did you mean `echo`?"), "{note}");
     shell.run(&["task", "cancel", "t0000000000000001"]).await.is(0);
-    assert_eq!(running.wait().await.expect("it ends").code(), Some(1));
+    assert_eq!(running.wait().await.expect("the process exits").code(), Some(1));
 }
 
 #[tokio::test]
-async fn each_kind_of_failure_has_its_code_and_a_next_command() {
+async fn each_failure_has_exit_code_and_next_command() {
     let shell = Shell::open().await;
     shell.run(&["task", "get", "t00000000000000ff"]).await.is(3).says("next: see what there is");
     let keyed = |input| ["task", "submit", "-c", "x", "--key", "k", "--input", input];
@@ -222,7 +222,7 @@ async fn each_kind_of_failure_has_its_code_and_a_next_command() {
 }
 
 #[tokio::test]
-async fn the_context_file_names_the_cluster_and_others_get_no_token() {
+async fn context_token_is_sent_only_to_its_cluster() {
     let shell = Shell::open().await;
     let context = json!({ "urls": [shell.url], "token": TOKEN }).to_string();
     let path = shell.file("context.json", context.as_bytes());
@@ -242,7 +242,7 @@ async fn the_context_file_names_the_cluster_and_others_get_no_token() {
 }
 
 #[tokio::test]
-async fn large_input_becomes_a_blob_before_its_task() {
+async fn large_input_is_uploaded_as_blob() {
     let shell = Shell::open().await;
     let content = vec![b'x'; INLINE_BYTES_MAX + 1];
     let path = shell.file("large", &content);
@@ -255,7 +255,7 @@ async fn large_input_becomes_a_blob_before_its_task() {
 }
 
 #[tokio::test]
-async fn a_spec_file_says_it_all_and_its_mistakes_are_told() {
+async fn spec_file_is_submitted_and_validated() {
     let shell = Shell::open().await;
     let spec = json!({ "capabilities": ["index"], "priority": 9, "queue": "q" }).to_string();
     let path = shell.file("task.json", spec.as_bytes());
@@ -267,7 +267,7 @@ async fn a_spec_file_says_it_all_and_its_mistakes_are_told() {
 }
 
 #[tokio::test]
-async fn lists_are_tables_for_people_and_json_for_programs() {
+async fn lists_print_as_tables_or_json() {
     let shell = Shell::open().await;
     for queue in ["a", "b", "a"] {
         shell.run(&["task", "submit", "-c", "x", "--queue", queue]).await.is(0);
@@ -277,7 +277,7 @@ async fn lists_are_tables_for_people_and_json_for_programs() {
     assert_eq!(heads, ["ID", "STATE", "QUEUE", "CAPABILITIES", "ATTEMPTS", "AGENT"]);
     let page = shell.run(&["task", "ls", "--limit", "2", "-o", "json"]).await.is(0).json();
     assert_eq!(page["tasks"].as_array().map(Vec::len), Some(2));
-    let cursor = page["cursor"].as_str().expect("there is more").to_owned();
+    let cursor = page["cursor"].as_str().expect("more output").to_owned();
     let rest = shell.run(&["task", "ls", "--cursor", &cursor, "-o", "jsonl"]).await.is(0);
     let lines: Vec<Value> =
         rest.out.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
@@ -286,9 +286,9 @@ async fn lists_are_tables_for_people_and_json_for_programs() {
 }
 
 #[tokio::test]
-async fn every_verb_answers_in_json_where_it_is_asked_to() {
+async fn every_command_supports_json_output() {
     let shell = Shell::open().await;
-    shell.employ("echo").await;
+    shell.start_worker("echo").await;
     let submitted = ["task", "submit", "-c", "echo", "-i", "x", "--key", "one"];
     let id = shell.run(&submitted).await.is(0).out.trim().to_owned();
     shell.run(&["task", "watch", &id]).await.is(0);
@@ -326,14 +326,14 @@ async fn every_verb_answers_in_json_where_it_is_asked_to() {
 }
 
 #[tokio::test]
-async fn a_lease_is_granted_kept_listed_and_revoked() {
+async fn lease_is_granted_renewed_listed_and_revoked() {
     let shell = Shell::open().await;
     let granted = shell.run(&["kv", "lease", "grant", "app", "--ttl", "60"]).await.is(0);
     let lease = granted.out.trim();
     shell.run(&["kv", "put", "app/a", "x", "--lease", lease]).await.is(0);
     let keep = ["kv", "lease", "keep", lease, "--once"];
-    let kept = shell.run(&keep).await.is(0);
-    assert_eq!(kept.out, format!("{lease} lives 60s\n"));
+    let stored = shell.run(&keep).await.is(0);
+    assert_eq!(stored.out, format!("{lease} lives 60s\n"));
     let listed = shell.run(&["kv", "lease", "ls", "-o", "jsonl"]).await.is(0).json();
     assert_eq!((&listed["lease"], &listed["holds"]), (&json!(lease), &json!(1)));
     let revoked = shell.run(&["kv", "lease", "revoke", lease, "-o", "json"]).await.is(0).json();
@@ -343,27 +343,27 @@ async fn a_lease_is_granted_kept_listed_and_revoked() {
 }
 
 #[tokio::test]
-async fn a_lease_is_kept_until_a_signal_comes() {
+async fn lease_keepalive_runs_until_signal() {
     let shell = Shell::open().await;
     let lease = shell.run(&["kv", "lease", "grant", "app", "--ttl", "1"]).await.is(0).out;
     let mut command = shell.command(&["kv", "lease", "keep", lease.trim(), "-o", "jsonl"]);
-    let mut running = command.stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut running = command.stdout(Stdio::piped()).spawn().expect("the process starts");
     let mut lines = BufReader::new(running.stdout.take().expect("piped")).lines();
     for _sign in 0..3 {
         let line = tokio::time::timeout(Duration::from_secs(60), lines.next_line()).await;
-        let line = line.expect("in time").expect("read").expect("a line");
+        let line = line.expect("no timeout").expect("read").expect("a line");
         assert_eq!(line, r#"{"term_ms":1000}"#);
     }
     running.kill().await.expect("killed");
 }
 
 #[tokio::test]
-async fn a_batch_does_what_it_can_and_ends_as_the_first_refusal() {
+async fn batch_continues_after_error_and_exits_with_first() {
     let shell = Shell::open().await;
     let put = |key: &str, expect: &str| json!({ "put": { "key": key, "value": { "text": "x" }, "expect": expect } });
-    let sound = json!({ "ops": [put("app/a", "absent"), { "get": { "key": "app/a" } }] });
-    let sound = shell.file("sound.json", sound.to_string().as_bytes());
-    let done = shell.run(&["kv", "batch", &sound, "-o", "json"]).await.is(0).json();
+    let valid = json!({ "ops": [put("app/a", "absent"), { "get": { "key": "app/a" } }] });
+    let valid = shell.file("sound.json", valid.to_string().as_bytes());
+    let done = shell.run(&["kv", "batch", &valid, "-o", "json"]).await.is(0).json();
     assert_eq!(done["results"][1]["done"]["got"]["value"]["text"], "x");
     let half = json!({ "ops": [put("app/a", "absent"), put("app/b", "absent")] });
     let half = shell.file("half.json", half.to_string().as_bytes());
@@ -373,7 +373,7 @@ async fn a_batch_does_what_it_can_and_ends_as_the_first_refusal() {
 }
 
 #[tokio::test]
-async fn a_reply_is_printed_as_it_is() {
+async fn reply_is_printed_verbatim() {
     let shell = Shell::open().await;
     let whole = shell.run(&["call", "echo", "--input", "hello"]).await.is(0);
     assert_eq!(whole.out, "hello", "no byte more");
@@ -388,7 +388,7 @@ async fn a_reply_is_printed_as_it_is() {
 }
 
 #[tokio::test]
-async fn policies_come_by_name_and_by_file() {
+async fn policy_applies_by_name_or_file() {
     let shell = Shell::open().await;
     shell.run(&["policy", "apply", "load-aware"]).await.is(0);
     shell.run(&["policy", "apply", "load-awar"]).await.is(3).says("did you mean `load-aware`?");
@@ -410,15 +410,15 @@ async fn policies_come_by_name_and_by_file() {
 }
 
 #[tokio::test]
-async fn events_are_printed_as_they_come() {
+async fn events_are_streamed() {
     let shell = Shell::open().await;
     let mut command = shell.command(&["events", "-o", "jsonl", "--after", "0-0.0"]);
-    let mut running = command.stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut running = command.stdout(Stdio::piped()).spawn().expect("the process starts");
     let mut lines = BufReader::new(running.stdout.take().expect("piped")).lines();
     for n in 1..3 {
         shell.run(&["task", "submit", "-c", "x"]).await.is(0);
         let line = tokio::time::timeout(Duration::from_secs(60), lines.next_line()).await;
-        let line = line.expect("in time").expect("read").expect("a line");
+        let line = line.expect("no timeout").expect("read").expect("a line");
         let event: Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!(event["task"], format!("t{n:016x}"));
         assert_eq!(event["state"], TaskState::Queued.to_string());
@@ -427,7 +427,7 @@ async fn events_are_printed_as_they_come() {
 }
 
 #[tokio::test]
-async fn the_faulty_program_wants_its_fault_first() {
+async fn faulty_binary_requires_fault_flag_first() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-faulty"));
     command.args(["agent", "ls"]).env_clear();
     end(command).await.is(2).says("--fault drop-completion=N");

@@ -39,24 +39,24 @@ fn program(dir: &Path, arguments: &[&str]) -> Command {
         program.env_remove(name);
     });
     // All test runs share the downloaded tools and the Rust bindings generator.
-    let kept = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    program.env("XDG_CACHE_HOME", kept).env("CARGO_BUILD_BUILD_DIR", kept.join("guests"));
+    let stored = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    program.env("XDG_CACHE_HOME", stored).env("CARGO_BUILD_BUILD_DIR", stored.join("guests"));
     program.args(arguments).current_dir(dir);
     program
 }
 
 fn done(dir: &Path, arguments: &[&str]) {
     let output = quorate(dir, arguments);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "quorate {}: {said}", arguments.join(" "));
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "quorate {}: {printed}", arguments.join(" "));
 }
 
 /// Whether these programs are installed. Panics instead if skipping is forbidden.
 fn has(programs: &[&[&str]]) -> bool {
-    programs.iter().all(|words| {
-        let run = Command::new(words[0]).args(&words[1..]).output();
+    programs.iter().all(|fragments| {
+        let run = Command::new(fragments[0]).args(&fragments[1..]).output();
         let found = run.is_ok_and(|output| output.status.success());
-        let line = words.join(" ");
+        let line = fragments.join(" ");
         assert!(found || std::env::var_os(NO_SKIPS).is_none(), "`{line}` is needed here");
         if !found {
             eprintln!("skipped: `{line}` does not run on this machine");
@@ -69,7 +69,7 @@ fn has(programs: &[&[&str]]) -> bool {
 fn is_online() -> bool {
     let reached = || {
         let mut places = ("index.crates.io", 443).to_socket_addrs().ok()?;
-        places.find(|place| TcpStream::connect_timeout(place, Duration::from_secs(3)).is_ok())
+        places.find(|index| TcpStream::connect_timeout(index, Duration::from_secs(3)).is_ok())
     };
     let online = std::env::var_os(NO_SKIPS).is_some() || reached().is_some();
     if !online {
@@ -90,13 +90,14 @@ fn failing(folder: &Path, lang: &str, world: &str) -> Vec<String> {
     eprintln!("{lang} {world}: {report:#}");
     let checks = report["checks"].as_array().expect("rows");
     if world == "agent" {
-        let reply = checks.iter().find(|check| check["what"] == "work").expect("it works");
+        let reply =
+            checks.iter().find(|check| check["what"] == "work").expect("the operation succeeds");
         assert_eq!(reply["found"], "5 bytes: \"HELLO\"");
     }
     if lang == "python" {
         let large = checks.iter().filter_map(|check| check["found"].as_str());
         let named = large.filter(|found| found.contains("class `interpreted`")).count();
-        assert_eq!(named, 1, "a whole language comes with it");
+        assert_eq!(named, 1, "the component embeds a language runtime");
     }
     let failed = checks.iter().filter(|check| check["passed"] == false);
     let failed: Vec<String> =
@@ -106,7 +107,7 @@ fn failing(folder: &Path, lang: &str, world: &str) -> Vec<String> {
 }
 
 /// Long enough to compile three 18 MB components on a busy machine.
-const WITHIN: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Builds and checks a balancer and an agent in this language, and runs both on a live node.
 fn serves(lang: &str) {
@@ -118,7 +119,7 @@ fn serves(lang: &str) {
         timed(&component("balancer"), &component("agent"));
     }
     let plugin = component("agent").display().to_string();
-    let balancer = fs::read(component("balancer")).expect("it was built");
+    let balancer = fs::read(component("balancer")).expect("the build output exists");
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     runtime.block_on(works(lang, plugin, balancer));
 }
@@ -130,7 +131,7 @@ fn timed(balancer: &Path, agent: &Path) {
         let component = component.display().to_string();
         let output = quorate(Path::new("."), &["plugin", "bench", &component, "-o", "json"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        serde_json::from_slice(&output.stdout).expect("figures")
+        serde_json::from_slice(&output.stdout).expect("measurements")
     };
     let paces = bench(balancer);
     let paces = paces.as_array().expect("rows");
@@ -138,11 +139,11 @@ fn timed(balancer: &Path, agent: &Path) {
     assert!(own["policy"].as_str().is_some_and(|name| name.ends_with("(yours)")), "{own}");
     assert_eq!(ships.len(), 11);
     for pace in paces {
-        let figure = |name: &str| pace[name].as_f64().unwrap_or_default();
+        let metric = |name: &str| pace[name].as_f64().unwrap_or_default();
         for name in ["pick_ns", "pick_calls", "batched_ns"] {
-            assert!(figure(name) > 0.0, "{name} of {pace}");
+            assert!(metric(name) > 0.0, "{name} of {pace}");
         }
-        assert!(pace == own || figure("native_ns") > 0.0, "{pace}");
+        assert!(pace == own || metric("native_ns") > 0.0, "{pace}");
     }
     let pace = bench(agent);
     let [first, p50, p99] = ["first_us", "p50_us", "p99_us"].map(|name| pace[name].as_f64());
@@ -155,22 +156,22 @@ async fn works(lang: &str, plugin: String, balancer: Vec<u8>) {
     let layout =
         Layout { nodes: 1, shards: 1, dir: None, first_api_port: None, agents, signed: false };
     let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("laid out");
+    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("the cluster files are valid");
     cluster.start().expect("started");
-    cluster.wait_all_ready(WITHIN).await.expect("it serves");
+    cluster.wait_all_ready(TIMEOUT).await.expect("the cluster responds");
     let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
-    options.timeout = WITHIN;
-    let client = Client::new(options).expect("sound addresses");
+    options.timeout = TIMEOUT;
+    let client = Client::new(options).expect("valid addresses");
 
     let source = || PolicySource::Component(balancer.clone().into(), lang.to_owned());
     let plan = Plan { soak_ms: 0, ..Plan::default() };
     if lang == "python" {
         let refused = client.apply_policy("balancer", source(), plan.clone()).await;
-        let said = refused.expect_err("it is slow, and nobody said that it may be").to_string();
-        assert!(said.contains("--allow-slow"), "{said}");
+        let output = refused.expect_err("a slow policy is rejected by default").to_string();
+        assert!(output.contains("--allow-slow"), "{output}");
     }
     let terms = PolicyTerms { allow_slow: true, plan, ..PolicyTerms::default() };
-    client.apply_policy("balancer", source(), terms).await.expect("it is applied");
+    client.apply_policy("balancer", source(), terms).await.expect("the policy is applied");
     for _call in 0..20 {
         let mut call = CallRequest::new("shout", "hello");
         call.deadline = Duration::from_secs(30);
@@ -198,7 +199,7 @@ impl Drop for Child {
 /// A balancer is applied, and applied again when its source changes.
 #[test]
 #[ignore = "soak suite: toolchains"]
-fn one_at_work_while_it_is_written() {
+fn balancer_reloads_when_source_changes() {
     if !is_online() || !has(&[&["node", "--version"], &["npm", "--version"]]) {
         return;
     }
@@ -207,23 +208,25 @@ fn one_at_work_while_it_is_written() {
     let mut dev = program(folder.path(), &["dev", "--nodes", "1", "--plugin", "mine"]);
     let dev = dev.env("HOME", folder.path()).env("XDG_CONFIG_HOME", folder.path());
     let dev = dev.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut dev = Child(dev.spawn().expect("it starts"));
+    let mut dev = Child(dev.spawn().expect("the process starts"));
     let mut remarks = dev.0.stderr.take().expect("piped");
-    let told = BufReader::new(dev.0.stdout.take().expect("piped")).lines();
-    let mut applied =
-        told.map(|line| line.expect("text")).filter(|line| line.contains("is in slot balancer"));
+    let reported = BufReader::new(dev.0.stdout.take().expect("piped")).lines();
+    let mut applied = reported
+        .map(|line| line.expect("text"))
+        .filter(|line| line.contains("is in slot balancer"));
     assert!(applied.next().is_some_and(|line| line.ends_with("as epoch 1")));
     let mut call = program(folder.path(), &["call", "code-search", "--input", "no query"]);
     let call = call.env("HOME", folder.path()).env("XDG_CONFIG_HOME", folder.path()).output();
-    let refused = call.expect("it runs").stderr;
+    let refused = call.expect("the node is running").stderr;
     assert!(String::from_utf8_lossy(&refused).contains("another format"), "the agent has seen it");
-    fs::write(folder.path().join("mine/balancing.js"), changed(folder.path())).expect("ours");
+    fs::write(folder.path().join("mine/balancing.js"), changed(folder.path()))
+        .expect("the test owns this path");
     assert!(applied.next().is_some_and(|line| line.ends_with("as epoch 2")));
     drop(dev);
-    let mut said = String::new();
-    remarks.read_to_string(&mut said).expect("text");
-    for word in ["a pick costs ", " of the last 1 decisions would have been others"] {
-        assert!(said.contains(word), "no `{word}` in: {said}");
+    let mut output = String::new();
+    remarks.read_to_string(&mut output).expect("text");
+    for fragment in ["a pick costs ", " of the last 1 decisions would have been others"] {
+        assert!(output.contains(fragment), "no `{fragment}` in: {output}");
     }
 }
 
@@ -236,10 +239,12 @@ fn changed(folder: &Path) -> String {
 
 /// Replaces the sources that `plugin new` created with those in `from`.
 fn replace_sources(from: &Path, to: &Path) {
-    for file in fs::read_dir(to).expect("it was made").map(|file| file.expect("a file").path()) {
+    for file in
+        fs::read_dir(to).expect("the namespace exists").map(|file| file.expect("a file").path())
+    {
         let name = file.file_name().expect("a name").to_string_lossy().into_owned();
         if name.contains("shout") || name.starts_with("working.") {
-            fs::remove_file(&file).expect("ours");
+            fs::remove_file(&file).expect("the test owns this path");
         }
     }
     copy(from, to);
@@ -289,7 +294,7 @@ fn serve<const N: usize>(pages: [(String, Vec<u8>); N]) -> (SocketAddr, Arc<Atom
                 None => "HTTP/1.1 404 Not Found\r\nconnection: close\r\n\r\n".to_owned(),
             };
             let body = if answer.contains("200 OK") { body } else { &[] };
-            stream.write_all(&[answer.as_bytes(), body].concat()).expect("it listens");
+            stream.write_all(&[answer.as_bytes(), body].concat()).expect("the server listens");
         }
     });
     (address, sent)
@@ -298,7 +303,7 @@ fn serve<const N: usize>(pages: [(String, Vec<u8>); N]) -> (SocketAddr, Arc<Atom
 /// The three agents of `plugins/examples/retrieval`, built as documented, answer from web pages.
 #[test]
 #[ignore = "soak suite: toolchains"]
-fn a_pipeline_of_three_languages() {
+fn retrieval_pipeline_runs_in_three_languages() {
     let programs: [&[&str]; 3] =
         [&["python3", "-m", "pip", "--version"], &["node", "--version"], &["npm", "--version"]];
     if !is_online() || !has(&programs) {
@@ -341,13 +346,13 @@ async fn answers(folder: &Path) {
         signed: false,
     };
     let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("laid out");
+    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("the cluster files are valid");
     cluster.start().expect("started");
-    cluster.wait_all_ready(WITHIN).await.expect("it serves");
+    cluster.wait_all_ready(TIMEOUT).await.expect("the cluster responds");
     let client = Client::new(ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned())));
-    let client = client.expect("sound addresses");
+    let client = client.expect("valid addresses");
 
-    let ask = |question: &str| {
+    let request = |question: &str| {
         let mut call = CallRequest::new(
             "answer",
             format!("{question}\nhttp://{address}/owls\nhttp://{address}/larks\n"),
@@ -359,21 +364,21 @@ async fn answers(folder: &Path) {
         ("When do owls hunt at night?", format!("http://{address}/owls\tOwls hunt at night.")),
         ("What sings at dawn?", format!("http://{address}/larks\tLarks sing at dawn.")),
     ] {
-        let reply = client.call(&ask(question)).await.expect("an answer");
+        let reply = client.call(&request(question)).await.expect("an answer");
         let reply = String::from_utf8(reply.body.into()).expect("text");
         assert_eq!(reply.lines().next(), Some(answer.as_str()), "{reply}");
     }
     assert_eq!(sent.load(Ordering::Relaxed), 2, "a page that has not changed is not sent again");
-    let elsewhere = CallRequest::new("fetch", "http://127.0.0.1:9/owls");
-    let refused = client.call(&elsewhere).await.expect_err("nobody named that host").to_string();
+    let remote = CallRequest::new("fetch", "http://127.0.0.1:9/owls");
+    let refused = client.call(&remote).await.expect_err("the host is not allowed").to_string();
     assert!(refused.contains("127.0.0.1:9"), "{refused}");
 }
 
 /// The registry has the layout of `wkg publish`: a manifest by tag, and two blobs by digest.
 #[test]
-fn one_from_a_registry() {
+fn plugin_is_pulled_from_oci_registry() {
     let folder = tempfile::tempdir().expect("a folder");
-    let component = wat::parse_str("(component)").expect("it is one");
+    let component = wat::parse_str("(component)").expect("a valid value");
     let digest = |bytes: &[u8]| format!("sha256:{}", quorate_types::Digest::of(bytes));
     let config = serde_json::json!({
         "created": "2026-01-01T00:00:00Z",
@@ -412,15 +417,15 @@ fn one_from_a_registry() {
         let output = quorate(folder.path(), &["plugin", "pull", plugin, "--registry", &registry]);
         (output.status.code(), String::from_utf8(output.stderr).expect("text"))
     };
-    let (code, said) = pull("acme:nought@1.0.0");
-    assert_eq!(code, Some(0), "{said}");
+    let (code, printed) = pull("acme:nought@1.0.0");
+    assert_eq!(code, Some(0), "{printed}");
     let file = folder.path().join("nought.wasm");
-    assert_eq!(fs::read(&file).expect("it was written"), component);
-    fs::remove_file(&file).expect("ours");
-    let (code, said) = pull("acme:nought@1.0.1");
-    assert!(code == Some(1) && !file.exists(), "another content than was promised: {said}");
-    let (code, said) = pull("acme:nought@2.0.0");
-    assert_eq!(code, Some(3), "{said}");
+    assert_eq!(fs::read(&file).expect("the file was written"), component);
+    fs::remove_file(&file).expect("the test owns this path");
+    let (code, printed) = pull("acme:nought@1.0.1");
+    assert!(code == Some(1) && !file.exists(), "another content than was promised: {printed}");
+    let (code, printed) = pull("acme:nought@2.0.0");
+    assert_eq!(code, Some(3), "{printed}");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::Value;
 /// Returns the exit code, standard output and standard error.
 fn quorate(arguments: &[&str]) -> (i32, String, String) {
     let run = Command::new(env!("CARGO_BIN_EXE_quorate")).args(arguments).env_clear().output();
-    let output = run.expect("it starts");
+    let output = run.expect("the process starts");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     (output.status.code().expect("no signal"), text(output.stdout), text(output.stderr))
 }
@@ -17,7 +17,7 @@ fn json(out: &str) -> Value {
 }
 
 #[test]
-fn seeds_run_under_the_flags_they_are_given() {
+fn seeds_run_with_given_flags() {
     let flags = ["--rate", "20", "--seconds", "5", "--nodes", "5", "-o", "json"];
     let run: Vec<&str> = ["sim", "run", "--seeds", "1..3"].into_iter().chain(flags).collect();
     let (code, out, err) = quorate(&run);
@@ -33,7 +33,7 @@ fn seeds_run_under_the_flags_they_are_given() {
 }
 
 #[test]
-fn a_failing_seed_prints_the_command_that_shows_it_again() {
+fn failing_seed_prints_replay_command() {
     let run = "sim run --seeds 1..2 --seconds 10 --fault double-completion=20 -o json";
     let (code, out, err) = quorate(&run.split(' ').collect::<Vec<_>>());
     let again = "quorate sim replay 1 --seconds 10 --fault double-completion=20";
@@ -48,7 +48,7 @@ fn a_failing_seed_prints_the_command_that_shows_it_again() {
 }
 
 #[test]
-fn an_unknown_fault_is_refused_by_name() {
+fn unknown_fault_is_rejected() {
     let (code, out, err) = quorate(&["sim", "replay", "1", "--fault", "late-vote"]);
     assert_eq!((code, out.as_str()), (2, ""));
     assert!(err.contains("late-vote") && err.contains("early-vote"), "{err}");

@@ -9,13 +9,13 @@ use serde_json::Value;
 fn quorate(folder: &Path, arguments: &str) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(arguments.split(' ')).env_clear().current_dir(folder);
-    let output = command.output().expect("it starts");
+    let output = command.output().expect("the process starts");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     (output.status.code().expect("no signal"), text(output.stdout), text(output.stderr))
 }
 
 #[test]
-fn a_component_stands_where_its_native_twin_does() {
+fn plugin_matches_its_native_reference() {
     let folder = tempfile::tempdir().expect("a folder");
     let (twin, bytes) = quorate_node::builtin_balancers().last().expect("some are built in");
     std::fs::write(folder.path().join("mine.wasm"), bytes).expect("written");
@@ -27,26 +27,28 @@ fn a_component_stands_where_its_native_twin_does() {
     assert_eq!((&compared["endpoints"], &compared["load_ppm"]), (&10.into(), &500_000.into()));
     let policies = compared["policies"].as_array().expect("a list");
     assert_eq!(policies.len(), quorate_node::builtin_balancers().count() + 1);
-    let figures = |name: &str| {
-        let found = policies.iter().find(|standing| standing["policy"] == name);
-        let mut standing = found.expect("it took part").as_object().expect("an object").clone();
-        let candidate = standing.remove("candidate");
-        standing.remove("policy");
-        (candidate, standing)
+    let metrics = |name: &str| {
+        let found = policies.iter().find(|status| status["policy"] == name);
+        let mut status =
+            found.expect("the policy is listed").as_object().expect("an object").clone();
+        let candidate = status.remove("candidate");
+        status.remove("policy");
+        (candidate, status)
     };
-    let ((mine, ours), (built_in, theirs)) = (figures("mine.wasm"), figures(twin));
+    let ((mine, ours), (built_in, theirs)) = (metrics("mine.wasm"), metrics(twin));
     assert_eq!((mine, built_in), (Some(true.into()), Some(false.into())));
     assert_eq!(ours, theirs, "the component and the native answer choose alike");
     assert!(ours["p99_us"]["median"].as_u64().is_some_and(|us| us > 20_000), "{ours:?}");
-    let chart = std::fs::read_to_string(folder.path().join("mine.svg")).expect("drawn");
+    let chart =
+        std::fs::read_to_string(folder.path().join("mine.svg")).expect("the chart was written");
     assert!(chart.starts_with("<svg") && chart.contains(">mine.wasm</text>"), "{chart}");
 }
 
 #[test]
-fn what_cannot_be_tried_is_refused_with_the_reason_and_a_next_step() {
+fn invalid_input_is_rejected_with_next_step() {
     let folder = tempfile::tempdir().expect("a folder");
     std::fs::write(folder.path().join("text.wasm"), "no component").expect("written");
-    for (arguments, code, words) in [
+    for (arguments, code, fragments) in [
         ("--scenario slow", 2, ["no scenario `slow`", "slow-node, failing-node", "--scenario all"]),
         ("none.wasm", 3, ["cannot read none.wasm", "os error 2", "next: quorate plugin build"]),
         ("text.wasm", 1, ["text.wasm is no balancing policy", ": ", "plugins/README.md"]),
@@ -59,8 +61,8 @@ fn what_cannot_be_tried_is_refused_with_the_reason_and_a_next_step() {
     ] {
         let (ended, _out, err) = quorate(folder.path(), &format!("sim policy {arguments}"));
         assert_eq!(ended, code, "{arguments}: {err}");
-        for word in words {
-            assert!(err.contains(word), "no `{word}` for {arguments} in {err}");
+        for fragment in fragments {
+            assert!(err.contains(fragment), "no `{fragment}` for {arguments} in {err}");
         }
     }
 }

@@ -32,14 +32,14 @@ async fn council_resumes_from_released_directories_and_certificates_verify() {
     let proof = fs::read(certificate).expect("the certificate");
     assert!(client.decision_proof(3).await.expect("an archived decision") == proof);
 
-    let motion = |value: &str, key: &str| Motion {
+    let proposal = |value: &str, key: &str| Motion {
         topic: "budget".to_owned(),
         value: value.into(),
         key: key.to_owned(),
     };
-    let repeated = client.decide(&motion("1200", "first")).await.expect("decided");
+    let repeated = client.decide(&proposal("1200", "first")).await.expect("decided");
     assert_eq!(repeated.height, 1, "a repeated proposal is deduplicated");
-    let new = client.decide(&motion("1400", "third")).await.expect("decided");
+    let new = client.decide(&proposal("1400", "third")).await.expect("decided");
     assert_eq!(new.height, 4);
     let proof = client.decision_proof(new.height).await.expect("the new decision");
     fs::write(fixture.file("new.cert"), proof).expect("writable");

@@ -16,7 +16,7 @@ use quorate_types::{Digest, Payload, TaskSpec, TaskState};
 use serde_json::json;
 
 use super::fixture::{Fixture, PLUGINS, assert_contains, path, untar};
-use crate::harness::{WITHIN, client, comes, http};
+use crate::harness::{TIMEOUT, client, http, until_async};
 
 const NAMESPACE: &str = "default";
 const PHASES: [&str; 2] = ["snapshot", "log"];
@@ -53,13 +53,13 @@ async fn assert_tasks(fixture: &Fixture, client: &Client) {
                 let now = client.task(task.id, Linearizable).await.ok()?;
                 (now.task.state == TaskState::Queued).then_some(())
             };
-            comes("the lease is requeued", requeued).await;
+            until_async("the lease is requeued", requeued).await;
             expected["state"] = json!("queued");
             expected.as_object_mut().expect("an object").remove("lease");
         }
         fixture.assert_served(&http, &route, &expected).await;
-        let why = format!("{route}/why");
-        fixture.assert_served(&http, &why, &responses[&why]).await;
+        let reason = format!("{route}/why");
+        fixture.assert_served(&http, &reason, &responses[&reason]).await;
 
         let result = Payload::Inline(format!("result of {name}").into());
         assert_eq!(task.result, (task.state == TaskState::Completed).then_some(result));
@@ -102,7 +102,7 @@ async fn assert_plugins(fixture: &Fixture, client: &Client) {
     let balancer = policies.iter().find(|policy| policy.slot == "balancer").expect("a balancer");
     assert_eq!((balancer.name.as_str(), balancer.history.len()), ("q-learning", 5));
     let call = CallRequest::new("echo", "hello");
-    let reply = comes("a call succeeds", async || client.call(&call).await.ok()).await;
+    let reply = until_async("a call succeeds", async || client.call(&call).await.ok()).await;
     assert_eq!((&reply.body[..], reply.policy_epoch), (&b"hello"[..], balancer.epoch));
 }
 
@@ -123,7 +123,7 @@ async fn assert_writable(fixture: &Fixture, client: &Client) {
     let worker = client.register(&worker).await.expect("registered");
     let wait = Duration::from_secs(1);
     let take = async || client.take(worker.id, worker.incarnation, &[], 1, wait).await.ok()?.pop();
-    let grant = comes("a requeued task is leased", take).await;
+    let grant = until_async("a requeued task is leased", take).await;
     let before = &tasks[grant.spec.idempotency_key.as_ref().expect("a name")];
     let old_lease = before.lease.as_ref().expect("only the leased tasks are ready for it");
     assert!(grant.lease.token > old_lease.token);
@@ -146,7 +146,7 @@ async fn assert_writable(fixture: &Fixture, client: &Client) {
         if let Some(holder) = now.holder {
             link.revoke(NAMESPACE, holder.lease).await.expect("revoked");
         }
-        let guard = link.lock(NAMESPACE, name, WITHIN).await.expect("the lock is free");
+        let guard = link.lock(NAMESPACE, name, TIMEOUT).await.expect("the lock is free");
         assert!(guard.token().0 > lock["holder"]["token"].as_u64().expect("a token"));
     }
 }
@@ -178,7 +178,7 @@ async fn cluster_starts_from_released_data_directories() {
             let read = alone.task(stored.id, Stale).await.ok()?.task;
             (read.state == stored.state).then_some(read)
         };
-        assert_eq!(comes(&format!("{name} is replayed"), replayed).await, stored);
+        assert_eq!(until_async(&format!("{name} is replayed"), replayed).await, stored);
     }
 
     let client = fixture.start().await;
@@ -197,7 +197,7 @@ async fn cluster_starts_from_released_data_directories() {
     let subject = Subject::Key("app/snapshot/deleted".into());
     let watch = KvWatch { namespace: NAMESPACE.into(), subject, after: Some(Revision::default()) };
     let mut history = link.watch(watch).await.expect("a watch");
-    let mut next = async || comes("a change", async || history.next().await?.ok()).await.what;
+    let mut next = async || until_async("a change", async || history.next().await?.ok()).await.what;
     assert!(matches!(next().await, What::Put(record) if record.value == "gone".into()));
     assert!(matches!(next().await, What::Deleted { expired: false, .. }));
 
@@ -208,7 +208,7 @@ async fn cluster_starts_from_released_data_directories() {
     let policies = client.policies(Linearizable).await.expect("the policies").policies;
     assert!(policies.iter().any(|policy| policy.name == "round-robin"), "{policies:?}");
 
-    fixture.cluster.stop(WITHIN);
+    fixture.cluster.stop(TIMEOUT);
     for node in 1..=3 {
         fixture.run(&format!("storage verify DIR/node-{node}/data"));
     }

@@ -15,7 +15,7 @@ use quorate_node::NodeConfig;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{QUORATE, WITHIN, client, comes, http, quorate};
+use crate::harness::{QUORATE, TIMEOUT, client, http, quorate, until_async};
 
 /// Next to the peer port in the fixtures' config files.
 const LOCK_PORT: u16 = 17430;
@@ -72,7 +72,7 @@ impl Fixture {
                 self.cluster.start_node(node).expect("the node starts");
             }
         }
-        self.cluster.wait_all_ready(WITHIN).await.expect("the nodes are ready");
+        self.cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
         client(self.cluster.urls(), self.cluster.token())
     }
 
@@ -103,7 +103,7 @@ impl Fixture {
             let response = request.send().await.ok();
             response.filter(|response| !response.status().is_server_error())
         };
-        comes(route, request).await.json().await.expect("JSON")
+        until_async(route, request).await.json().await.expect("JSON")
     }
 
     /// Asserts that every node serves the recorded response of each of these routes.
@@ -138,7 +138,7 @@ pub(super) fn run_json(command: &str, urls: &[String], token: &str) -> Value {
 /// across processes. The lock is a listening socket, which the system frees when its holder dies.
 fn reserve(address: IpAddr) -> TcpListener {
     // The wait covers whole tests of other processes.
-    let deadline = Instant::now() + 10 * WITHIN;
+    let deadline = Instant::now() + 10 * TIMEOUT;
     loop {
         match TcpListener::bind((address, LOCK_PORT)) {
             Ok(lock) => return lock,

@@ -13,7 +13,7 @@ use quorate_types::http::Register;
 use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 
 use crate::harness::{
-    Program, QUORATE, WITHIN, advances, agent, client, comes, lay_out_shards, scale,
+    Program, QUORATE, TIMEOUT, advances, agent, client, create_sharded_cluster, scale, until_async,
 };
 
 const NAMESPACE: &str = "default";
@@ -88,7 +88,7 @@ async fn submit_tasks(client: Client, load: Arc<Load>) -> Vec<TaskId> {
 }
 
 async fn wait_completed(client: &Client, id: TaskId) {
-    let deadline = Instant::now() + WITHIN;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let state = client.task(id, Linearizable).await.map(|found| found.task.state);
         if matches!(state, Ok(TaskState::Completed)) {
@@ -147,7 +147,7 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
         .expect("set QUORATE_RELEASED_BINARY to the path of the released `quorate`");
     let dir = tempfile::tempdir().expect("a directory");
     let agents = (1..=3).map(|node| vec![agent(&format!("echo-{node}"), "dev-echo", 4)]).collect();
-    let mut cluster = lay_out_shards(dir.path(), 3, 2, agents);
+    let mut cluster = create_sharded_cluster(dir.path(), 3, 2, agents);
     let start = |binary: &str, node: usize| {
         let folder = dir.path().join(format!("node-{}", node + 1));
         let config = folder.join("node.toml").display().to_string();
@@ -155,7 +155,7 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
         Program::start_program(binary, &["node", "run", "-f", &config], log, &[])
     };
     let mut nodes: Vec<Program> = (0..3).map(|node| start(&released, node)).collect();
-    cluster.wait_all_ready(WITHIN).await.expect("the released nodes are ready");
+    cluster.wait_all_ready(TIMEOUT).await.expect("the released nodes are ready");
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let run = |binary: &str, command: &str| {
         let output = Command::new(binary)
@@ -187,19 +187,19 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
         process.signal("TERM");
         assert!(process.end().success(), "node {} shuts down cleanly", node + 1);
         *process = start(QUORATE, node);
-        cluster.wait_ready(node, WITHIN).await.expect("the upgraded node is ready");
+        cluster.wait_ready(node, TIMEOUT).await.expect("the upgraded node is ready");
         // In a mixed cluster, each binary leads every group once. Node 3 is upgraded last.
         for leader in [1, 3] {
             for group in 0..3 {
                 let (group, to) = (GroupId(group), NodeId(leader));
                 let transfer = async || client.move_leader(group, Some(to)).await.ok();
-                comes("the leader moves", transfer).await;
+                until_async("the leader moves", transfer).await;
             }
             assert_progress(&format!("{} upgraded, node {leader} leads", node + 1), &loads).await;
         }
     }
     let raise = async || client.raise_feature_level(None).await.ok();
-    comes("the feature level is raised", raise).await;
+    until_async("the feature level is raised", raise).await;
     assert_progress("feature level raised", &loads).await;
 
     loads.iter().for_each(|load| load.is_stopped.store(true, Relaxed));
@@ -239,7 +239,7 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
         let is_raised = nodes.iter().all(|node| node.feature_level == FEATURE_LEVEL_KNOWN);
         (is_raised && digests(0).eq(digests(1)) && digests(0).eq(digests(2))).then_some(())
     };
-    comes("all replicas are equal and at the newest feature level", converged).await;
+    until_async("all replicas are equal and at the newest feature level", converged).await;
 
     assert_eq!(run(&released, &format!("kv get {}", keys[0])).trim(), keys[0]);
     for (command, expected) in [

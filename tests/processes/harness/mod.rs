@@ -18,7 +18,7 @@ use quorate_types::Term;
 use serde_json::Value;
 
 /// A generous timeout, which only a failing test reaches.
-pub(crate) const WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether to assert wall-clock speed, which needs an idle machine. `.ci/soak timing` sets the variable.
 pub(crate) fn checks_timing() -> bool {
@@ -36,12 +36,12 @@ pub(crate) fn scale(variable: &str, default: u64) -> u64 {
 pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
 /// Writes keys, tokens and config files for a cluster, without starting it.
-pub(crate) fn lay_out(dir: &Path, nodes: u8, agents: Vec<Vec<LocalAgent>>) -> LocalCluster {
-    lay_out_shards(dir, nodes, 1, agents)
+pub(crate) fn create_cluster(dir: &Path, nodes: u8, agents: Vec<Vec<LocalAgent>>) -> LocalCluster {
+    create_sharded_cluster(dir, nodes, 1, agents)
 }
 
 /// Like `create_cluster`, with several shards.
-pub(crate) fn lay_out_shards(
+pub(crate) fn create_sharded_cluster(
     dir: &Path,
     nodes: u8,
     shards: u16,
@@ -49,20 +49,20 @@ pub(crate) fn lay_out_shards(
 ) -> LocalCluster {
     let dir = Some(dir.to_owned());
     let layout = Layout { nodes, shards, dir, first_api_port: None, agents, signed: false };
-    LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("laid out")
+    LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("the cluster files are valid")
 }
 
 /// Runs a CLI command against these nodes. Returns its exit code and combined output.
-pub(crate) fn quorate(verb: &str, urls: &[String], token: &str) -> (Option<i32>, String) {
+pub(crate) fn quorate(command: &str, urls: &[String], token: &str) -> (Option<i32>, String) {
     let output = Command::new(QUORATE)
-        .args(verb.split_whitespace())
+        .args(command.split_whitespace())
         .args(["--timeout", "60"])
         .env("QUORATE_URL", urls.join(","))
         .env("QUORATE_TOKEN", token)
         .output()
-        .expect("it starts");
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.code(), String::from_utf8_lossy(&said).into_owned())
+        .expect("the process starts");
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
 }
 
 /// The config of a hosted agent.
@@ -72,7 +72,7 @@ pub(crate) fn agent(name: &str, plugin: &str, slots: u32) -> LocalAgent {
 
 /// A client of these nodes. Its timeout outlasts a stalled machine and leaves a poll time to retry.
 pub(crate) fn client(urls: impl IntoIterator<Item = String>, token: &str) -> Client {
-    client_with_timeout(urls, token, WITHIN / 2)
+    client_with_timeout(urls, token, TIMEOUT / 2)
 }
 
 /// A client for requests that are expected to use up their timeout.
@@ -87,12 +87,12 @@ pub(crate) fn client_with_timeout(
 
 /// A plain HTTP client without a proxy, for requests that our client cannot make.
 pub(crate) fn http() -> reqwest::Client {
-    reqwest::Client::builder().no_proxy().timeout(WITHIN).build().expect("a client")
+    reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build().expect("a client")
 }
 
 /// The term of each group on each node. Unchanged terms show that no election happened.
 pub(crate) async fn terms(client: &Client) -> Vec<Term> {
-    let nodes = client.cluster().await.expect("they serve");
+    let nodes = client.cluster().await.expect("the nodes respond");
     nodes.iter().flat_map(|node| &node.groups).map(|group| group.term).collect()
 }
 
@@ -131,7 +131,7 @@ impl Program {
             .stdout(Stdio::piped())
             .stderr(errors)
             .spawn()
-            .expect("it starts");
+            .expect("the process starts");
         Self { child, log }
     }
 
@@ -155,13 +155,14 @@ impl Program {
         std::thread::spawn(move || {
             BufReader::new(out).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
-        move || json_of(lines.recv_timeout(WITHIN), &log)
+        move || json_of(lines.recv_timeout(TIMEOUT), &log)
     }
 
     /// Sends a signal, by its name without `SIG`.
     pub(crate) fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
-        let sent = Command::new("kill").args(["-s", name, &pid]).status().expect("`kill` is there");
+        let sent =
+            Command::new("kill").args(["-s", name, &pid]).status().expect("`kill` is installed");
         assert!(sent.success(), "SIG{name} to {pid}");
     }
 
@@ -180,40 +181,40 @@ impl Drop for Program {
 }
 
 /// Polls until the closure returns a value, and panics on timeout.
-pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WITHIN;
+pub(crate) fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(seen) = look() {
+        if let Some(seen) = poll() {
             return seen;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {WITHIN:?}");
+        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 /// The async form of `until`, without a pause between polls.
-pub(crate) async fn comes<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn until_async<T>(what: &str, mut request: impl AsyncFnMut() -> Option<T>) -> T {
     let seen = async {
         loop {
-            if let Some(seen) = ask().await {
+            if let Some(seen) = request().await {
                 return seen;
             }
         }
     };
-    let seen = tokio::time::timeout(WITHIN, seen).await;
-    seen.unwrap_or_else(|_late| panic!("{what}: not within {WITHIN:?}"))
+    let seen = tokio::time::timeout(TIMEOUT, seen).await;
+    seen.unwrap_or_else(|_late| panic!("{what}: not within {TIMEOUT:?}"))
 }
 
 /// Waits until a background workload has raised `counter` by `more`. Fails only if the counter stalls.
 pub(crate) async fn advances(what: &str, counter: &AtomicU64, more: u64) {
     let read = || counter.load(Ordering::Relaxed);
-    let (mut seen, mut deadline) = (read(), Instant::now() + WITHIN);
+    let (mut seen, mut deadline) = (read(), Instant::now() + TIMEOUT);
     let target = seen + more;
     while seen < target {
-        assert!(Instant::now() < deadline, "{what}: no progress for {WITHIN:?}");
+        assert!(Instant::now() < deadline, "{what}: no progress for {TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(2)).await;
         if read() > seen {
-            (seen, deadline) = (read(), Instant::now() + WITHIN);
+            (seen, deadline) = (read(), Instant::now() + TIMEOUT);
         }
     }
 }
@@ -225,7 +226,7 @@ pub(crate) fn log_lines(file: &Path) -> Vec<Value> {
 }
 
 /// The log lines with this message.
-pub(crate) fn said(file: &Path, message: &str) -> Vec<Value> {
+pub(crate) fn log_lines_with(file: &Path, message: &str) -> Vec<Value> {
     let mut lines = log_lines(file);
     lines.retain(|line| line["fields"]["message"] == message);
     lines

@@ -34,8 +34,8 @@ impl Caller {
     }
 
     /// Sends one request. Returns `Failed` only if the operation certainly had no effect.
-    pub(crate) async fn ask(&mut self, key: &str, asked: &Asked) -> End {
-        let request = match asked {
+    pub(crate) async fn send(&mut self, key: &str, requested: &Asked) -> End {
+        let request = match requested {
             Asked::Get => self.request(Method::GET, key),
             Asked::Put(value) => self.request(Method::PUT, key).body(value.clone()),
             Asked::PutIf { version, value } => {
@@ -46,7 +46,7 @@ impl Caller {
         };
         let answered = tokio::time::timeout(self.within + GRACE, async {
             let response = request.send().await.ok()?;
-            read(response, asked).await
+            read(response, requested).await
         });
         let end = answered.await.ok().flatten();
         if matches!(end, None | Some(End::Unknown | End::Failed)) {
@@ -54,7 +54,7 @@ impl Caller {
             tokio::time::sleep(PAUSE).await;
         }
         // A failed read has no effect.
-        let lost = if *asked == Asked::Get { End::Failed } else { End::Unknown };
+        let lost = if *requested == Asked::Get { End::Failed } else { End::Unknown };
         end.unwrap_or(lost)
     }
 
@@ -67,14 +67,14 @@ impl Caller {
     }
 }
 
-async fn read(response: Response, asked: &Asked) -> Option<End> {
+async fn read(response: Response, requested: &Asked) -> Option<End> {
     let status = response.status();
     let body = response.bytes().await.ok()?;
     if !status.is_success() {
         let problem: Problem = serde_json::from_slice(&body).ok()?;
-        return Some(of_problem(problem.kind, asked));
+        return Some(of_problem(problem.kind, requested));
     }
-    if *asked == Asked::Get {
+    if *requested == Asked::Get {
         let record = serde_json::from_slice::<KvGot>(&body).ok()?.record;
         let value = String::from_utf8_lossy(&record.value.0).into_owned();
         return Some(End::Found(Some((value, record.version))));
@@ -86,12 +86,12 @@ async fn read(response: Response, asked: &Asked) -> Option<End> {
     }
 }
 
-fn of_problem(kind: ProblemKind, asked: &Asked) -> End {
+fn of_problem(kind: ProblemKind, requested: &Asked) -> End {
     match kind {
-        ProblemKind::NotFound if *asked == Asked::Get => End::Found(None),
+        ProblemKind::NotFound if *requested == Asked::Get => End::Found(None),
         ProblemKind::Conflict => End::Mismatch,
         ProblemKind::Busy | ProblemKind::Full => End::Failed,
-        ProblemKind::Unavailable | ProblemKind::Timeout if *asked == Asked::Get => End::Failed,
+        ProblemKind::Unavailable | ProblemKind::Timeout if *requested == Asked::Get => End::Failed,
         ProblemKind::Unavailable | ProblemKind::Timeout => End::Unknown,
         ProblemKind::Invalid
         | ProblemKind::Unauthorized
@@ -103,6 +103,8 @@ fn of_problem(kind: ProblemKind, asked: &Asked) -> End {
         | ProblemKind::Across
         | ProblemKind::TooLarge
         | ProblemKind::Internal
-        | ProblemKind::Agent => panic!("{asked:?} is a sound question, and was answered {kind:?}"),
+        | ProblemKind::Agent => {
+            panic!("{requested:?} is a sound question, and was answered {kind:?}")
+        }
     }
 }

@@ -14,7 +14,7 @@ const SHOWN: usize = 6;
 
 /// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Judged {
+pub(crate) struct CheckResult {
     pub(crate) keys: usize,
     pub(crate) operations: usize,
     /// Writes that were acknowledged.
@@ -22,9 +22,9 @@ pub(crate) struct Judged {
     /// Writes with an unknown outcome.
     pub(crate) unknown: usize,
     /// Keys whose search was abandoned.
-    pub(crate) given_up: Vec<String>,
+    pub(crate) inconclusive: Vec<String>,
     /// Keys that are not linearizable, with the offending operations.
-    pub(crate) refuted: Vec<String>,
+    pub(crate) violations: Vec<String>,
 }
 
 /// A key's interned value and its version.
@@ -38,14 +38,14 @@ enum Act {
     PutIf {
         version: u64,
         value: u64,
-        told: Told,
+        told: Observed,
     },
     /// Whether the key existed, if there was a response.
     Delete(Option<bool>),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Told {
+enum Observed {
     Done(u64),
     Mismatch,
     Nothing,
@@ -70,10 +70,10 @@ impl Model for Key {
                 told.is_none_or(|told| told == version + 1).then(|| put(value))
             }
             Act::PutIf { version: expected, value, told } => match (told, version == expected) {
-                (Told::Done(told), true) => (told == version + 1).then(|| put(value)),
-                (Told::Done(_), false) | (Told::Mismatch, true) => None,
-                (Told::Nothing, true) => Some(put(value)),
-                (Told::Mismatch | Told::Nothing, false) => Some(*state),
+                (Observed::Done(told), true) => (told == version + 1).then(|| put(value)),
+                (Observed::Done(_), false) | (Observed::Mismatch, true) => None,
+                (Observed::Nothing, true) => Some(put(value)),
+                (Observed::Mismatch | Observed::Nothing, false) => Some(*state),
             },
             Act::Delete(told) => told.is_none_or(|told| told == state.is_some()).then_some(None),
         }
@@ -81,32 +81,32 @@ impl Model for Key {
 }
 
 /// Checks each key's history separately.
-pub(crate) fn judge(history: &History) -> Judged {
-    let mut judged = Judged::default();
+pub(crate) fn check_history(history: &History) -> CheckResult {
+    let mut result = CheckResult::default();
     for (key, seen) in history.by_key() {
         let mut numbers = BTreeMap::new();
         let operations: Vec<(&history::Operation, Operation<Act>)> =
             seen.iter().filter_map(|one| Some((*one, operation(one, &mut numbers)?))).collect();
-        judged.keys += 1;
-        judged.operations += operations.len();
+        result.keys += 1;
+        result.operations += operations.len();
         let writes = || operations.iter().filter(|(one, _)| one.asked != Asked::Get);
-        judged.acknowledged +=
+        result.acknowledged +=
             writes().filter(|(one, _)| matches!(one.end, End::Put(_) | End::Deleted(_))).count();
-        judged.unknown += writes().filter(|(one, _)| one.end == End::Unknown).count();
+        result.unknown += writes().filter(|(one, _)| one.end == End::Unknown).count();
         let plain: Vec<_> = operations.iter().map(|(_, operation)| *operation).collect();
         match check_within::<Key>(&plain, STEPS_MAX) {
             Some(Ok(())) => {}
-            None => judged.given_up.push(key.to_owned()),
+            None => result.inconclusive.push(key.to_owned()),
             Some(Err(stuck)) => {
                 let from = stuck.order.len().saturating_sub(SHOWN);
-                let told = |number: &usize| format!("\n  {:?}", operations[*number].0);
-                let before: String = stuck.order[from..].iter().map(told).collect();
-                let on = told(&stuck.on);
-                judged.refuted.push(format!("of {key}:{on}\nfits nowhere, after{before}"));
+                let reported = |number: &usize| format!("\n  {:?}", operations[*number].0);
+                let before: String = stuck.order[from..].iter().map(reported).collect();
+                let on = reported(&stuck.on);
+                result.violations.push(format!("of {key}:{on}\nfits nowhere, after{before}"));
             }
         }
     }
-    judged
+    result
 }
 
 /// Returns `None` for an operation that constrains nothing.
@@ -125,9 +125,9 @@ fn operation<'a>(
         (Asked::Put(value), End::Unknown) => Act::Put(number(value), None),
         (Asked::PutIf { version, value }, end) => {
             let told = match end {
-                End::Put(told) => Told::Done(*told),
-                End::Mismatch => Told::Mismatch,
-                End::Unknown => Told::Nothing,
+                End::Put(told) => Observed::Done(*told),
+                End::Mismatch => Observed::Mismatch,
+                End::Unknown => Observed::Nothing,
                 End::Found(_) | End::Deleted(_) | End::Failed => unreachable!("no answer to it"),
             };
             Act::PutIf { version: *version, value: number(value), told }

@@ -8,15 +8,16 @@ const BIN: Duration = Duration::from_millis(100);
 /// Counts operations in 100 ms bins, and ignores those after its duration.
 #[derive(Debug)]
 pub(crate) struct Meter {
-    begun: Instant,
+    started_at: Instant,
     bins: Vec<AtomicU64>,
 }
 
 impl Meter {
     /// A meter that covers this duration from now.
-    pub(crate) fn new(span: Duration) -> Self {
-        let bins = usize::try_from(span.as_millis() / BIN.as_millis()).expect("hours at most") + 1;
-        Self { begun: Instant::now(), bins: (0..bins).map(|_| AtomicU64::new(0)).collect() }
+    pub(crate) fn new(duration: Duration) -> Self {
+        let bins =
+            usize::try_from(duration.as_millis() / BIN.as_millis()).expect("hours at most") + 1;
+        Self { started_at: Instant::now(), bins: (0..bins).map(|_| AtomicU64::new(0)).collect() }
     }
 
     /// Records completed operations.
@@ -40,7 +41,7 @@ impl Meter {
     }
 
     fn bin(&self, at: Instant) -> usize {
-        let bins = at.saturating_duration_since(self.begun).as_millis() / BIN.as_millis();
+        let bins = at.saturating_duration_since(self.started_at).as_millis() / BIN.as_millis();
         usize::try_from(bins).unwrap_or(usize::MAX)
     }
 }

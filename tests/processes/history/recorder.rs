@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use super::caller::Caller;
 use super::meter::Meter;
 
-const SPACE: &str = "default";
+const NAMESPACE: &str = "default";
 
 /// The workload's parameters.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct Load {
     /// The size of the active key set.
     pub(crate) keys: u64,
     /// The rotation interval of the key set. Unknown outcomes make long histories slow to check.
-    pub(crate) turn: Duration,
+    pub(crate) rotation: Duration,
     /// Whether the workload includes deletes.
     pub(crate) deletes: bool,
     /// Seeds the choice of operations.
@@ -36,7 +36,7 @@ pub(crate) struct Load {
 
 /// A client's transport.
 #[derive(Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Transport {
     /// The native stream, which retries with deduplication.
     Stream(Link),
     /// Over HTTP.
@@ -47,7 +47,7 @@ pub(crate) enum Asker {
 #[derive(Debug)]
 pub(crate) struct Recorder {
     history: Mutex<History>,
-    pub(crate) begun: Instant,
+    pub(crate) started_at: Instant,
     /// Acknowledged puts so far.
     pub(crate) puts: AtomicU64,
     meter: Arc<Meter>,
@@ -57,15 +57,21 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn new(meter: Arc<Meter>) -> Arc<Self> {
         let (history, stopped) = (Mutex::default(), AtomicBool::new(false));
-        Arc::new(Self { history, begun: Instant::now(), puts: AtomicU64::new(0), meter, stopped })
+        Arc::new(Self {
+            history,
+            started_at: Instant::now(),
+            puts: AtomicU64::new(0),
+            meter,
+            stopped,
+        })
     }
 
     /// Starts the clients.
-    pub(crate) fn start(self: &Arc<Self>, askers: Vec<Asker>, load: Load) -> JoinSet<()> {
-        assert_eq!(askers.len(), usize::try_from(load.clients).expect("few"));
+    pub(crate) fn start(self: &Arc<Self>, transports: Vec<Transport>, load: Load) -> JoinSet<()> {
+        assert_eq!(transports.len(), usize::try_from(load.clients).expect("a small number"));
         (0..)
-            .zip(askers)
-            .map(|(number, asker)| one_client(asker, Arc::clone(self), load, number))
+            .zip(transports)
+            .map(|(number, transport)| one_client(transport, Arc::clone(self), load, number))
             .collect()
     }
 
@@ -79,7 +85,7 @@ impl Recorder {
     }
 
     fn now(&self) -> Time {
-        Time::ZERO + self.begun.elapsed()
+        Time::ZERO + self.started_at.elapsed()
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut History, Time) -> T) -> T {
@@ -89,31 +95,31 @@ impl Recorder {
     }
 }
 
-async fn one_client(mut asker: Asker, recorder: Arc<Recorder>, load: Load, number: u32) {
+async fn one_client(mut transport: Transport, recorder: Arc<Recorder>, load: Load, number: u32) {
     let mut rng = Rng::new(load.seed ^ u64::from(number) << 32);
     let mut name = number;
     let mut versions = BTreeMap::new();
-    let (mut nth, mut turn) = (0_u64, 0);
+    let (mut nth, mut rotation) = (0_u64, 0);
     while !recorder.stopped.load(Ordering::Relaxed) {
         nth += 1;
-        let now = recorder.begun.elapsed().as_millis() / load.turn.as_millis().max(1);
-        if now != turn {
-            turn = now;
+        let now = recorder.started_at.elapsed().as_millis() / load.rotation.as_millis().max(1);
+        if now != rotation {
+            rotation = now;
             versions.clear();
         }
-        let key = format!("app/{turn}.{}", rng.below(load.keys));
+        let key = format!("app/{rotation}.{}", rng.below(load.keys));
         let value = format!("{number}.{nth}");
-        let asked = match rng.below(20) {
+        let requested = match rng.below(20) {
             0..8 => Asked::Get,
             8..15 => Asked::Put(value),
             15..19 => Asked::PutIf { version: versions.get(&key).copied().unwrap_or(0), value },
             _rest if load.deletes => Asked::Delete,
             _rest => Asked::Get,
         };
-        let place = recorder.with(|history, now| history.call(name, &key, asked.clone(), now));
-        let end = match &mut asker {
-            Asker::Stream(link) => ask(link, &key, asked).await,
-            Asker::Http(caller) => caller.ask(&key, &asked).await,
+        let index = recorder.with(|history, now| history.call(name, &key, requested.clone(), now));
+        let end = match &mut transport {
+            Transport::Stream(link) => send(link, &key, requested).await,
+            Transport::Http(caller) => caller.send(&key, &requested).await,
         };
         match &end {
             End::Found(found) => {
@@ -128,21 +134,21 @@ async fn one_client(mut asker: Asker, recorder: Arc<Recorder>, load: Load, numbe
             End::Mismatch | End::Deleted(_) | End::Failed => {}
         }
         let served = !matches!(end, End::Unknown | End::Failed);
-        recorder.with(|history, now| history.end(place, end, now));
+        recorder.with(|history, now| history.end(index, end, now));
         recorder.meter.served(u64::from(served));
     }
 }
 
-async fn ask(link: &Link, key: &str, asked: Asked) -> End {
+async fn send(link: &Link, key: &str, requested: Asked) -> End {
     let put = |value: String, expect| Op::Put {
         key: key.to_owned(),
         value: value.as_str().into(),
         lease: None,
         expect,
     };
-    let op = match asked {
+    let op = match requested {
         Asked::Get => {
-            let read = link.get(SPACE, key, Consistency::Linearizable).await;
+            let read = link.get(NAMESPACE, key, Consistency::Linearizable).await;
             // A failed read has no effect.
             return read.map_or(End::Failed, |(record, _as_of)| {
                 End::Found(record.map(|record| {
@@ -154,7 +160,7 @@ async fn ask(link: &Link, key: &str, asked: Asked) -> End {
         Asked::PutIf { version, value } => put(value, Some(Expect::Version(version))),
         Asked::Delete => Op::Delete { key: key.to_owned(), expect: None },
     };
-    match link.op(SPACE, op).await {
+    match link.op(NAMESPACE, op).await {
         Ok(OpDone::Put { version, .. }) => End::Put(version),
         Ok(OpDone::Deleted { count, .. }) => End::Deleted(count > 0),
         Ok(OpDone::Got(_)) => unreachable!("reads go beside the log"),

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 /// Makes a missing prerequisite an error. The binary under test does not read this variable.
 const NO_SKIPS: &str = "QUORATE_CI";
 /// An unmount waits for processes that have just been killed.
-const UNMOUNT_WITHIN: Duration = Duration::from_secs(60);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a prerequisite, or prints the reason for skipping the test.
 pub(crate) fn need<T>(what: &str, found: Result<T, String>) -> Option<T> {
@@ -22,7 +22,7 @@ pub(crate) fn need<T>(what: &str, found: Result<T, String>) -> Option<T> {
         Ok(found) => Some(found),
         Err(why) => {
             let forbidden = std::env::var_os(NO_SKIPS).is_some();
-            assert!(!forbidden, "{what} is needed and cannot be had: {why}");
+            assert!(!forbidden, "missing prerequisite: {what}: {why}");
             eprintln!("skipped, for want of {what}: {why}");
             None
         }
@@ -36,8 +36,8 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("`{program} {}`: {}", arguments.join(" "), said.trim()))
+    let printed = String::from_utf8_lossy(&output.stderr);
+    Err(format!("`{program} {}`: {}", arguments.join(" "), printed.trim()))
 }
 
 pub(crate) fn text(path: &Path) -> &str {
@@ -102,15 +102,15 @@ impl Mount {
     }
 
     /// Remounts from a copy of the image. No process may be using the mount.
-    pub(crate) fn come_back_as(&mut self, copy: PathBuf) {
+    pub(crate) fn remount_from(&mut self, copy: PathBuf) {
         self.unmount().expect("unmounted");
         let old = self.image.replace(copy.clone()).expect("an image was mounted");
-        fs::remove_file(old).expect("ours");
+        fs::remove_file(old).expect("the test owns this path");
         self.attach(copy).expect("a journal is replayed at the mount");
     }
 
     fn unmount(&self) -> Result<(), String> {
-        let deadline = Instant::now() + UNMOUNT_WITHIN;
+        let deadline = Instant::now() + UNMOUNT_TIMEOUT;
         loop {
             match run("umount", &[text(&self.point)]) {
                 Err(why) if Instant::now() >= deadline => return Err(why),
@@ -133,13 +133,13 @@ impl Drop for Mount {
 
 /// A wrapper around `quorate` that injects system call faults. The file `inject-node-N` beside it
 /// holds that node's `strace -e inject=` expression.
-pub(crate) struct Tampered {
+pub(crate) struct FaultyBinary {
     dir: PathBuf,
     /// The wrapper script.
     pub(crate) program: PathBuf,
 }
 
-impl Tampered {
+impl FaultyBinary {
     pub(crate) fn new(dir: &Path, quorate: &str) -> Result<Self, String> {
         run("strace", &["-qq", "-f", "-o", "/dev/null", "-e", "inject=fsync:error=EIO", "true"])?;
         let (program, dir) = (dir.join("quorate-tampered"), dir.to_owned());
@@ -161,7 +161,7 @@ impl Tampered {
         fs::write(self.dir.join(format!("inject-node-{node}")), what).expect("writable");
     }
 
-    pub(crate) fn leave_alone(&self, node: u64) {
+    pub(crate) fn clear(&self, node: u64) {
         fs::remove_file(self.dir.join(format!("inject-node-{node}"))).expect("injected");
     }
 }

@@ -6,7 +6,7 @@ mod samples;
 use quorate_types::{AgentId, Incarnation, LoadReading, NodeId};
 
 use self::samples::{check, check_bytes, variants};
-use crate::frame::{Ask, Asked, Deltas, Digest, Known, Message, Nonce, decode};
+use crate::frame::{Deltas, Digest, DigestEntry, Message, Nonce, PingReq, PingReqReply, decode};
 use crate::record::{self, Key, Presence, Standing, Version};
 use crate::table::{Delta, Record};
 
@@ -27,12 +27,12 @@ fn deltas() -> Deltas<'static> {
 
 #[test]
 fn frames_match_frozen_samples() {
-    let known = vec![Known { owner: 3, incarnation: 5, seen: 15 }];
+    let known = vec![DigestEntry { owner: 3, incarnation: 5, seen: 15 }];
     let frames = variants!(Message;
         "ping" => Ping(Nonce { nonce: 1000 }),
         "ack" => Ack(Nonce { nonce: 1000 }),
-        "indirect-probe" => Ask(Ask { nonce: 1000, target: 2 }),
-        "indirect-probe-result" => Asked(Asked { nonce: 1000, target: 2, reached: true }),
+        "indirect-probe" => PingReq(PingReq { nonce: 1000, target: 2 }),
+        "indirect-probe-result" => PingReqReply(PingReqReply { nonce: 1000, target: 2, reached: true }),
         "push" => Push(deltas()),
         "digest" => Digest(Digest { reply: true, known }),
         "relay" => Relay(deltas()),

@@ -99,14 +99,17 @@ impl Config {
     pub(crate) fn check(&self) {
         let Detection { ping_timeout, indirect_timeout, suspicion_min, suspicion_max, .. } =
             self.detection;
-        assert!(self.members.contains(&self.node), "a node is a member of its cluster");
-        assert!(self.members.len() <= MEMBERS_MAX, "a digest names every member in one frame");
+        assert!(self.members.contains(&self.node), "the member set must include this node");
+        assert!(self.members.len() <= MEMBERS_MAX, "too many members for one digest frame");
         assert!(
             self.incarnation.0 < INCARNATION_AHEAD_MAX,
-            "whoever knows nothing of a node believes its first incarnation"
+            "the incarnation must be below 2^52, or peers reject it when relayed"
         );
-        assert!(ping_timeout < indirect_timeout, "those who are asked wait for a ping themselves");
-        assert!(suspicion_min <= suspicion_max, "confirmation shortens a suspicion");
-        assert!(!self.flush_every.is_zero() && !self.sync_every.is_zero(), "time goes on");
+        assert!(ping_timeout < indirect_timeout, "indirect_timeout must exceed ping_timeout");
+        assert!(suspicion_min <= suspicion_max, "suspicion_min must not exceed suspicion_max");
+        assert!(
+            !self.flush_every.is_zero() && !self.sync_every.is_zero(),
+            "intervals must be nonzero"
+        );
     }
 }

@@ -15,9 +15,9 @@ use quorate_types::rng::Rng;
 use quorate_types::{Gone, NodeId, Time};
 
 use crate::config::{Config, Detection};
-use crate::indirect_probe::{Errand, Errands};
-use crate::frame::{Ask, Asked, Message, Nonce};
+use crate::frame::{Message, Nonce, PingReq, PingReqReply};
 use crate::health::Health;
+use crate::indirect_probe::{RelayedProbe, RelayedProbes};
 use crate::io::{Reason, Status};
 use crate::probe::{Peer, Probe, Suspicion};
 use crate::record::Version;
@@ -29,10 +29,10 @@ const PINGS_MAX: usize = 64;
 /// An output of the detector.
 #[derive(Debug)]
 #[must_use]
-pub(crate) enum Act {
+pub(crate) enum Action {
     Send(NodeId, Message<'static>),
     /// A peer's status changed; `at` is the peer's version that the change applies to.
-    Judge {
+    StatusChanged {
         node: NodeId,
         from: Status,
         to: Status,
@@ -45,32 +45,32 @@ pub(crate) enum Act {
 #[derive(Debug)]
 pub(crate) struct Detector {
     me: NodeId,
-    spans: Detection,
+    timing: Detection,
     period: Duration,
     peers: BTreeMap<NodeId, Peer>,
     accusations: Accusations,
-    errands: Errands,
+    relayed_probes: RelayedProbes,
     health: Health,
     last_nonce: u64,
     rng: Rng,
-    acts: VecDeque<Act>,
+    actions: VecDeque<Action>,
 }
 
 impl Detector {
     pub(crate) fn new(config: &Config, now: Time, mut rng: Rng) -> Self {
-        let spans = config.detection;
+        let timing = config.detection;
         let last_nonce = rng.next_u64() >> 1;
         let mut detector = Self {
             me: config.node,
-            spans,
+            timing,
             period: Duration::ZERO,
             peers: BTreeMap::new(),
             accusations: Accusations::default(),
-            errands: Errands::default(),
+            relayed_probes: RelayedProbes::default(),
             health: Health::default(),
             last_nonce,
             rng,
-            acts: VecDeque::new(),
+            actions: VecDeque::new(),
         };
         detector.set_members(&config.members, now);
         detector
@@ -80,13 +80,13 @@ impl Detector {
     pub(crate) fn set_members(&mut self, members: &BTreeSet<NodeId>, now: Time) {
         let rounds = members.len().saturating_sub(1).div_ceil(PINGS_MAX).max(1);
         let rounds = u32::try_from(rounds).unwrap_or(u32::MAX);
-        self.period = self.spans.probe_every.saturating_mul(rounds);
+        self.period = self.timing.probe_every.saturating_mul(rounds);
         let micros = quorate_types::time::micros(self.period).max(1);
         self.peers.retain(|node, _peer| members.contains(node));
         for node in members.iter().filter(|node| **node != self.me) {
             if !self.peers.contains_key(node) {
-                let look_at = now + Duration::from_micros(self.rng.below(micros));
-                let peer = Peer::unheard(now, now + self.spans.suspicion_max, look_at);
+                let probe_at = now + Duration::from_micros(self.rng.below(micros));
+                let peer = Peer::initial(now, now + self.timing.suspicion_max, probe_at);
                 self.peers.insert(*node, peer);
             }
         }
@@ -105,19 +105,19 @@ impl Detector {
         self.health.score()
     }
 
-    pub(crate) fn poll_act(&mut self) -> Option<Act> {
-        self.acts.pop_front()
+    pub(crate) fn poll_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
         let peers = self.peers.values().filter_map(Peer::deadline);
-        peers.chain(self.errands.deadline()).min()
+        peers.chain(self.relayed_probes.deadline()).min()
     }
 
     pub(crate) fn peer_up(&mut self, now: Time, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.connected = true;
-        peer.probe = Probe::Resting(Some(now));
+        peer.probe = Probe::Idle(Some(now));
     }
 
     pub(crate) fn peer_gone(&mut self, now: Time, node: NodeId, gone: Gone) {
@@ -125,35 +125,35 @@ impl Detector {
         peer.connected = false;
         match gone {
             Gone::Refused => {
-                peer.probe = Probe::Resting(None);
+                peer.probe = Probe::Idle(None);
                 if peer.status != Status::Down {
-                    self.judge(now, node, Status::Down, Reason::Refused);
+                    self.set_status(now, node, Status::Down, Reason::Refused);
                 }
             }
             // Treated as a failed ping: the next tick starts indirect probes.
             Gone::Timeout | Gone::Closed if peer.status != Status::Down => {
-                peer.probe = Probe::Resting(Some(now));
+                peer.probe = Probe::Idle(Some(now));
             }
-            Gone::Timeout | Gone::Closed => peer.probe = Probe::Resting(None),
+            Gone::Timeout | Gone::Closed => peer.probe = Probe::Idle(None),
         }
     }
 
     /// Records a frame from this peer. Frames of a disconnected peer may be stale and are ignored.
-    pub(crate) fn heard(&mut self, now: Time, node: NodeId) {
+    pub(crate) fn on_frame(&mut self, now: Time, node: NodeId) {
         let silence = self.silence(node);
         let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.connected) else { return };
-        peer.heard = Some(now);
-        peer.forgiven = false;
+        peer.last_frame_at = Some(now);
+        peer.stall_excused = false;
         if peer.probe.in_flight() {
-            peer.probe = Probe::Resting(Some(now + silence));
+            peer.probe = Probe::Idle(Some(now + silence));
         }
         if peer.status != Status::Alive {
-            self.judge(now, node, Status::Alive, Reason::Heard);
+            self.set_status(now, node, Status::Alive, Reason::Heard);
         }
     }
 
     pub(crate) fn ping(&mut self, from: NodeId, nonce: u64) {
-        self.acts.push_back(Act::Send(from, Message::Ack(Nonce { nonce })));
+        self.actions.push_back(Action::Send(from, Message::Ack(Nonce { nonce })));
     }
 
     /// Handles an ack. Must be called before `on_frame`, which ends the probe.
@@ -161,55 +161,55 @@ impl Detector {
         let Some(peer) = self.peers.get(&from) else { return };
         match &peer.probe {
             Probe::Direct { nonce: sent, .. } if *sent == nonce => self.health.improve(now),
-            Probe::Resting(_) | Probe::Direct { .. } | Probe::Indirect { .. } => {}
+            Probe::Idle(_) | Probe::Direct { .. } | Probe::Indirect { .. } => {}
         }
-        if let Some(errand) = self.errands.end(nonce, from) {
-            self.report(&errand, true);
+        if let Some(relayed) = self.relayed_probes.complete(nonce, from) {
+            self.report(&relayed, true);
         }
     }
 
     /// Handles a request to ping a third node.
-    pub(crate) fn ask(&mut self, now: Time, asker: NodeId, ask: Ask) {
-        let target = NodeId(ask.target);
-        let until = now + self.spans.ping_timeout;
-        let errand = Errand { asker, nonce: ask.nonce, target, until };
+    pub(crate) fn on_ping_req(&mut self, now: Time, requester: NodeId, request: PingReq) {
+        let target = NodeId(request.target);
+        let until = now + self.timing.ping_timeout;
+        let relayed = RelayedProbe { requester, nonce: request.nonce, target, until };
         let ping = self.next_nonce();
         let reachable = self.peers.get(&target).is_some_and(|peer| peer.connected);
-        if reachable && self.errands.begin(ping, errand) {
-            self.acts.push_back(Act::Send(target, Message::Ping(Nonce { nonce: ping })));
+        if reachable && self.relayed_probes.insert(ping, relayed) {
+            self.actions.push_back(Action::Send(target, Message::Ping(Nonce { nonce: ping })));
         } else {
-            self.report(&errand, false);
+            self.report(&relayed, false);
         }
     }
 
     /// Handles a relay's reply to an indirect probe.
-    pub(crate) fn asked(&mut self, now: Time, from: NodeId, answer: Asked) {
+    pub(crate) fn on_ping_req_reply(&mut self, now: Time, from: NodeId, answer: PingReqReply) {
         let node = NodeId(answer.target);
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        let (asked, until) = match &mut peer.probe {
-            Probe::Indirect { nonce, asked, until } if *nonce == answer.nonce => (asked, until),
-            Probe::Resting(_) | Probe::Direct { .. } | Probe::Indirect { .. } => return,
+        let (relays, until) = match &mut peer.probe {
+            Probe::Indirect { nonce, relays, until } if *nonce == answer.nonce => (relays, until),
+            Probe::Idle(_) | Probe::Direct { .. } | Probe::Indirect { .. } => return,
         };
-        let waiting = asked.len();
-        asked.retain(|other| *other != from);
-        if asked.len() == waiting {
+        let waiting = relays.len();
+        relays.retain(|other| *other != from);
+        if relays.len() == waiting {
             return;
         }
         if !answer.reached {
-            if asked.is_empty() {
+            if relays.is_empty() {
                 *until = now;
             }
             return;
         }
-        peer.probe = Probe::Resting(Some(now + self.period));
-        peer.forgiven = false;
+        peer.probe = Probe::Idle(Some(now + self.period));
+        peer.stall_excused = false;
         if peer.status != Status::Alive {
-            self.judge(now, node, Status::Alive, Reason::HeardByOthers);
+            self.set_status(now, node, Status::Alive, Reason::HeardByOthers);
         }
     }
 
     /// Handles a newer presence record of this peer, received directly or relayed.
-    pub(crate) fn learned(&mut self, now: Time, node: NodeId, version: Version) {
+    pub(crate) fn on_presence(&mut self, now: Time, node: NodeId, version: Version) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if version <= peer.version {
             return;
@@ -219,10 +219,10 @@ impl Detector {
         match peer.status {
             Status::Alive => {}
             Status::Suspect if accused.is_some_and(|accused| version > accused) => {
-                self.judge(now, node, Status::Alive, Reason::Refuted);
+                self.set_status(now, node, Status::Alive, Reason::Refuted);
             }
             // A record sent before a crash can arrive after it, so probe the peer.
-            Status::Suspect | Status::Down => peer.hasten(now),
+            Status::Suspect | Status::Down => peer.probe_soon(now),
         }
     }
 
@@ -234,13 +234,13 @@ impl Detector {
             return;
         }
         match peer.status {
-            Status::Alive => peer.hasten(now),
+            Status::Alive => peer.probe_soon(now),
             Status::Suspect => {
                 let wait = self.suspicion_timeout(node);
                 if let Some(suspicion) =
                     self.peers.get_mut(&node).and_then(|peer| peer.suspicion.as_mut())
                 {
-                    suspicion.down_at = suspicion.down_at.min(suspicion.began + wait);
+                    suspicion.down_at = suspicion.down_at.min(suspicion.started + wait);
                 }
             }
             Status::Down => {}
@@ -248,7 +248,7 @@ impl Detector {
     }
 
     /// Handles an accusation of this node, which may itself be slow.
-    pub(crate) fn doubted(&mut self, now: Time) {
+    pub(crate) fn on_self_accused(&mut self, now: Time) {
         self.health.worsen(now);
     }
 
@@ -258,7 +258,7 @@ impl Detector {
         if self.deadline().is_none_or(|at| at > now) {
             return self.health.settle(now);
         }
-        self.forgive(now);
+        self.excuse_stall(now);
         let due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         let probes: Vec<NodeId> = self
             .peers
@@ -276,26 +276,27 @@ impl Detector {
             .map(|(node, _)| *node)
             .collect();
         for node in dead {
-            self.judge(now, node, Status::Down, Reason::SuspicionExpired);
+            self.set_status(now, node, Status::Down, Reason::SuspicionExpired);
         }
-        for errand in self.errands.expire(now) {
-            self.report(&errand, false);
+        for relayed in self.relayed_probes.expire(now) {
+            self.report(&relayed, false);
         }
     }
 
     /// After a late tick, retries overdue probes once instead of treating them as failed.
-    fn forgive(&mut self, now: Time) {
+    fn excuse_stall(&mut self, now: Time) {
         let earliest = self.peers.values().filter_map(Peer::deadline).min();
-        let late = earliest.is_some_and(|at| at + self.spans.late_after < now);
+        let late = earliest.is_some_and(|at| at + self.timing.late_after < now);
         if !late {
             self.health.settle(now);
             return;
         }
         self.health.worsen(now);
-        let grace = now + self.health.stretch(self.spans.ping_timeout);
-        for peer in self.peers.values_mut().filter(|peer| !peer.forgiven && peer.overdue(now)) {
-            peer.forgiven = true;
-            peer.probe = Probe::Resting(Some(now));
+        let grace = now + self.health.stretch(self.timing.ping_timeout);
+        for peer in self.peers.values_mut().filter(|peer| !peer.stall_excused && peer.overdue(now))
+        {
+            peer.stall_excused = true;
+            peer.probe = Probe::Idle(Some(now));
             if let Some(suspicion) = &mut peer.suspicion {
                 suspicion.down_at = suspicion.down_at.max(grace);
             }
@@ -308,22 +309,22 @@ impl Detector {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         match &peer.probe {
             // SWIM 3.1: the periodic ping, skipped if a frame arrived within the period.
-            Probe::Resting(_) if peer.connected => {
-                let next = peer.heard.map(|at| at + silence).filter(|at| *at > now);
+            Probe::Idle(_) if peer.connected => {
+                let next = peer.last_frame_at.map(|at| at + silence).filter(|at| *at > now);
                 if next.is_some() {
-                    peer.probe = Probe::Resting(next);
+                    peer.probe = Probe::Idle(next);
                     return;
                 }
                 let nonce = self.next_nonce();
-                let until = now + self.health.stretch(self.spans.ping_timeout);
-                self.acts.push_back(Act::Send(node, Message::Ping(Nonce { nonce })));
+                let until = now + self.health.stretch(self.timing.ping_timeout);
+                self.actions.push_back(Action::Send(node, Message::Ping(Nonce { nonce })));
                 self.set_probe(node, Probe::Direct { nonce, until });
             }
             // SWIM 3.1: ping-req to k members.
-            Probe::Resting(_) | Probe::Direct { .. } => self.ask_others(now, node),
+            Probe::Idle(_) | Probe::Direct { .. } => self.probe_indirectly(now, node),
             // SWIM 4.2: suspect the peer. Lifeguard: missing nacks worsen local health.
-            Probe::Indirect { asked, .. } => {
-                if !asked.is_empty() {
+            Probe::Indirect { relays, .. } => {
+                if !relays.is_empty() {
                     self.health.worsen(now);
                 }
                 self.failed(now, node);
@@ -336,48 +337,48 @@ impl Detector {
         if self.me < node { self.period * 7 / 8 } else { self.period }
     }
 
-    fn ask_others(&mut self, now: Time, node: NodeId) {
-        let asked = self.choose(node);
-        if asked.is_empty() {
+    fn probe_indirectly(&mut self, now: Time, node: NodeId) {
+        let relays = self.choose_relays(node);
+        if relays.is_empty() {
             self.failed(now, node);
             return;
         }
         let nonce = self.next_nonce();
-        let until = now + self.health.stretch(self.spans.indirect_timeout);
-        for other in &asked {
-            let ask = Message::Ask(Ask { nonce, target: node.0 });
-            self.acts.push_back(Act::Send(*other, ask));
+        let until = now + self.health.stretch(self.timing.indirect_timeout);
+        for other in &relays {
+            let request = Message::PingReq(PingReq { nonce, target: node.0 });
+            self.actions.push_back(Action::Send(*other, request));
         }
-        self.set_probe(node, Probe::Indirect { nonce, asked, until });
+        self.set_probe(node, Probe::Indirect { nonce, relays, until });
     }
 
     fn failed(&mut self, now: Time, node: NodeId) {
         let Some(peer) = self.peers.get(&node) else { return };
-        let given_up = peer.status == Status::Down && !peer.connected;
-        let next = (!given_up).then(|| now + self.period);
+        let abandoned = peer.status == Status::Down && !peer.connected;
+        let next = (!abandoned).then(|| now + self.period);
         let suspect = peer.status == Status::Alive;
-        self.set_probe(node, Probe::Resting(next));
+        self.set_probe(node, Probe::Idle(next));
         if suspect {
-            self.judge(now, node, Status::Suspect, Reason::ProbesFailed);
+            self.set_status(now, node, Status::Suspect, Reason::ProbesFailed);
         }
     }
 
-    fn judge(&mut self, now: Time, node: NodeId, to: Status, reason: Reason) {
+    fn set_status(&mut self, now: Time, node: NodeId, to: Status, reason: Reason) {
         let wait = self.suspicion_timeout(node);
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let from = std::mem::replace(&mut peer.status, to);
-        assert_ne!(from, to, "a verdict changes something");
+        assert_ne!(from, to, "the status must change");
         let at = peer.suspicion.and_then(|suspicion| suspicion.accused).unwrap_or(peer.version);
         peer.suspicion = match to {
             Status::Alive | Status::Down => None,
             Status::Suspect => {
-                Some(Suspicion { accused: Some(at), began: now, down_at: now + wait })
+                Some(Suspicion { accused: Some(at), started: now, down_at: now + wait })
             }
         };
         if to == Status::Down && !peer.connected {
-            peer.probe = Probe::Resting(None);
+            peer.probe = Probe::Idle(None);
         }
-        self.acts.push_back(Act::Judge { node, from, to, at, reason });
+        self.actions.push_back(Action::StatusChanged { node, from, to, at, reason });
     }
 
     fn suspicion_timeout(&self, node: NodeId) -> Duration {
@@ -387,30 +388,30 @@ impl Detector {
             .since(node, version)
             .filter(|by| self.status(*by).is_some_and(|status| status != Status::Down))
             .count();
-        let Detection { suspicion_min, suspicion_max, .. } = self.spans;
+        let Detection { suspicion_min, suspicion_max, .. } = self.timing;
         suspicion::timeout(self.peers.len() + 1, confirmed, suspicion_min, suspicion_max)
     }
 
     /// Picks up to k reachable relays at random.
-    fn choose(&mut self, target: NodeId) -> Vec<NodeId> {
-        let able = |(node, peer): (&NodeId, &Peer)| {
+    fn choose_relays(&mut self, target: NodeId) -> Vec<NodeId> {
+        let eligible = |(node, peer): (&NodeId, &Peer)| {
             (*node != target && peer.connected && peer.status != Status::Down).then_some(*node)
         };
-        let mut others: Vec<NodeId> = self.peers.iter().filter_map(able).collect();
-        let count = self.spans.indirect_probes.min(others.len());
-        for place in 0..count {
-            let left = u64::try_from(others.len() - place).unwrap_or(u64::MAX);
-            let drawn = usize::try_from(self.rng.below(left)).unwrap_or(0);
-            others.swap(place, place + drawn);
+        let mut others: Vec<NodeId> = self.peers.iter().filter_map(eligible).collect();
+        let count = self.timing.indirect_probes.min(others.len());
+        for index in 0..count {
+            let left = u64::try_from(others.len() - index).unwrap_or(u64::MAX);
+            let offset = usize::try_from(self.rng.below(left)).unwrap_or(0);
+            others.swap(index, index + offset);
         }
         others.truncate(count);
         others
     }
 
-    fn report(&mut self, errand: &Errand, reached: bool) {
-        let Errand { asker, nonce, target, .. } = errand;
-        let answer = Asked { nonce: *nonce, target: target.0, reached };
-        self.acts.push_back(Act::Send(*asker, Message::Asked(answer)));
+    fn report(&mut self, relayed: &RelayedProbe, reached: bool) {
+        let RelayedProbe { requester, nonce, target, .. } = relayed;
+        let answer = PingReqReply { nonce: *nonce, target: target.0, reached };
+        self.actions.push_back(Action::Send(*requester, Message::PingReqReply(answer)));
     }
 
     fn set_probe(&mut self, node: NodeId, probe: Probe) {

@@ -22,10 +22,10 @@ const DELTA_BYTES: usize = 42;
 /// The frame around deltas: array 1, kind and version 3 each, body 1, length 5.
 const HEAD_BYTES: usize = 13;
 /// One owner in a digest: array 1, three numbers of 9.
-const KNOWN_BYTES: usize = 28;
+const DIGEST_ENTRY_BYTES: usize = 28;
 
 const _: () = assert!(GOSSIP_FRAME_BYTES_MAX <= FRAME_BYTES_MAX);
-const _: () = assert!(HEAD_BYTES + 1 + MEMBERS_MAX * KNOWN_BYTES <= GOSSIP_FRAME_BYTES_MAX);
+const _: () = assert!(HEAD_BYTES + 1 + MEMBERS_MAX * DIGEST_ENTRY_BYTES <= GOSSIP_FRAME_BYTES_MAX);
 const _: () =
     assert!(HEAD_BYTES + DELTA_BYTES + RECORD_BYTES + VALUE_BYTES_MAX < GOSSIP_FRAME_BYTES_MAX);
 
@@ -36,8 +36,8 @@ pub const FRAME_VERSION: u16 = 1;
 mod kind {
     pub(super) const PING: u16 = 1;
     pub(super) const ACK: u16 = 2;
-    pub(super) const ASK: u16 = 3;
-    pub(super) const ASKED: u16 = 4;
+    pub(super) const PING_REQ: u16 = 3;
+    pub(super) const PING_REQ_REPLY: u16 = 4;
     pub(super) const PUSH: u16 = 5;
     pub(super) const DIGEST: u16 = 6;
     pub(super) const RELAY: u16 = 7;
@@ -57,7 +57,8 @@ pub struct FrameError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameFault {
     /// The sender is not a member.
-    #[error("the sender is no other member")]
+    #[error("the sender is not a peer in this cluster")]
+    // RENAME: UnknownSender
     Stranger,
     /// The frame exceeds the size limit.
     #[error("{bytes} bytes exceed the limit of {GOSSIP_FRAME_BYTES_MAX}")]
@@ -66,10 +67,10 @@ pub enum FrameFault {
         bytes: usize,
     },
     /// The bytes are not a gossip frame.
-    #[error("it cannot be read: {0}")]
+    #[error("malformed frame: {0}")]
     Malformed(String),
     /// The kind or version is unknown, possibly from a newer binary.
-    #[error("kind {kind} version {version} is not known here")]
+    #[error("unknown frame kind {kind} version {version}")]
     Unknown {
         /// The kind.
         kind: u16,
@@ -77,7 +78,7 @@ pub enum FrameFault {
         version: u16,
     },
     /// The sender pushed another node's records as its own.
-    #[error("it writes records of {owner}, which only {owner} may")]
+    #[error("pushed records belong to another node, {owner}")]
     NotTheOwner {
         /// The records' owner.
         owner: NodeId,
@@ -99,7 +100,7 @@ pub(crate) struct Nonce {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Ask {
+pub(crate) struct PingReq {
     #[n(0)]
     pub(crate) nonce: u64,
     #[n(1)]
@@ -107,7 +108,7 @@ pub(crate) struct Ask {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Asked {
+pub(crate) struct PingReqReply {
     #[n(0)]
     pub(crate) nonce: u64,
     #[n(1)]
@@ -117,7 +118,7 @@ pub(crate) struct Asked {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Known {
+pub(crate) struct DigestEntry {
     #[n(0)]
     pub(crate) owner: u64,
     #[n(1)]
@@ -132,7 +133,7 @@ pub(crate) struct Digest {
     #[n(0)]
     pub(crate) reply: bool,
     #[n(1)]
-    pub(crate) known: Vec<Known>,
+    pub(crate) known: Vec<DigestEntry>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -149,9 +150,9 @@ pub(crate) enum Message<'b> {
     /// The reply to a ping.
     Ack(Nonce),
     /// A request to ping a third node (SWIM's ping-req).
-    Ask(Ask),
+    PingReq(PingReq),
     /// The result of a ping-req: an ack, or Lifeguard's nack.
-    Asked(Asked),
+    PingReqReply(PingReqReply),
     /// Changes of the sender's own records.
     Push(Deltas<'b>),
     /// The sender's version of each owner's records.
@@ -165,8 +166,8 @@ impl Message<'_> {
         match self {
             Self::Ping(body) => frame(kind::PING, body),
             Self::Ack(body) => frame(kind::ACK, body),
-            Self::Ask(body) => frame(kind::ASK, body),
-            Self::Asked(body) => frame(kind::ASKED, body),
+            Self::PingReq(body) => frame(kind::PING_REQ, body),
+            Self::PingReqReply(body) => frame(kind::PING_REQ_REPLY, body),
             Self::Push(body) => frame(kind::PUSH, body),
             Self::Digest(body) => frame(kind::DIGEST, body),
             Self::Relay(body) => frame(kind::RELAY, body),
@@ -183,7 +184,7 @@ fn frame<T: Encode<()>>(kind: u16, body: &T) -> Bytes {
         .and_then(|encoder| encoder.encode(body))
         .map(drop);
     if let Err(error) = written {
-        unreachable!("a vector takes every byte: {error}");
+        unreachable!("writing to a Vec cannot fail: {error}");
     }
     let bytes = encoder.into_writer();
     assert!(bytes.len() <= GOSSIP_FRAME_BYTES_MAX, "a frame of {} bytes", bytes.len());
@@ -202,8 +203,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Message<'_>, FrameFault> {
     let message = match kind {
         kind::PING => Message::Ping(body(&mut decoder)?),
         kind::ACK => Message::Ack(body(&mut decoder)?),
-        kind::ASK => Message::Ask(body(&mut decoder)?),
-        kind::ASKED => Message::Asked(body(&mut decoder)?),
+        kind::PING_REQ => Message::PingReq(body(&mut decoder)?),
+        kind::PING_REQ_REPLY => Message::PingReqReply(body(&mut decoder)?),
         kind::PUSH => Message::Push(body(&mut decoder)?),
         kind::DIGEST => Message::Digest(body(&mut decoder)?),
         kind::RELAY => Message::Relay(body(&mut decoder)?),
@@ -233,14 +234,14 @@ fn body<'b, T: Decode<'b, ()>>(decoder: &mut Decoder<'b>) -> Result<T, FrameFaul
 
 /// Packs deltas into as few frames as the size limit allows.
 #[derive(Debug)]
-pub(crate) struct Packing<'t> {
+pub(crate) struct FramePacker<'t> {
     full: Vec<Vec<Delta<'t>>>,
     open: Vec<Delta<'t>>,
     open_bytes: usize,
     frames_max: usize,
 }
 
-impl<'t> Packing<'t> {
+impl<'t> FramePacker<'t> {
     /// Records that do not fit into `frames_max` frames are left for a later exchange.
     pub(crate) fn new(frames_max: usize) -> Self {
         Self { full: Vec::new(), open: Vec::new(), open_bytes: HEAD_BYTES, frames_max }
@@ -315,18 +316,18 @@ mod tests {
     }
 
     #[test]
-    fn every_message_survives_the_wire() {
+    fn every_message_round_trips() {
         let owned = table(3, 5);
-        let mut packing = Packing::new(1);
-        assert!(packing.add(NodeId(4), &owned, 1));
-        let deltas = packing.finish().next().unwrap();
+        let mut packer = FramePacker::new(1);
+        assert!(packer.add(NodeId(4), &owned, 1));
+        let deltas = packer.finish().next().unwrap();
         assert_eq!(deltas.deltas[0].records.len(), 2, "those after the first");
-        let known = vec![Known { owner: 1, incarnation: 2, seen: 3 }];
+        let known = vec![DigestEntry { owner: 1, incarnation: 2, seen: 3 }];
         for message in [
             Message::Ping(Nonce { nonce: 1 }),
             Message::Ack(Nonce { nonce: u64::MAX }),
-            Message::Ask(Ask { nonce: 2, target: 9 }),
-            Message::Asked(Asked { nonce: 2, target: 9, reached: true }),
+            Message::PingReq(PingReq { nonce: 2, target: 9 }),
+            Message::PingReqReply(PingReqReply { nonce: 2, target: 9, reached: true }),
             Message::Push(deltas.clone()),
             Message::Digest(Digest { reply: true, known }),
             Message::Relay(deltas),
@@ -336,13 +337,13 @@ mod tests {
     }
 
     #[test]
-    fn a_large_table_is_split_and_its_marks_form_a_chain() {
+    fn large_table_splits_into_contiguous_deltas() {
         let owned = table(900, 1000);
-        let mut packing = Packing::new(usize::MAX);
-        assert!(packing.add(NodeId(4), &owned, 0));
+        let mut packer = FramePacker::new(usize::MAX);
+        assert!(packer.add(NodeId(4), &owned, 0));
         let mut copy = Table::default();
         let mut frames = 0;
-        for deltas in packing.finish() {
+        for deltas in packer.finish() {
             let frame = Message::Push(deltas.clone()).encode();
             assert!(frame.len() > GOSSIP_FRAME_BYTES_MAX / 4, "frames are filled");
             for delta in &deltas.deltas {
@@ -356,32 +357,32 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_not_passed_on_as_if_it_were_whole() {
+    fn relayed_watermark_stops_at_gap() {
         let owned = table(6, 5);
         let mut gapped = Table::default();
         for (since, records) in [(0, 2), (4, 6)] {
-            let mut packing = Packing::new(1);
-            packing.add(NodeId(4), &owned, since);
-            let mut deltas = packing.finish().next().unwrap();
+            let mut packer = FramePacker::new(1);
+            packer.add(NodeId(4), &owned, since);
+            let mut deltas = packer.finish().next().unwrap();
             deltas.deltas[0].records.retain(|record| record.counter <= records);
             deltas.deltas[0].upto = records;
             gapped.merge(&deltas.deltas[0]);
         }
-        let mut packing = Packing::new(1);
-        packing.add(NodeId(4), &gapped, 0);
-        let relayed = packing.finish().next().unwrap();
+        let mut packer = FramePacker::new(1);
+        packer.add(NodeId(4), &gapped, 0);
+        let relayed = packer.finish().next().unwrap();
         let counters: Vec<u64> = relayed.deltas[0].records.iter().map(|it| it.counter).collect();
         assert_eq!((counters, relayed.deltas[0].upto), (vec![1, 2, 5, 6], 2));
     }
 
     #[test]
-    fn a_budget_of_frames_cuts_a_delta_where_it_can_go_on() {
+    fn frame_budget_truncates_delta_at_resumable_point() {
         let owned = table(900, 1000);
         let mut copy = Table::default();
         for _round in 0..8 {
-            let mut packing = Packing::new(2);
-            packing.add(NodeId(4), &owned, copy.seen().counter);
-            let frames: Vec<_> = packing.finish().collect();
+            let mut packer = FramePacker::new(2);
+            packer.add(NodeId(4), &owned, copy.seen().counter);
+            let frames: Vec<_> = packer.finish().collect();
             assert!(frames.len() <= 2);
             for delta in frames.iter().flat_map(|frame| &frame.deltas) {
                 copy.merge(delta);
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_frame_is_named() {
+    fn invalid_frames_report_their_fault() {
         let good = Message::Ping(Nonce { nonce: 300 }).encode();
         for cut in 0..good.len() {
             assert!(matches!(decode(&good[..cut]), Err(FrameFault::Malformed(_))), "cut at {cut}");

@@ -16,7 +16,7 @@ use quorate_types::rng::Rng;
 use quorate_types::{Incarnation, NodeId, Time};
 
 use crate::config::Config;
-use crate::frame::{Deltas, Digest, FrameFault, Known, Message, Packing};
+use crate::frame::{Deltas, Digest, DigestEntry, FrameFault, FramePacker, Message};
 use crate::record::{KEYS_MAX, Key, PublishError, Version};
 use crate::table::{INCARNATION_AHEAD_MAX, Origin, Table, owner};
 
@@ -26,14 +26,14 @@ const SYNC_FRAMES_MAX: usize = 16;
 
 /// Maximum digest replies per peer, and forced incarnation changes, per sync interval. This bounds
 /// the traffic that a Byzantine peer can cause.
-const SERVED_IN_SYNC_MAX: u32 = 20;
+const REPLIES_PER_SYNC_MAX: u32 = 20;
 
 /// Above this many tombstones, a node starts a new incarnation without them.
 const DELETED_MAX: usize = KEYS_MAX / 4;
 
 /// A connected peer.
 #[derive(Debug, Default)]
-struct Link {
+struct PeerSync {
     /// The counter up to which the peer was sent this incarnation's records.
     sent: u64,
     served: Option<Time>,
@@ -47,14 +47,14 @@ pub(crate) type Changes = Vec<(NodeId, BTreeSet<Key>)>;
 pub(crate) struct Gossip {
     me: NodeId,
     tables: BTreeMap<NodeId, Table>,
-    links: BTreeMap<NodeId, Link>,
+    links: BTreeMap<NodeId, PeerSync>,
     flush_every: Duration,
     sync_every: Duration,
     flushed: Option<Time>,
     /// Whether some peer has unsent records.
     dirty: bool,
     sync_at: Option<Time>,
-    reborn: Option<Time>,
+    incarnation_raised_at: Option<Time>,
     rng: Rng,
     outbox: VecDeque<(NodeId, Bytes)>,
 }
@@ -73,7 +73,7 @@ impl Gossip {
             flushed: None,
             dirty: false,
             sync_at: None,
-            reborn: None,
+            incarnation_raised_at: None,
             rng,
             outbox: VecDeque::new(),
         }
@@ -110,28 +110,28 @@ impl Gossip {
         own.write(key, value)?;
         if own.deleted() > DELETED_MAX {
             let next = Incarnation(own.incarnation().0 + 1);
-            self.begin(next);
+            self.start_incarnation(next);
         }
         self.dirty = !self.links.is_empty();
         Ok(())
     }
 
     /// Republishes this node's records above the incarnation that a peer claims for it.
-    pub(crate) fn exceed(&mut self, now: Time, claimed: Incarnation) {
-        let rest = self.sync_every / SERVED_IN_SYNC_MAX;
+    pub(crate) fn raise_incarnation(&mut self, now: Time, claimed: Incarnation) {
+        let min_interval = self.sync_every / REPLIES_PER_SYNC_MAX;
         let own = self.own().incarnation();
         // No honest node would have accepted a higher value.
         let absurd = claimed.0 > own.0.saturating_add(INCARNATION_AHEAD_MAX);
-        if absurd || self.reborn.is_some_and(|at| now < at + rest) {
+        if absurd || self.incarnation_raised_at.is_some_and(|at| now < at + min_interval) {
             return;
         }
-        self.reborn = Some(now);
-        self.begin(Incarnation(own.max(claimed).0 + 1));
+        self.incarnation_raised_at = Some(now);
+        self.start_incarnation(Incarnation(own.max(claimed).0 + 1));
     }
 
     /// Registers a connected peer. It may have restarted, so it is sent every record.
     pub(crate) fn link_up(&mut self, peer: NodeId) {
-        self.links.insert(peer, Link::default());
+        self.links.insert(peer, PeerSync::default());
         self.dirty = true;
         if self.me < peer {
             self.send_digest(peer, true);
@@ -166,8 +166,8 @@ impl Gossip {
             if let Err(fault) = table.check(delta, origin) {
                 result = result.and(Err(FrameFault::Delta { owner, fault }));
             } else if owner == me {
-                if table.is_belied_by(delta) {
-                    self.exceed(now, Incarnation(delta.incarnation));
+                if table.is_forged(delta) {
+                    self.raise_incarnation(now, Incarnation(delta.incarnation));
                 }
             } else {
                 let changed = table.merge(delta);
@@ -183,36 +183,36 @@ impl Gossip {
     pub(crate) fn digest(&mut self, now: Time, from: NodeId, digest: &Digest) {
         let theirs: BTreeMap<NodeId, Version> = digest.known.iter().map(known).collect();
         let of = |node: &NodeId| theirs.get(node).copied().unwrap_or_default();
-        let said_of_me = of(&self.me);
-        if said_of_me > self.own().seen() {
-            self.exceed(now, said_of_me.incarnation);
+        let claimed = of(&self.me);
+        if claimed > self.own().seen() {
+            self.raise_incarnation(now, claimed.incarnation);
         }
         let own = self.own().seen();
-        let rest = self.sync_every / SERVED_IN_SYNC_MAX;
+        let min_interval = self.sync_every / REPLIES_PER_SYNC_MAX;
         let Some(link) = self.links.get_mut(&from) else { return };
-        if said_of_me < own {
-            let same_life = said_of_me.incarnation == own.incarnation;
-            link.sent = if same_life { link.sent.min(said_of_me.counter) } else { 0 };
+        if claimed < own {
+            let same_incarnation = claimed.incarnation == own.incarnation;
+            link.sent = if same_incarnation { link.sent.min(claimed.counter) } else { 0 };
             self.dirty = true;
         }
-        if link.served.is_some_and(|at| now < at + rest) {
+        if link.served.is_some_and(|at| now < at + min_interval) {
             return;
         }
         link.served = Some(now);
-        let mut packing = Packing::new(SYNC_FRAMES_MAX);
+        let mut packer = FramePacker::new(SYNC_FRAMES_MAX);
         let mut behind = false;
         for (node, table) in self.tables.iter().filter(|(node, _)| ![self.me, from].contains(node))
         {
             let (mine, theirs) = (table.seen(), of(node));
             behind |= theirs > mine;
-            let same_life = mine.incarnation == theirs.incarnation;
-            let since = if same_life { theirs.counter } else { 0 };
-            if mine > theirs && !packing.add(*node, table, since) {
+            let same_incarnation = mine.incarnation == theirs.incarnation;
+            let since = if same_incarnation { theirs.counter } else { 0 };
+            if mine > theirs && !packer.add(*node, table, since) {
                 break;
             }
         }
         behind |= self.table(from).is_some_and(|table| of(&from) > table.seen());
-        for deltas in packing.finish() {
+        for deltas in packer.finish() {
             self.outbox.push_back((from, Message::Relay(deltas).encode()));
         }
         if digest.reply && behind {
@@ -248,9 +248,9 @@ impl Gossip {
         let mut frames: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
         for link in self.links.values().filter(|link| link.sent < top) {
             frames.entry(link.sent).or_insert_with(|| {
-                let mut packing = Packing::new(usize::MAX);
-                packing.add(self.me, own, link.sent);
-                packing.finish().map(|deltas| Message::Push(deltas).encode()).collect()
+                let mut packer = FramePacker::new(usize::MAX);
+                packer.add(self.me, own, link.sent);
+                packer.finish().map(|deltas| Message::Push(deltas).encode()).collect()
             });
         }
         for (peer, link) in &mut self.links {
@@ -263,14 +263,14 @@ impl Gossip {
     fn send_digest(&mut self, to: NodeId, reply: bool) {
         let known = self.tables.iter().map(|(owner, table)| {
             let Version { incarnation, counter } = table.seen();
-            Known { owner: owner.0, incarnation: incarnation.0, seen: counter }
+            DigestEntry { owner: owner.0, incarnation: incarnation.0, seen: counter }
         });
         let digest = Digest { reply, known: known.collect() };
         self.outbox.push_back((to, Message::Digest(digest).encode()));
     }
 
-    fn begin(&mut self, incarnation: Incarnation) {
-        self.own_mut().begin(incarnation);
+    fn start_incarnation(&mut self, incarnation: Incarnation) {
+        self.own_mut().start_incarnation(incarnation);
         for link in self.links.values_mut() {
             link.sent = 0;
         }
@@ -287,8 +287,8 @@ impl Gossip {
 
     fn random_link(&mut self) -> Option<NodeId> {
         let count = u64::try_from(self.links.len()).unwrap_or(u64::MAX);
-        let place = usize::try_from(self.rng.below(count.max(1))).unwrap_or(0);
-        self.links.keys().nth(place).copied()
+        let index = usize::try_from(self.rng.below(count.max(1))).unwrap_or(0);
+        self.links.keys().nth(index).copied()
     }
 
     fn jitter(&mut self) -> Duration {
@@ -297,7 +297,7 @@ impl Gossip {
     }
 }
 
-fn known(known: &Known) -> (NodeId, Version) {
-    let Known { owner, incarnation, seen } = *known;
+fn known(known: &DigestEntry) -> (NodeId, Version) {
+    let DigestEntry { owner, incarnation, seen } = *known;
     (NodeId(owner), Version { incarnation: Incarnation(incarnation), counter: seen })
 }

@@ -11,7 +11,7 @@ use quorate_types::Time;
 const SCORE_MAX: u32 = 8;
 
 /// Five probe periods.
-const SOUND_SPAN: Duration = Duration::from_secs(1);
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The local health score; 0 is healthy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Health {
 
     /// Records a timely tick.
     pub(crate) fn settle(&mut self, now: Time) {
-        if now >= self.changed + SOUND_SPAN {
+        if now >= self.changed + RECOVERY_INTERVAL {
             self.improve(now);
         }
     }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubt_grows_to_nine_times_and_fades_a_step_a_second() {
+    fn health_score_saturates_and_recovers_each_second() {
         let mut health = Health::default();
         let second = Duration::from_secs(1);
         for at in 0..20 {

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use quorate_types::{NodeId, Time};
 
 /// Maximum relayed pings in flight: two for each of 64 members. Further requests get a nack.
-const ERRANDS_MAX: usize = 128;
+const RELAYED_PROBES_MAX: usize = 128;
 
 /// A ping sent on behalf of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Errand {
-    pub(crate) asker: NodeId,
+pub(crate) struct RelayedProbe {
+    pub(crate) requester: NodeId,
     /// The requester's nonce; the relayed ping has its own.
     pub(crate) nonce: u64,
     pub(crate) target: NodeId,
@@ -19,34 +19,34 @@ pub(crate) struct Errand {
 
 /// Relayed pings in flight, by the nonce of the local ping.
 #[derive(Debug, Default)]
-pub(crate) struct Errands(BTreeMap<u64, Errand>);
+pub(crate) struct RelayedProbes(BTreeMap<u64, RelayedProbe>);
 
-impl Errands {
+impl RelayedProbes {
     /// Returns false if the table is full.
-    pub(crate) fn begin(&mut self, ping: u64, errand: Errand) -> bool {
-        let room = self.0.len() < ERRANDS_MAX;
-        if room {
-            self.0.insert(ping, errand);
+    pub(crate) fn insert(&mut self, ping: u64, relayed: RelayedProbe) -> bool {
+        let has_capacity = self.0.len() < RELAYED_PROBES_MAX;
+        if has_capacity {
+            self.0.insert(ping, relayed);
         }
-        room
+        has_capacity
     }
 
     /// Removes and returns the probe that an ack from `target` completes.
-    pub(crate) fn end(&mut self, ping: u64, target: NodeId) -> Option<Errand> {
-        self.0.get(&ping).filter(|errand| errand.target == target)?;
+    pub(crate) fn complete(&mut self, ping: u64, target: NodeId) -> Option<RelayedProbe> {
+        self.0.get(&ping).filter(|relayed| relayed.target == target)?;
         self.0.remove(&ping)
     }
 
     /// Removes and returns the probes that timed out.
-    pub(crate) fn expire(&mut self, now: Time) -> Vec<Errand> {
+    pub(crate) fn expire(&mut self, now: Time) -> Vec<RelayedProbe> {
         self.0
-            .extract_if(.., |_ping, errand| errand.until <= now)
-            .map(|(_, errand)| errand)
+            .extract_if(.., |_ping, relayed| relayed.until <= now)
+            .map(|(_, relayed)| relayed)
             .collect()
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        self.0.values().map(|errand| errand.until).min()
+        self.0.values().map(|relayed| relayed.until).min()
     }
 }
 
@@ -54,26 +54,27 @@ impl Errands {
 mod tests {
     use super::*;
 
-    fn errand(target: u64, until: u64) -> Errand {
-        Errand { asker: NodeId(1), nonce: 9, target: NodeId(target), until: Time(until) }
+    fn relayed(target: u64, until: u64) -> RelayedProbe {
+        RelayedProbe { requester: NodeId(1), nonce: 9, target: NodeId(target), until: Time(until) }
     }
 
     #[test]
-    fn only_the_target_ends_an_errand_and_only_once() {
-        let mut errands = Errands::default();
-        assert!(errands.begin(5, errand(2, 10)));
-        assert_eq!(errands.end(5, NodeId(3)), None);
-        assert_eq!(errands.end(5, NodeId(2)), Some(errand(2, 10)));
-        assert_eq!(errands.end(5, NodeId(2)), None);
+    fn only_target_ack_completes_probe_once() {
+        let mut relayed_probes = RelayedProbes::default();
+        assert!(relayed_probes.insert(5, relayed(2, 10)));
+        assert_eq!(relayed_probes.complete(5, NodeId(3)), None);
+        assert_eq!(relayed_probes.complete(5, NodeId(2)), Some(relayed(2, 10)));
+        assert_eq!(relayed_probes.complete(5, NodeId(2)), None);
     }
 
     #[test]
-    fn errands_are_bounded_and_end_in_time() {
-        let mut errands = Errands::default();
-        let begun = (0..200).filter(|ping| errands.begin(*ping, errand(2, 10 + ping % 2))).count();
-        assert_eq!(begun, ERRANDS_MAX);
-        assert_eq!(errands.deadline(), Some(Time(10)));
-        assert_eq!(errands.expire(Time(10)).len(), ERRANDS_MAX / 2);
-        assert_eq!(errands.deadline(), Some(Time(11)));
+    fn relayed_probes_are_bounded_and_expire() {
+        let mut relayed_probes = RelayedProbes::default();
+        let begun =
+            (0..200).filter(|ping| relayed_probes.insert(*ping, relayed(2, 10 + ping % 2))).count();
+        assert_eq!(begun, RELAYED_PROBES_MAX);
+        assert_eq!(relayed_probes.deadline(), Some(Time(10)));
+        assert_eq!(relayed_probes.expire(Time(10)).len(), RELAYED_PROBES_MAX / 2);
+        assert_eq!(relayed_probes.deadline(), Some(Time(11)));
     }
 }

@@ -65,6 +65,7 @@ pub enum Status {
 
 impl Status {
     /// The name used in output and APIs.
+    // RENAME: as_str
     pub const fn word(self) -> &'static str {
         match self {
             Self::Alive => "alive",
@@ -84,8 +85,10 @@ impl std::fmt::Display for Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reason {
     /// A frame arrived from the member.
+    // RENAME: FrameReceived
     Heard,
     /// An indirect probe reached the member.
+    // RENAME: IndirectAck
     HeardByOthers,
     /// The member published a version above the suspected one.
     Refuted,
@@ -99,14 +102,15 @@ pub enum Reason {
 
 impl Reason {
     /// A human-readable description.
+    // RENAME: description
     pub const fn words(self) -> &'static str {
         match self {
-            Self::Heard => "it answers",
-            Self::HeardByOthers => "it answers another node",
-            Self::Refuted => "it refuted the suspicion",
-            Self::ProbesFailed => "it answered neither this node nor those asked to reach it",
-            Self::Refused => "its connection was refused",
-            Self::SuspicionExpired => "it stayed suspect for too long",
+            Self::Heard => "responded directly",
+            Self::HeardByOthers => "responded to an indirect probe",
+            Self::Refuted => "refuted the suspicion",
+            Self::ProbesFailed => "direct and indirect probes failed",
+            Self::Refused => "connection refused",
+            Self::SuspicionExpired => "suspicion timed out",
         }
     }
 }

@@ -19,9 +19,9 @@ pub struct ReadingView {
 
 /// Samples by (agent, node): an agent that moved may briefly have one on each node.
 #[derive(Debug, Default)]
-pub(crate) struct Readings(BTreeMap<(AgentId, NodeId), (LoadReading, Time)>);
+pub(crate) struct LoadSamples(BTreeMap<(AgentId, NodeId), (LoadReading, Time)>);
 
-impl Readings {
+impl LoadSamples {
     /// Stores a sample, or removes it on `None`. Returns whether it changed.
     pub(crate) fn set(
         &mut self,
@@ -38,8 +38,8 @@ impl Readings {
     }
 
     /// Keeps only the samples of these nodes.
-    pub(crate) fn retain(&mut self, mut keeps: impl FnMut(NodeId) -> bool) {
-        self.0.retain(|(_agent, node), _reading| keeps(*node));
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(NodeId) -> bool) {
+        self.0.retain(|(_agent, node), _reading| keep(*node));
     }
 
     pub(crate) fn of(&self, agent: AgentId) -> impl Iterator<Item = ReadingView> + '_ {

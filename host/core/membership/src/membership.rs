@@ -6,11 +6,11 @@ use quorate_types::rng::Rng;
 use quorate_types::{AgentId, Gone, Incarnation, LoadReading, NodeId, Time};
 
 use crate::config::Config;
-use crate::detector::{Act, Detector};
+use crate::detector::{Action, Detector};
 use crate::frame::{self, FrameError, FrameFault, Message};
 use crate::gossip::{Changes, Gossip};
 use crate::io::{Effect, Input, Status};
-use crate::load::{ReadingView, Readings};
+use crate::load::{LoadSamples, ReadingView};
 use crate::record::{self, Key, Presence, PublishError, Subject, Version};
 
 /// A member as this node sees it.
@@ -40,7 +40,7 @@ pub struct Membership {
     detector: Option<Detector>,
     gossip: Gossip,
     presences: BTreeMap<NodeId, Presence>,
-    readings: Readings,
+    readings: LoadSamples,
     /// Emptied after each step; a step adds at most what one frame or one tick causes.
     effects: VecDeque<Effect>,
 }
@@ -56,7 +56,7 @@ impl Membership {
             now: Time::ZERO,
             detector: None,
             presences: BTreeMap::new(),
-            readings: Readings::default(),
+            readings: LoadSamples::default(),
             effects: VecDeque::new(),
             config,
         };
@@ -69,9 +69,9 @@ impl Membership {
 
     /// A member's status, or `None` for a non-member. This node is always alive.
     pub fn status(&self, node: NodeId) -> Option<Status> {
-        let unheard = if node == self.config.node { Status::Alive } else { Status::Suspect };
+        let initial = if node == self.config.node { Status::Alive } else { Status::Suspect };
         let status = self.detector.as_ref().and_then(|detector| detector.status(node));
-        self.config.members.contains(&node).then(|| status.unwrap_or(unheard))
+        self.config.members.contains(&node).then(|| status.unwrap_or(initial))
     }
 
     /// Every member, this node included, by id.
@@ -134,19 +134,19 @@ impl Membership {
         from: NodeId,
         bytes: &[u8],
     ) -> Result<(), FrameError> {
-        let refuse = |fault| FrameError { from, fault };
+        let reject = |fault| FrameError { from, fault };
         if from == self.config.node || !self.config.members.contains(&from) {
-            return Err(refuse(FrameFault::Stranger));
+            return Err(reject(FrameFault::Stranger));
         }
         self.now = now;
         let result = match frame::decode(bytes) {
             Ok(message) => self.message(now, from, message),
             // A frame from a newer binary still proves that the peer is alive.
             Err(fault @ FrameFault::Unknown { .. }) => Err(fault),
-            Err(fault) => return Err(refuse(fault)),
+            Err(fault) => return Err(reject(fault)),
         };
-        let result = result.map_err(refuse);
-        self.detector(now).heard(now, from);
+        let result = result.map_err(reject);
+        self.detector(now).on_frame(now, from);
         self.drain();
         result
     }
@@ -213,7 +213,7 @@ impl Membership {
     /// a warning is logged.
     pub fn publish_reading(&mut self, agent: AgentId, reading: LoadReading) {
         self.write(Key::reading(agent), Some(&record::encode_reading(reading)));
-        self.note_reading(agent, self.config.node, Some(reading));
+        self.record_sample(agent, self.config.node, Some(reading));
     }
 
     /// Publishes a local agent's weight.
@@ -225,7 +225,7 @@ impl Membership {
     pub fn retract(&mut self, agent: AgentId) {
         self.write(Key::reading(agent), None);
         self.write(Key::weight(agent), None);
-        self.note_reading(agent, self.config.node, None);
+        self.record_sample(agent, self.config.node, None);
     }
 
     /// Publishes an opaque record, or deletes it if `body` is `None`.
@@ -252,32 +252,34 @@ impl Membership {
         match message {
             Message::Ping(ping) => self.detector(now).ping(from, ping.nonce),
             Message::Ack(ack) => self.detector(now).ack(now, from, ack.nonce),
-            Message::Ask(ask) => self.detector(now).ask(now, from, ask),
-            Message::Asked(answer) => self.detector(now).asked(now, from, answer),
+            Message::PingReq(request) => self.detector(now).on_ping_req(now, from, request),
+            Message::PingReqReply(answer) => {
+                self.detector(now).on_ping_req_reply(now, from, answer)
+            }
             Message::Digest(digest) => self.gossip.digest(now, from, &digest),
             Message::Push(deltas) => {
                 let (changes, result) = self.gossip.deltas(now, from, &deltas, true);
-                self.learn(now, changes);
+                self.apply_changes(now, changes);
                 return result;
             }
             Message::Relay(deltas) => {
                 let (changes, result) = self.gossip.deltas(now, from, &deltas, false);
-                self.learn(now, changes);
+                self.apply_changes(now, changes);
                 return result;
             }
         }
         Ok(())
     }
 
-    fn learn(&mut self, now: Time, changes: Changes) {
+    fn apply_changes(&mut self, now: Time, changes: Changes) {
         for (owner, keys) in changes {
             for key in keys {
-                self.learn_one(now, owner, key);
+                self.apply_change(now, owner, key);
             }
         }
     }
 
-    fn learn_one(&mut self, now: Time, owner: NodeId, key: Key) {
+    fn apply_change(&mut self, now: Time, owner: NodeId, key: Key) {
         let Some(table) = self.gossip.table(owner) else { return };
         let value = table.value(key);
         match key.subject() {
@@ -287,17 +289,17 @@ impl Membership {
                     None => self.presences.remove(&owner),
                 };
                 if let Some(version) = table.version(key) {
-                    self.detector(now).learned(now, owner, version);
+                    self.detector(now).on_presence(now, owner, version);
                 }
             }
             Subject::Reading(agent) => {
                 let reading = value.and_then(record::decode_reading);
-                self.note_reading(agent, owner, reading);
+                self.record_sample(agent, owner, reading);
             }
             Subject::Verdict(accused) => {
                 let at = value.and_then(record::decode_verdict);
                 if accused == self.config.node {
-                    self.answer(now, at);
+                    self.refute(now, at);
                 } else {
                     self.detector(now).accused(now, owner, accused, at);
                 }
@@ -308,23 +310,23 @@ impl Membership {
     }
 
     /// Refutes an accusation of this node at version `accused` by publishing a newer one.
-    fn answer(&mut self, now: Time, accused: Option<Version>) {
+    fn refute(&mut self, now: Time, accused: Option<Version>) {
         let me = self.config.node;
         let own = self.gossip.table(me).and_then(|table| table.version(Key::PRESENCE));
         let (Some(accused), Some(own)) = (accused, own) else { return };
         if accused < own {
             return;
         }
-        self.detector(now).doubted(now);
+        self.detector(now).on_self_accused(now);
         if accused.incarnation > own.incarnation || accused > own {
-            self.gossip.exceed(now, accused.incarnation);
+            self.gossip.raise_incarnation(now, accused.incarnation);
         } else if let Some(presence) = self.presences.get(&me) {
             let body = record::encode_presence(presence);
             self.write(Key::PRESENCE, Some(&body));
         }
     }
 
-    fn note_reading(&mut self, agent: AgentId, node: NodeId, reading: Option<LoadReading>) {
+    fn record_sample(&mut self, agent: AgentId, node: NodeId, reading: Option<LoadReading>) {
         if self.readings.set(self.now, agent, node, reading) {
             self.effects.push_back(Effect::ReadingChanged { agent, node });
         }
@@ -332,7 +334,7 @@ impl Membership {
 
     fn write(&mut self, key: Key, value: Option<&[u8]>) {
         if let Err(error) = self.gossip.write(key, value) {
-            tracing::warn!(?key, %error, "a record is not told to other nodes");
+            tracing::warn!(?key, %error, "cannot publish a gossip record");
         }
     }
 
@@ -343,12 +345,12 @@ impl Membership {
 
     /// Converts the outputs of the detector and of gossip into effects and records.
     fn drain(&mut self) {
-        while let Some(act) = self.detector.as_mut().and_then(Detector::poll_act) {
-            match act {
-                Act::Send(to, message) => {
+        while let Some(action) = self.detector.as_mut().and_then(Detector::poll_action) {
+            match action {
+                Action::Send(to, message) => {
                     self.effects.push_back(Effect::Send { to, frame: message.encode() });
                 }
-                Act::Judge { node, from, to, at, reason } => {
+                Action::StatusChanged { node, from, to, at, reason } => {
                     let verdict = match to {
                         Status::Alive => None,
                         Status::Suspect => Some(record::encode_verdict(at, false)),

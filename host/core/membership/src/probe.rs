@@ -10,24 +10,24 @@ use crate::record::Version;
 pub(crate) enum Probe {
     /// The time of the next check. `None` while the peer is down and disconnected, when only a
     /// connection or a relayed record can revive it.
-    Resting(Option<Time>),
+    Idle(Option<Time>),
     /// A ping is in flight; indirect probes start at `until`.
     Direct { nonce: u64, until: Time },
     /// The probe fails at `until`, or once all `relays` have sent a nack.
-    Indirect { nonce: u64, asked: Vec<NodeId>, until: Time },
+    Indirect { nonce: u64, relays: Vec<NodeId>, until: Time },
 }
 
 impl Probe {
     pub(crate) fn deadline(&self) -> Option<Time> {
         match self {
-            Self::Resting(at) => *at,
+            Self::Idle(at) => *at,
             Self::Direct { until, .. } | Self::Indirect { until, .. } => Some(*until),
         }
     }
 
     pub(crate) fn in_flight(&self) -> bool {
         match self {
-            Self::Resting(_) => false,
+            Self::Idle(_) => false,
             Self::Direct { .. } | Self::Indirect { .. } => true,
         }
     }
@@ -39,7 +39,7 @@ pub(crate) struct Suspicion {
     /// The peer's version when it fell silent; a newer one refutes the suspicion. `None` for a peer
     /// that never responded, whose old records prove nothing.
     pub(crate) accused: Option<Version>,
-    pub(crate) began: Time,
+    pub(crate) started: Time,
     pub(crate) down_at: Time,
 }
 
@@ -48,10 +48,10 @@ pub(crate) struct Suspicion {
 pub(crate) struct Peer {
     pub(crate) status: Status,
     pub(crate) connected: bool,
-    pub(crate) heard: Option<Time>,
+    pub(crate) last_frame_at: Option<Time>,
     /// Whether a local stall extended the peer's timeouts since its last frame. This happens only
     /// once, so that a node whose ticks are always late still detects failures.
-    pub(crate) forgiven: bool,
+    pub(crate) stall_excused: bool,
     /// The version of the peer's latest presence record.
     pub(crate) version: Version,
     /// Present while the peer is suspect.
@@ -61,15 +61,15 @@ pub(crate) struct Peer {
 
 impl Peer {
     /// A new peer: suspect, so that it gets no work, and down after `suspicion_max`.
-    pub(crate) fn unheard(began: Time, down_at: Time, look_at: Time) -> Self {
+    pub(crate) fn initial(started: Time, down_at: Time, probe_at: Time) -> Self {
         Self {
             status: Status::Suspect,
             connected: false,
-            heard: None,
-            forgiven: false,
+            last_frame_at: None,
+            stall_excused: false,
             version: Version::default(),
-            suspicion: Some(Suspicion { accused: None, began, down_at }),
-            probe: Probe::Resting(Some(look_at)),
+            suspicion: Some(Suspicion { accused: None, started, down_at }),
+            probe: Probe::Idle(Some(probe_at)),
         }
     }
 
@@ -85,9 +85,9 @@ impl Peer {
     }
 
     /// Schedules a probe for the next tick, unless one is in flight.
-    pub(crate) fn hasten(&mut self, now: Time) {
+    pub(crate) fn probe_soon(&mut self, now: Time) {
         if !self.probe.in_flight() {
-            self.probe = Probe::Resting(Some(now));
+            self.probe = Probe::Idle(Some(now));
         }
     }
 }

@@ -97,11 +97,13 @@ pub struct Presence {
     /// The address of its HTTP API, if any.
     pub api: Option<String>,
     /// Whether the node accepts new work.
+    // RENAME: state
     pub standing: Standing,
 }
 
 /// Whether a node accepts new work, as it reports itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME: NodeState
 pub enum Standing {
     /// The node accepts work.
     #[default]
@@ -120,7 +122,7 @@ pub enum PublishError {
         bytes: usize,
     },
     /// This node has reached its record limit.
-    #[error("this node has {KEYS_MAX} records, as many as one may have")]
+    #[error("this node has {KEYS_MAX} records, which is the limit")]
     TooManyKeys,
     /// This node's records have reached their total size limit.
     #[error("this node's records would exceed {OWNER_BYTES_MAX} bytes")]
@@ -177,7 +179,7 @@ fn encode<T: Encode<()>>(body: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
     match minicbor::encode(body, &mut bytes) {
         Ok(()) => bytes,
-        Err(error) => unreachable!("a vector takes every byte: {error}"),
+        Err(error) => unreachable!("writing to a Vec cannot fail: {error}"),
     }
 }
 
@@ -241,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_survive_the_wire_and_stay_small() {
+    fn bodies_round_trip_and_stay_small() {
         let presence = Presence {
             name: "alpha".to_owned(),
             api: Some("http://127.0.0.1:7801".to_owned()),
@@ -259,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn a_body_of_a_newer_version_is_not_guessed_at() {
+    fn newer_body_version_is_not_decoded() {
         let mut bytes = encode_reading(LoadReading::default());
-        assert_eq!(bytes[1], 1, "the version stands first");
+        assert_eq!(bytes[1], 1, "the version comes first");
         bytes[1] = 2;
         assert_eq!(decode_reading(&bytes), None);
         assert_eq!(decode_presence(b"\xff"), None);

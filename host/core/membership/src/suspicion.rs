@@ -33,10 +33,10 @@ pub(crate) struct Accusations(BTreeMap<NodeId, BTreeMap<NodeId, Version>>);
 
 impl Accusations {
     /// Keeps only accusations among these nodes.
-    pub(crate) fn retain(&mut self, mut keeps: impl FnMut(NodeId) -> bool) {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(NodeId) -> bool) {
         self.0.retain(|accused, accusers| {
-            accusers.retain(|accuser, _at| keeps(*accuser));
-            keeps(*accused)
+            accusers.retain(|accuser, _at| keep(*accuser));
+            keep(*accused)
         });
     }
 
@@ -71,7 +71,7 @@ mod tests {
     use quorate_types::Incarnation;
 
     #[test]
-    fn confirmations_shorten_the_wait_from_max_to_min() {
+    fn confirmations_shorten_timeout_from_max_to_min() {
         let (min, max) = (Duration::from_secs(2), Duration::from_secs(10));
         let waits = |members: usize| (0..5).map(move |c| timeout(members, c, min, max).as_millis());
         assert_eq!(waits(2).collect::<Vec<_>>(), [2000; 5], "nobody else can confirm");
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_the_quotient_of_logarithms() {
+    fn table_matches_quotient_of_logarithms() {
         for (wanted, row) in SHORTENED.iter().enumerate().skip(1) {
             for (confirmed, shortened) in row.iter().enumerate() {
                 let ln = |n: usize| f64::ln(u32::try_from(n + 1).map(f64::from).unwrap());
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn an_accusation_that_was_answered_does_not_count() {
+    fn refuted_accusation_does_not_count() {
         let at = |counter| Version { incarnation: Incarnation(1), counter };
         let mut accusations = Accusations::default();
         accusations.set(NodeId(1), NodeId(9), Some(at(5)));

@@ -68,7 +68,8 @@ pub(crate) enum Origin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeltaFault {
     /// The watermarks and counters are inconsistent.
-    #[error("its counters are out of order")]
+    #[error("counters are out of order")]
+    // RENAME: OutOfOrder
     Disorder,
     /// A counter is too far ahead of the known one.
     #[error("counter {counter} is too far ahead of {known}")]
@@ -182,15 +183,15 @@ impl Table {
             None if old.is_none_or(|old| old.value.is_none()) => return Ok(()),
             Some(_) | None => {}
         }
-        assert_eq!(self.seen, self.top, "an owner has seen all it wrote");
+        assert_eq!(self.seen, self.top, "the owner's table has no gaps");
         self.put(key, self.top + 1, value);
         self.seen = self.top;
         Ok(())
     }
 
     /// Starts a new incarnation with the live records, dropping tombstones.
-    pub(crate) fn begin(&mut self, incarnation: Incarnation) {
-        assert!(incarnation > self.incarnation, "lives are numbered upward");
+    pub(crate) fn start_incarnation(&mut self, incarnation: Incarnation) {
+        assert!(incarnation > self.incarnation, "incarnations must increase");
         let old = std::mem::replace(self, Self::new(incarnation));
         for (_counter, key) in old.order {
             if let Some(value) = old.records.get(&key).and_then(|stored| stored.value.as_deref()) {
@@ -211,14 +212,14 @@ impl Table {
             let known = self.incarnation;
             return Err(DeltaFault::IncarnationAhead { incarnation, known });
         }
-        let same_life = incarnation == self.incarnation;
-        let known = if same_life { self.top } else { 0 };
+        let same_incarnation = incarnation == self.incarnation;
+        let known = if same_incarnation { self.top } else { 0 };
         let last = delta.records.last().map_or(delta.upto, |record| record.counter.max(delta.upto));
         if last - known.min(last) > COUNTER_AHEAD_MAX {
             return Err(DeltaFault::CounterAhead { counter: last, known });
         }
         let (mut keys, mut bytes) =
-            if same_life { (self.records.len(), self.bytes) } else { (0, 0) };
+            if same_incarnation { (self.records.len(), self.bytes) } else { (0, 0) };
         let mut before = delta.since;
         for record in &delta.records {
             if record.counter <= before {
@@ -229,7 +230,7 @@ impl Table {
             if size > VALUE_BYTES_MAX {
                 return Err(DeltaFault::ValueTooLarge { bytes: size });
             }
-            let old = self.records.get(&record.key()).filter(|_old| same_life);
+            let old = self.records.get(&record.key()).filter(|_old| same_incarnation);
             keys += usize::from(old.is_none());
             bytes = (bytes + size).saturating_sub(old.map_or(0, Stored::bytes));
         }
@@ -268,7 +269,7 @@ impl Table {
     }
 
     /// Whether a relayed delta holds records that this owner never wrote.
-    pub(crate) fn is_belied_by(&self, delta: &Delta<'_>) -> bool {
+    pub(crate) fn is_forged(&self, delta: &Delta<'_>) -> bool {
         let incarnation = Incarnation(delta.incarnation);
         if incarnation != self.incarnation {
             return incarnation > self.incarnation;
@@ -290,7 +291,7 @@ impl Table {
         }
         self.order.insert((counter, key));
         self.top = self.top.max(counter);
-        assert_eq!(self.order.len(), self.records.len(), "each key stands in the order once");
+        assert_eq!(self.order.len(), self.records.len(), "each key is indexed once");
     }
 }
 

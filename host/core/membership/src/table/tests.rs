@@ -1,7 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 
-const LIFE: Incarnation = Incarnation(5);
+const INCARNATION: Incarnation = Incarnation(5);
 
 fn delta<'b>(
     incarnation: Incarnation,
@@ -56,7 +56,7 @@ impl OwnedDelta {
 enum Step {
     Write(u64, u8),
     Delete(u64),
-    Rebirth,
+    Restart,
     Take(u64),
 }
 
@@ -64,19 +64,19 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (0..6_u64, any::<u8>()).prop_map(|(id, byte)| Step::Write(id, byte)),
         1 => (0..6_u64).prop_map(Step::Delete),
-        1 => Just(Step::Rebirth),
+        1 => Just(Step::Restart),
         3 => (0..20_u64).prop_map(Step::Take),
     ]
 }
 
 fn history(steps: Vec<Step>) -> History {
-    let mut owner = Table::new(LIFE);
+    let mut owner = Table::new(INCARNATION);
     let mut deltas = Vec::new();
     for step in steps {
         match step {
             Step::Write(id, byte) => owner.write(Key::extension(id), Some(&[byte])).unwrap(),
             Step::Delete(id) => owner.write(Key::extension(id), None).unwrap(),
-            Step::Rebirth => owner.begin(Incarnation(owner.incarnation().0 + 1)),
+            Step::Restart => owner.start_incarnation(Incarnation(owner.incarnation().0 + 1)),
             Step::Take(since) => {
                 deltas.push(OwnedDelta::of(&owner, since.min(owner.seen().counter)));
             }
@@ -99,16 +99,16 @@ fn merged(deltas: &[OwnedDelta]) -> Table {
 
 proptest! {
     #[test]
-    fn any_order_and_repetition_of_deltas_ends_in_the_owners_table(
+    fn deltas_converge_despite_reordering_and_duplication(
         steps in prop::collection::vec(step(), 0..60),
         order in any::<u64>(),
     ) {
         let History { owner, mut deltas } = history(steps);
         deltas.extend(deltas.clone());
         let mut rng = quorate_types::rng::Rng::new(order);
-        for place in (1..deltas.len()).rev() {
-            let other = rng.below(u64::try_from(place).unwrap() + 1);
-            deltas.swap(place, usize::try_from(other).unwrap());
+        for index in (1..deltas.len()).rev() {
+            let other = rng.below(u64::try_from(index).unwrap() + 1);
+            deltas.swap(index, usize::try_from(other).unwrap());
         }
         let there = merged(&deltas);
         deltas.reverse();
@@ -120,7 +120,7 @@ proptest! {
     }
 
     #[test]
-    fn a_mark_never_claims_what_is_not_there(
+    fn watermark_never_covers_missing_records(
         steps in prop::collection::vec(step(), 0..60),
         lost in any::<u64>(),
     ) {
@@ -136,61 +136,71 @@ proptest! {
 }
 
 #[test]
-fn a_lost_delta_leaves_the_mark_behind_and_later_records_still_count() {
+fn lost_delta_holds_watermark_but_later_records_merge() {
     let mut table = Table::default();
-    table.merge(&delta(LIFE, 0, 2, vec![record(1, 1, Some(b"a")), record(2, 2, Some(b"b"))]));
-    table.merge(&delta(LIFE, 3, 4, vec![record(4, 1, Some(b"d"))]));
+    table.merge(&delta(
+        INCARNATION,
+        0,
+        2,
+        vec![record(1, 1, Some(b"a")), record(2, 2, Some(b"b"))],
+    ));
+    table.merge(&delta(INCARNATION, 3, 4, vec![record(4, 1, Some(b"d"))]));
     assert_eq!(table.seen().counter, 2, "the third write is missing");
     assert_eq!(table.value(Key::extension(1)), Some(&b"d"[..]));
-    table.merge(&delta(LIFE, 2, 4, vec![record(3, 3, Some(b"c")), record(4, 1, Some(b"d"))]));
+    table.merge(&delta(
+        INCARNATION,
+        2,
+        4,
+        vec![record(3, 3, Some(b"c")), record(4, 1, Some(b"d"))],
+    ));
     assert_eq!(table.seen().counter, 4);
 }
 
 #[test]
-fn a_new_life_drops_what_the_old_one_said_and_an_old_one_says_nothing_more() {
+fn new_incarnation_replaces_old_records() {
     let mut table = Table::default();
-    table.merge(&delta(LIFE, 0, 1, vec![record(1, 1, Some(b"old"))]));
-    let newer = Incarnation(LIFE.0 + 1);
+    table.merge(&delta(INCARNATION, 0, 1, vec![record(1, 1, Some(b"old"))]));
+    let newer = Incarnation(INCARNATION.0 + 1);
     let changed = table.merge(&delta(newer, 0, 1, vec![record(1, 2, Some(b"new"))]));
     assert_eq!(changed, BTreeSet::from([Key::extension(1), Key::extension(2)]));
     assert_eq!(table.value(Key::extension(1)), None);
-    assert!(table.merge(&delta(LIFE, 1, 2, vec![record(2, 1, Some(b"ghost"))])).is_empty());
+    assert!(table.merge(&delta(INCARNATION, 1, 2, vec![record(2, 1, Some(b"ghost"))])).is_empty());
 }
 
 #[test]
-fn what_no_owner_can_have_written_is_refused() {
+fn impossible_deltas_are_rejected() {
     let mut table = Table::default();
-    table.merge(&delta(LIFE, 0, 7, vec![record(7, 1, Some(b"a"))]));
+    table.merge(&delta(INCARNATION, 0, 7, vec![record(7, 1, Some(b"a"))]));
     let fault = |delta: &Delta<'_>| table.check(delta, Origin::Relay).unwrap_err();
 
     let far = 8 + COUNTER_AHEAD_MAX;
     let ahead = DeltaFault::CounterAhead { counter: far, known: 7 };
-    assert_eq!(fault(&delta(LIFE, 7, 8, vec![record(far, 1, None)])), ahead);
-    assert_eq!(fault(&delta(LIFE, 7, far, vec![])), ahead);
+    assert_eq!(fault(&delta(INCARNATION, 7, 8, vec![record(far, 1, None)])), ahead);
+    assert_eq!(fault(&delta(INCARNATION, 7, far, vec![])), ahead);
 
-    let vast = Incarnation(LIFE.0 + INCARNATION_AHEAD_MAX + 1);
-    let ahead = DeltaFault::IncarnationAhead { incarnation: vast, known: LIFE };
+    let vast = Incarnation(INCARNATION.0 + INCARNATION_AHEAD_MAX + 1);
+    let ahead = DeltaFault::IncarnationAhead { incarnation: vast, known: INCARNATION };
     assert_eq!(fault(&delta(vast, 0, 1, vec![])), ahead);
     assert_eq!(table.check(&delta(vast, 0, 1, vec![]), Origin::Owner), Ok(()));
     assert!(table.check(&delta(INCARNATION_MAX, 0, 1, vec![]), Origin::Owner).is_err());
 
     let backward = vec![record(9, 1, None), record(9, 2, None)];
-    assert_eq!(fault(&delta(LIFE, 7, 9, backward)), DeltaFault::Disorder);
-    assert_eq!(fault(&delta(LIFE, 7, 9, vec![record(7, 1, None)])), DeltaFault::Disorder);
-    assert_eq!(fault(&delta(LIFE, 7, 6, vec![])), DeltaFault::Disorder);
+    assert_eq!(fault(&delta(INCARNATION, 7, 9, backward)), DeltaFault::Disorder);
+    assert_eq!(fault(&delta(INCARNATION, 7, 9, vec![record(7, 1, None)])), DeltaFault::Disorder);
+    assert_eq!(fault(&delta(INCARNATION, 7, 6, vec![])), DeltaFault::Disorder);
 
     let large = vec![0; VALUE_BYTES_MAX + 1];
     let too_large = DeltaFault::ValueTooLarge { bytes: large.len() };
-    assert_eq!(fault(&delta(LIFE, 7, 8, vec![record(8, 1, Some(&large))])), too_large);
+    assert_eq!(fault(&delta(INCARNATION, 7, 8, vec![record(8, 1, Some(&large))])), too_large);
 
     let limit = u64::try_from(KEYS_MAX).unwrap();
     let many = (0..limit).map(|id| record(8 + id, 100 + id, None)).collect();
-    assert_eq!(fault(&delta(LIFE, 7, 8, many)), DeltaFault::OwnerTooLarge);
+    assert_eq!(fault(&delta(INCARNATION, 7, 8, many)), DeltaFault::OwnerTooLarge);
 }
 
 #[test]
-fn an_owner_keeps_within_the_limits_that_others_hold_it_to() {
-    let mut owner = Table::new(LIFE);
+fn owner_enforces_same_limits_as_peers() {
+    let mut owner = Table::new(INCARNATION);
     let large = vec![0; VALUE_BYTES_MAX];
     let mut written = 0;
     let refused = loop {
@@ -208,15 +218,18 @@ fn an_owner_keeps_within_the_limits_that_others_hold_it_to() {
 }
 
 #[test]
-fn an_owner_knows_its_own_words() {
-    let mut owner = Table::new(LIFE);
+fn owner_detects_forged_records() {
+    let mut owner = Table::new(INCARNATION);
     owner.write(Key::extension(1), Some(b"a")).unwrap();
     owner.write(Key::extension(1), Some(b"b")).unwrap();
-    let belied = |delta: &Delta<'_>| owner.is_belied_by(delta);
-    assert!(!belied(&delta(LIFE, 0, 1, vec![record(1, 1, Some(b"a"))])), "it did say that");
-    assert!(!belied(&delta(LIFE, 0, 2, vec![record(2, 1, Some(b"b"))])));
-    assert!(belied(&delta(LIFE, 0, 2, vec![record(2, 2, Some(b"x"))])), "a key it never wrote");
-    assert!(belied(&delta(LIFE, 2, 3, vec![])), "a counter it never reached");
-    assert!(belied(&delta(Incarnation(6), 0, 0, vec![])), "a life it never had");
-    assert!(!belied(&delta(Incarnation(4), 0, 9, vec![record(9, 9, None)])), "a life long over");
+    let belied = |delta: &Delta<'_>| owner.is_forged(delta);
+    assert!(!belied(&delta(INCARNATION, 0, 1, vec![record(1, 1, Some(b"a"))])), "a real record");
+    assert!(!belied(&delta(INCARNATION, 0, 2, vec![record(2, 1, Some(b"b"))])));
+    assert!(
+        belied(&delta(INCARNATION, 0, 2, vec![record(2, 2, Some(b"x"))])),
+        "a key it never wrote"
+    );
+    assert!(belied(&delta(INCARNATION, 2, 3, vec![])), "a counter it never reached");
+    assert!(belied(&delta(Incarnation(6), 0, 0, vec![])), "a future incarnation");
+    assert!(!belied(&delta(Incarnation(4), 0, 9, vec![record(9, 9, None)])), "an old incarnation");
 }

@@ -8,7 +8,7 @@ use quorate_types::{AgentId, Gone};
 use crate::harness::{Cluster, ms, n, named};
 
 /// Each node publishes its name and five load samples.
-fn speak(cluster: &mut Cluster) {
+fn publish_all(cluster: &mut Cluster) {
     for node in cluster.members() {
         let name = format!("node-{}", node.0);
         cluster.command(node, |core| core.set_presence(named(&name)).unwrap());
@@ -18,23 +18,23 @@ fn speak(cluster: &mut Cluster) {
     }
 }
 
-fn everybody_knows(cluster: &Cluster) -> bool {
-    let everybody = cluster.running().count();
+fn has_converged(cluster: &Cluster) -> bool {
+    let all_nodes = cluster.running().count();
     cluster.members().all(|of| {
         let name = format!("node-{}", of.0);
-        let knows = |by| cluster.core(by).presence(of).is_some_and(|said| said.name == name);
+        let knows = |by| cluster.core(by).presence(of).is_some_and(|output| output.name == name);
         cluster.running().all(knows)
-            && (0..5).all(|agent| cluster.holders(of.0 * 10 + agent, 7) == everybody)
+            && (0..5).all(|agent| cluster.holders(of.0 * 10 + agent, 7) == all_nodes)
     })
 }
 
 #[test]
-fn three_five_and_sixty_nodes_know_everything_of_each_other_in_milliseconds() {
+fn clusters_of_3_5_and_60_converge_in_milliseconds() {
     for (count, seed) in [(3, 1), (5, 2), (60, 3)] {
         let mut cluster = Cluster::of(count, seed);
-        speak(&mut cluster);
+        publish_all(&mut cluster);
         cluster.connect_all();
-        let took = cluster.run_until(ms(50), everybody_knows);
+        let took = cluster.run_until(ms(50), has_converged);
         println!("{count} nodes: everything known after {took:?}");
         assert!(cluster.all_alive());
         assert_eq!(cluster.faults, [""; 0]);
@@ -47,15 +47,15 @@ fn three_five_and_sixty_nodes_know_everything_of_each_other_in_milliseconds() {
 }
 
 #[test]
-fn with_one_frame_in_twenty_lost_everything_still_reaches_everyone() {
+fn converges_with_five_percent_loss() {
     for seed in 0..3 {
         let mut cluster = Cluster::of(60, seed);
         cluster.loss_ppm = 50_000;
         cluster.connect_all();
         cluster.run(ms(1000));
-        speak(&mut cluster);
+        publish_all(&mut cluster);
         let begin = cluster.now;
-        while !everybody_knows(&cluster) {
+        while !has_converged(&cluster) {
             cluster.run(ms(20));
             assert!(cluster.now.since(begin) <= ms(8000), "seed {seed}");
         }
@@ -80,7 +80,7 @@ fn spread(cluster: &mut Cluster, traffic: impl Fn(&mut Cluster, u32)) -> Vec<Dur
 }
 
 #[test]
-fn one_update_at_sixty_nodes_is_everywhere_after_a_flush_span_and_a_delay() {
+fn update_reaches_60_nodes_within_one_flush_and_delay() {
     // The owner was idle, so it flushes at once.
     let idle = spread(&mut Cluster::settled(60, 11), |cluster, _round| {
         let pause = cluster.rng.below(30_000);
@@ -104,7 +104,7 @@ fn one_update_at_sixty_nodes_is_everywhere_after_a_flush_span_and_a_delay() {
 }
 
 #[test]
-fn a_healed_partition_merges_what_both_sides_said() {
+fn healed_partition_merges_both_sides() {
     let mut cluster = Cluster::settled(5, 4);
     let sides = ([n(1), n(2)], [n(3), n(4), n(5)]);
     for one in sides.0 {
@@ -129,7 +129,7 @@ fn a_healed_partition_merges_what_both_sides_said() {
 }
 
 #[test]
-fn a_node_that_cannot_hear_another_hears_of_it_through_the_rest() {
+fn records_are_relayed_around_cut_link() {
     let mut cluster = Cluster::settled(5, 5);
     cluster.disconnect(n(1), n(2), Gone::Closed);
     cluster.cut(n(1), n(2));
@@ -143,12 +143,12 @@ fn a_node_that_cannot_hear_another_hears_of_it_through_the_rest() {
 }
 
 #[test]
-fn a_node_that_joins_late_learns_what_was_deleted_and_what_was_not() {
+fn late_joiner_learns_records_and_deletions() {
     let mut cluster = Cluster::of(4, 6);
     for (one, other) in [(1, 2), (1, 3), (2, 3)] {
         cluster.connect(n(one), n(other));
     }
-    speak(&mut cluster);
+    publish_all(&mut cluster);
     cluster.command(n(2), |core| core.retract(AgentId(20)));
     cluster.run(ms(100));
     assert_eq!(cluster.holders(20, 7), 0);
@@ -161,7 +161,7 @@ fn a_node_that_joins_late_learns_what_was_deleted_and_what_was_not() {
 }
 
 #[test]
-fn a_lost_push_is_repaired_by_its_owner() {
+fn owner_repairs_lost_push() {
     let mut cluster = Cluster::settled(2, 10);
     cluster.cut(n(1), n(2));
     cluster.publish(n(1), 1, 1);
@@ -174,7 +174,7 @@ fn a_lost_push_is_repaired_by_its_owner() {
 }
 
 #[test]
-fn a_full_table_crosses_in_bounded_frames() {
+fn full_table_transfers_in_bounded_frames() {
     let mut cluster = Cluster::of(3, 7);
     cluster.connect_all();
     cluster.run(ms(100));
@@ -206,7 +206,7 @@ fn a_full_table_crosses_in_bounded_frames() {
 }
 
 #[test]
-fn agents_that_come_and_go_for_ever_do_not_fill_the_table() {
+fn agent_churn_does_not_fill_table() {
     let mut cluster = Cluster::settled(3, 9);
     for agent in 0..20_000 {
         cluster
@@ -221,21 +221,21 @@ fn agents_that_come_and_go_for_ever_do_not_fill_the_table() {
         assert_eq!(left, [19_997, 19_998, 19_999], "at {node}");
     }
     assert!(cluster.all_alive());
-    assert_eq!(cluster.verdicts, [], "a new incarnation is no death");
+    assert_eq!(cluster.status_changes, [], "a new incarnation stays alive");
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_and_another_seed_another() {
+fn trace_is_determined_by_seed() {
     let trace = |seed| {
         let mut cluster = Cluster::of(9, seed);
         cluster.loss_ppm = 20_000;
         cluster.connect_all();
-        speak(&mut cluster);
+        publish_all(&mut cluster);
         cluster.run(ms(1500));
         cluster.kill(n(3));
         cluster.stall(n(4), ms(900));
         cluster.run(ms(4000));
-        (cluster.trace, cluster.frames, cluster.bytes, cluster.verdicts.clone())
+        (cluster.trace, cluster.frames, cluster.bytes, cluster.status_changes.clone())
     };
     assert_eq!(trace(1), trace(1));
     assert_ne!(trace(1).0, trace(2).0);

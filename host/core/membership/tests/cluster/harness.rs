@@ -30,7 +30,7 @@ pub(crate) fn named(name: &str) -> Presence {
 
 /// A recorded status change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Verdict {
+pub(crate) struct StatusChange {
     pub(crate) at: Time,
     pub(crate) by: NodeId,
     pub(crate) of: NodeId,
@@ -41,17 +41,17 @@ pub(crate) struct Verdict {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
-    Frame { from: NodeId, to: NodeId, life: u64, frame: Bytes },
+    Frame { from: NodeId, to: NodeId, boot: u64, frame: Bytes },
     Up { at: NodeId, peer: NodeId },
     Gone { at: NodeId, peer: NodeId, how: u8 },
-    Tick { at: NodeId, life: u64 },
+    Tick { at: NodeId, boot: u64 },
     Wake { at: NodeId },
 }
 
 #[derive(Debug)]
 struct Node {
     core: Membership,
-    life: u64,
+    boot: u64,
     running: bool,
     /// The node is paused and its inputs are queued.
     stalled: bool,
@@ -63,7 +63,7 @@ struct Node {
 pub(crate) struct Cluster {
     pub(crate) now: Time,
     pub(crate) rng: Rng,
-    pub(crate) verdicts: Vec<Verdict>,
+    pub(crate) status_changes: Vec<StatusChange>,
     pub(crate) faults: Vec<String>,
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
@@ -91,7 +91,7 @@ impl Cluster {
         let mut cluster = Self {
             now: Time::from_millis(1000),
             rng: Rng::new(seed),
-            verdicts: Vec::new(),
+            status_changes: Vec::new(),
             faults: Vec::new(),
             frames: 0,
             bytes: 0,
@@ -118,7 +118,7 @@ impl Cluster {
         cluster.connect_all();
         cluster.run(ms(2000));
         assert!(cluster.all_alive(), "a quiet cluster settles");
-        cluster.verdicts.clear();
+        cluster.status_changes.clear();
         cluster
     }
 
@@ -126,10 +126,10 @@ impl Cluster {
         let mut config = Config::new(node, self.members.clone(), Incarnation(incarnation));
         (self.tune)(&mut config);
         let core = Membership::new(config, self.rng.next_u64());
-        let life = self.nodes.get(&node).map_or(0, |node| node.life) + 1;
+        let boot = self.nodes.get(&node).map_or(0, |node| node.boot) + 1;
         let fresh = Node {
             core,
-            life,
+            boot,
             running: true,
             stalled: false,
             backlog: VecDeque::new(),
@@ -198,26 +198,26 @@ impl Cluster {
     }
 
     /// Power loss: peers get no notification.
-    pub(crate) fn vanish(&mut self, node: NodeId) {
+    pub(crate) fn cut_power(&mut self, node: NodeId) {
         self.nodes.get_mut(&node).unwrap().running = false;
     }
 
     /// Pauses the process; its inputs queue until it resumes.
-    pub(crate) fn stall(&mut self, node: NodeId, span: Duration) {
+    pub(crate) fn stall(&mut self, node: NodeId, duration: Duration) {
         self.nodes.get_mut(&node).unwrap().stalled = true;
-        let at = self.now + span;
+        let at = self.now + duration;
         self.push(at, Event::Wake { at: node });
     }
 
     /// Delivers a handcrafted frame.
     pub(crate) fn inject(&mut self, from: NodeId, to: NodeId, frame: Bytes) {
-        let life = self.nodes[&to].life;
+        let boot = self.nodes[&to].boot;
         let at = self.now + ms(1);
-        self.push(at, Event::Frame { from, to, life, frame });
+        self.push(at, Event::Frame { from, to, boot, frame });
     }
 
-    pub(crate) fn run(&mut self, span: Duration) {
-        let end = self.now + span;
+    pub(crate) fn run(&mut self, duration: Duration) {
+        let end = self.now + duration;
         while self.heap.peek().is_some_and(|Reverse((at, _, _))| *at <= end) {
             self.next();
         }
@@ -225,11 +225,15 @@ impl Cluster {
     }
 
     /// Runs until `done` or the timeout, polling every 20 us. Returns the elapsed time.
-    pub(crate) fn run_until(&mut self, span: Duration, done: impl Fn(&Self) -> bool) -> Duration {
+    pub(crate) fn run_until(
+        &mut self,
+        duration: Duration,
+        done: impl Fn(&Self) -> bool,
+    ) -> Duration {
         let begin = self.now;
         while !done(self) {
             let at = self.heap.peek().map(|Reverse((at, _, _))| *at).unwrap();
-            assert!(at <= begin + span, "not within {span:?}");
+            assert!(at <= begin + duration, "not within {duration:?}");
             self.run(at.since(self.now) + Duration::from_micros(20));
         }
         self.now.since(begin)
@@ -244,12 +248,12 @@ impl Cluster {
     }
 
     /// Whether every running node reports this status for `of`.
-    pub(crate) fn all_say(&self, of: NodeId, status: Status) -> bool {
+    pub(crate) fn all_report(&self, of: NodeId, status: Status) -> bool {
         self.running().filter(|by| *by != of).all(|by| self.status(by, of) == status)
     }
 
     pub(crate) fn all_alive(&self) -> bool {
-        self.running().all(|of| self.all_say(of, Status::Alive))
+        self.running().all(|of| self.all_report(of, Status::Alive))
     }
 
     /// How many running nodes hold this reading.
@@ -260,8 +264,8 @@ impl Cluster {
         self.running().filter(held).count()
     }
 
-    pub(crate) fn verdicts_of(&self, of: NodeId) -> impl Iterator<Item = &Verdict> + '_ {
-        self.verdicts.iter().filter(move |verdict| verdict.of == of)
+    pub(crate) fn status_changes_of(&self, of: NodeId) -> impl Iterator<Item = &StatusChange> + '_ {
+        self.status_changes.iter().filter(move |verdict| verdict.of == of)
     }
 
     fn next(&mut self) {
@@ -284,8 +288,8 @@ impl Cluster {
                 }
                 self.step(node, None);
             }
-            Event::Tick { life, .. } => {
-                if life == state.life && state.armed == Some(at) && !state.stalled {
+            Event::Tick { boot, .. } => {
+                if boot == state.boot && state.armed == Some(at) && !state.stalled {
                     state.armed = None;
                     self.step(node, None);
                 }
@@ -315,10 +319,10 @@ impl Cluster {
             effects.push(effect);
         }
         let due = state.core.poll_timeout().map(|at| at.max(now + Duration::from_micros(1)));
-        let life = state.life;
+        let boot = state.boot;
         if let Some(at) = due.filter(|_| due != state.armed) {
             state.armed = due;
-            self.push(at, Event::Tick { at: node, life });
+            self.push(at, Event::Tick { at: node, boot });
         }
         for effect in effects {
             self.effect(node, effect);
@@ -329,7 +333,7 @@ impl Cluster {
         let now = self.now;
         let state = self.nodes.get_mut(&node).unwrap();
         let input = match &event {
-            Event::Frame { life, .. } if *life != state.life => return,
+            Event::Frame { boot, .. } if *boot != state.boot => return,
             Event::Frame { from, frame, .. } => Input::Frame(*from, frame),
             Event::Up { peer, .. } => Input::PeerUp(*peer),
             Event::Gone { peer, how: 0, .. } => Input::PeerGone(*peer, Gone::Refused),
@@ -354,10 +358,10 @@ impl Cluster {
                 self.send(by, to, frame);
             }
             Effect::StatusChanged { node: of, from, to, incarnation, reason } => {
-                assert_ne!(from, to, "{by} says nothing new of {of}");
+                assert_ne!(from, to, "{by} reports an unchanged status of {of}");
                 self.hash(to.word().as_bytes());
                 let at = self.now;
-                self.verdicts.push(Verdict { at, by, of, to, incarnation, reason });
+                self.status_changes.push(StatusChange { at, by, of, to, incarnation, reason });
             }
             Effect::WeightChanged(agent) => self.hash(&agent.0.to_le_bytes()),
             Effect::ReadingChanged { agent, node } => {
@@ -376,8 +380,8 @@ impl Cluster {
         let lane = self.lanes.entry((from, to)).or_default();
         let at = (self.now + delay).max(*lane);
         *lane = at;
-        let life = self.nodes[&to].life;
-        self.push(at, Event::Frame { from, to, life, frame });
+        let boot = self.nodes[&to].boot;
+        self.push(at, Event::Frame { from, to, boot, frame });
     }
 
     /// Lognormal with a median of 0.25 ms and sigma 0.5, plus 30 us.

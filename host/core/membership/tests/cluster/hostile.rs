@@ -82,18 +82,19 @@ fn presence_body(name: &str) -> Vec<u8> {
 }
 
 /// The incarnation that the harness gives each node.
-const LIFE: u64 = 1_000_000;
+const INCARNATION: u64 = 1_000_000;
 
 fn incarnation(cluster: &Cluster, by: NodeId, of: NodeId) -> Incarnation {
     cluster.core(by).members().find(|member| member.node == of).unwrap().incarnation
 }
 
 #[test]
-fn nobody_pushes_records_of_another() {
+fn push_of_foreign_records_is_rejected() {
     let mut cluster = Cluster::settled(3, 41);
     let body = reading_body(99);
     let records = [(50, READING, 5, Some(&body[..]))];
-    let forged = Delta { owner: 2, incarnation: LIFE, since: 0, upto: 50, records: &records };
+    let forged =
+        Delta { owner: 2, incarnation: INCARNATION, since: 0, upto: 50, records: &records };
     cluster.inject(n(3), n(1), deltas(PUSH, &[forged]));
     cluster.run(ms(20));
     assert_eq!(
@@ -104,8 +105,8 @@ fn nobody_pushes_records_of_another() {
 }
 
 #[test]
-fn a_relayed_forgery_is_refuted_by_its_owner_everywhere() {
-    for (incarnation_claimed, seed) in [(LIFE, 42), (LIFE + 900, 43)] {
+fn owner_refutes_relayed_forgery_everywhere() {
+    for (incarnation_claimed, seed) in [(INCARNATION, 42), (INCARNATION + 900, 43)] {
         let mut cluster = Cluster::settled(4, seed);
         cluster.command(n(2), |core| core.set_presence(named("honest")).unwrap());
         cluster.publish(n(2), 5, 1);
@@ -133,7 +134,7 @@ fn a_relayed_forgery_is_refuted_by_its_owner_everywhere() {
         let honest = |cluster: &Cluster| {
             cluster.members().all(|by| {
                 let core = cluster.core(by);
-                core.presence(n(2)).is_some_and(|said| said.name == "honest")
+                core.presence(n(2)).is_some_and(|output| output.name == "honest")
                     && core.reading(AgentId(5)).is_some_and(|(it, _)| it.in_flight == 1)
                     && core.reading(AgentId(6)).is_none()
             })
@@ -147,31 +148,36 @@ fn a_relayed_forgery_is_refuted_by_its_owner_everywhere() {
 }
 
 #[test]
-fn a_forgery_told_to_its_owner_is_never_believed() {
+fn owner_never_accepts_forgery() {
     let mut cluster = Cluster::settled(3, 44);
     cluster.publish(n(1), 5, 1);
     cluster.run(ms(50));
     let lie = reading_body(99);
     let records = [(3, READING, 6, Some(&lie[..]))];
-    let forged = Delta { owner: 1, incarnation: LIFE, since: 0, upto: 3, records: &records };
+    let forged = Delta { owner: 1, incarnation: INCARNATION, since: 0, upto: 3, records: &records };
     cluster.inject(n(3), n(1), deltas(RELAY, &[forged]));
     cluster.run(ms(50));
     assert_eq!(cluster.core(n(1)).reading(AgentId(6)), None);
-    assert_eq!(incarnation(&cluster, n(2), n(1)), Incarnation(LIFE + 1), "it said so aloud");
-    assert_eq!(cluster.holders(5, 1), 3, "and everything that stands again");
+    assert_eq!(
+        incarnation(&cluster, n(2), n(1)),
+        Incarnation(INCARNATION + 1),
+        "the owner raised its incarnation"
+    );
+    assert_eq!(cluster.holders(5, 1), 3, "live records are republished");
 }
 
 #[test]
-fn a_huge_counter_or_incarnation_is_refused_and_names_its_sender() {
+fn huge_counter_or_incarnation_is_rejected() {
     let mut cluster = Cluster::settled(3, 45);
     let far = (1 << 32) + 1000;
-    let counter = Delta { owner: 2, incarnation: LIFE, since: 0, upto: far, records: &[] };
-    let life = Delta { owner: 2, incarnation: LIFE + (1 << 53), since: 0, upto: 1, records: &[] };
+    let counter = Delta { owner: 2, incarnation: INCARNATION, since: 0, upto: far, records: &[] };
+    let far_incarnation =
+        Delta { owner: 2, incarnation: INCARNATION + (1 << 53), since: 0, upto: 1, records: &[] };
     cluster.inject(n(3), n(1), deltas(RELAY, &[counter]));
-    cluster.inject(n(3), n(1), deltas(RELAY, &[life]));
+    cluster.inject(n(3), n(1), deltas(RELAY, &[far_incarnation]));
     // A node ignores a claim that its own version is far ahead.
     cluster.inject(n(3), n(1), digest(&[(1, u64::MAX, u64::MAX)]));
-    cluster.inject(n(3), n(1), digest(&[(1, LIFE + (1 << 53), 1)]));
+    cluster.inject(n(3), n(1), digest(&[(1, INCARNATION + (1 << 53), 1)]));
     cluster.run(ms(20));
     assert_eq!(cluster.faults.len(), 2);
     assert!(
@@ -180,40 +186,38 @@ fn a_huge_counter_or_incarnation_is_refused_and_names_its_sender() {
     assert!(
         cluster.faults[1].starts_with("gossip frame from n3: records of n2: incarnation i9007")
     );
-    assert_eq!(incarnation(&cluster, n(2), n(1)), Incarnation(LIFE));
+    assert_eq!(incarnation(&cluster, n(2), n(1)), Incarnation(INCARNATION));
     cluster.publish(n(2), 8, 8);
     cluster.run(ms(20));
     assert_eq!(cluster.holders(8, 8), 3, "its true records still count");
 }
 
 #[test]
-fn one_bad_delta_does_not_keep_the_good_ones_out() {
+fn invalid_delta_does_not_block_valid_ones() {
     let mut cluster = Cluster::settled(3, 46);
     let body = reading_body(3);
     let records = [(1000, READING, 4, Some(&body[..]))];
-    let bad = Delta { owner: 2, incarnation: LIFE, since: 5, upto: 1, records: &[] };
-    let good = Delta { owner: 3, incarnation: LIFE, since: 0, upto: 0, records: &records };
+    let bad = Delta { owner: 2, incarnation: INCARNATION, since: 5, upto: 1, records: &[] };
+    let good = Delta { owner: 3, incarnation: INCARNATION, since: 0, upto: 0, records: &records };
     cluster.inject(n(3), n(1), deltas(RELAY, &[bad, good]));
     cluster.run(ms(5));
-    assert_eq!(
-        cluster.faults,
-        ["gossip frame from n3: records of n2: its counters are out of order"]
-    );
+    assert_eq!(cluster.faults, ["gossip frame from n3: records of n2: counters are out of order"]);
     assert_eq!(cluster.core(n(1)).reading(AgentId(4)).unwrap().0.in_flight, 3);
 }
 
 #[test]
-fn kinds_of_a_newer_program_are_kept_and_forwarded() {
+fn unknown_record_kinds_are_stored_and_forwarded() {
     let mut cluster = Cluster::of(3, 47);
     cluster.connect(n(1), n(2));
     cluster.run(ms(50));
     let records = [(900, 4, 12, Some(&b"ext"[..])), (901, 700, 12, Some(&b"tomorrow"[..]))];
-    let newer = Delta { owner: 2, incarnation: LIFE, since: 0, upto: 901, records: &records };
+    let newer =
+        Delta { owner: 2, incarnation: INCARNATION, since: 0, upto: 901, records: &records };
     cluster.inject(n(2), n(1), deltas(PUSH, &[newer]));
     cluster.run(ms(5));
     assert_eq!(cluster.core(n(1)).extension(n(2), 12), Some(&b"ext"[..]));
     // Node 3 never meets node 2.
-    cluster.vanish(n(2));
+    cluster.cut_power(n(2));
     cluster.connect(n(1), n(3));
     cluster.run(ms(1500));
     assert_eq!(cluster.core(n(3)).extension(n(2), 12), Some(&b"ext"[..]));
@@ -221,35 +225,41 @@ fn kinds_of_a_newer_program_are_kept_and_forwarded() {
 }
 
 #[test]
-fn a_liar_who_accuses_everybody_makes_nobody_suspect() {
+fn false_accusations_make_no_node_suspect() {
     let mut cluster = Cluster::settled(5, 48);
-    let lie = verdict_body(LIFE, 1 << 20);
+    let lie = verdict_body(INCARNATION, 1 << 20);
     let records: Vec<Record<'_>> =
         (1..5).map(|accused| (5000 + accused, VERDICT, accused, Some(&lie[..]))).collect();
     for to in 1..5 {
         let accusation =
-            Delta { owner: 5, incarnation: LIFE, since: 0, upto: 5004, records: &records };
+            Delta { owner: 5, incarnation: INCARNATION, since: 0, upto: 5004, records: &records };
         cluster.inject(n(5), n(to), deltas(PUSH, &[accusation]));
     }
     cluster.run(ms(10_000));
-    assert_eq!(cluster.verdicts, []);
-    assert!(incarnation(&cluster, n(1), n(2)) > Incarnation(LIFE), "the accused said a newer word");
+    assert_eq!(cluster.status_changes, []);
+    assert!(
+        incarnation(&cluster, n(1), n(2)) > Incarnation(INCARNATION),
+        "the accused published a newer presence"
+    );
 }
 
 #[test]
-fn strangers_and_oneself_are_not_heard() {
+fn frames_from_non_members_and_self_are_rejected() {
     let mut cluster = Cluster::settled(3, 49);
     cluster.inject(n(99), n(1), digest(&[]));
     cluster.inject(n(1), n(1), digest(&[]));
     cluster.run(ms(5));
     assert_eq!(cluster.faults.len(), 2);
-    assert_eq!(cluster.faults[0], "gossip frame from n99: the sender is no other member");
+    assert_eq!(
+        cluster.faults[0],
+        "gossip frame from n99: the sender is not a peer in this cluster"
+    );
 }
 
 /// One node among members 1 to 3, for step-by-step tests.
 fn alone(seed: u64) -> Membership {
     let members = (1..=3).map(NodeId).collect();
-    Membership::new(Config::new(n(1), members, Incarnation(LIFE)), seed)
+    Membership::new(Config::new(n(1), members, Incarnation(INCARNATION)), seed)
 }
 
 fn effects(core: &mut Membership) -> Vec<Effect> {
@@ -257,7 +267,7 @@ fn effects(core: &mut Membership) -> Vec<Effect> {
 }
 
 #[test]
-fn a_newer_word_of_a_suspect_refutes_the_suspicion_whoever_brings_it() {
+fn relayed_newer_presence_refutes_suspicion() {
     let mut core = alone(50);
     let relay = |counter: u64| {
         let body = presence_body("two");
@@ -282,7 +292,7 @@ fn a_newer_word_of_a_suspect_refutes_the_suspicion_whoever_brings_it() {
     assert_eq!(core.status(n(2)), Some(Status::Suspect), "nothing new");
     effects(&mut core);
     core.handle_frame(now, n(3), &relay(5)).unwrap();
-    let verdicts: Vec<Reason> = effects(&mut core)
+    let status_changes: Vec<Reason> = effects(&mut core)
         .into_iter()
         .filter_map(|effect| match effect {
             Effect::StatusChanged { node: NodeId(2), to: Status::Alive, reason, .. } => {
@@ -294,18 +304,19 @@ fn a_newer_word_of_a_suspect_refutes_the_suspicion_whoever_brings_it() {
             | Effect::ReadingChanged { .. } => None,
         })
         .collect();
-    assert_eq!(verdicts, [Reason::Refuted]);
+    assert_eq!(status_changes, [Reason::Refuted]);
 }
 
 #[test]
-fn a_peer_that_asks_without_end_is_answered_now_and_then() {
+fn digest_replies_are_rate_limited() {
     let mut core = alone(54);
     core.peer_up(Time::ZERO, n(3));
     core.tick(Time::ZERO);
     let large = [7; 1000];
     let records: Vec<Record<'_>> = (1..=60).map(|id| (id, 4, id, Some(&large[..]))).collect();
-    let told = Delta { owner: 2, incarnation: LIFE, since: 0, upto: 60, records: &records };
-    core.handle_frame(Time::ZERO, n(3), &deltas(RELAY, &[told])).unwrap();
+    let reported =
+        Delta { owner: 2, incarnation: INCARNATION, since: 0, upto: 60, records: &records };
+    core.handle_frame(Time::ZERO, n(3), &deltas(RELAY, &[reported])).unwrap();
     effects(&mut core);
     for at in 0..1000 {
         core.handle_frame(Time::from_millis(at), n(3), &digest(&[])).unwrap();
@@ -321,7 +332,7 @@ fn a_peer_that_asks_without_end_is_answered_now_and_then() {
 }
 
 #[test]
-fn a_frame_that_outlived_its_connection_raises_nobody_from_the_dead() {
+fn frame_after_disconnect_does_not_revive_peer() {
     let mut core = alone(51);
     core.peer_up(Time::ZERO, n(2));
     core.handle_frame(Time::ZERO, n(2), &digest(&[])).unwrap();
@@ -334,7 +345,7 @@ fn a_frame_that_outlived_its_connection_raises_nobody_from_the_dead() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_a_node_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut core = alone(52);
         core.peer_up(Time::ZERO, n(2));
         let kinds = [PUSH, DIGEST, RELAY, 1, 2, 3, 4];
@@ -350,7 +361,7 @@ proptest! {
     }
 
     #[test]
-    fn no_mutation_of_a_frame_makes_a_node_panic(
+    fn mutated_frames_do_not_panic(
         place in 0..120_usize,
         byte in any::<u8>(),
         numbers in prop::array::uniform4(any::<u64>()),
@@ -375,7 +386,7 @@ proptest! {
         }
         let verdict = verdict_body(incarnation, counter);
         let records = [(9, VERDICT, 1, Some(&verdict[..])), (10, VERDICT, 3, Some(&verdict[..]))];
-        let accusation = Delta { owner: 2, incarnation: LIFE, since: 0, upto: 10, records: &records };
+        let accusation = Delta { owner: 2, incarnation: INCARNATION, since: 0, upto: 10, records: &records };
         core.handle_frame(Time::ZERO, n(2), &digest(&[(owner, incarnation, since), (1, incarnation, counter)])).unwrap();
         core.handle_frame(Time::ZERO, n(2), &deltas(PUSH, &[accusation])).unwrap();
         core.tick(Time::from_millis(5000));

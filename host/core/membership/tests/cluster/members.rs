@@ -33,7 +33,7 @@ fn exchange(now: Time, one: &mut Membership, two: &mut Membership) {
 }
 
 #[test]
-fn a_member_that_is_added_is_heard_and_one_that_is_removed_is_forgotten() {
+fn members_can_be_added_and_removed() {
     let alone = |node| Membership::new(Config::new(node, [node].into(), Incarnation(1)), node.0);
     let (mut one, mut two) = (alone(N1), alone(N2));
     let mut now = Time(1_000_000);
@@ -60,7 +60,7 @@ fn a_member_that_is_added_is_heard_and_one_that_is_removed_is_forgotten() {
     assert_eq!((one.status(N2), one.reading(AgentId(7))), (None, None));
     assert!(one.members().map(|member| member.node).eq([N1]));
     one.tick(now + Duration::from_secs(60));
-    assert!(one.poll_effect().is_none(), "nobody is left to speak to");
+    assert!(one.poll_effect().is_none(), "no peers remain");
 
     // The member returns with the same incarnation.
     one.set_members(now, set(&[1, 2]));
