@@ -48,19 +48,19 @@ impl TestCluster {
         let agents = (1..=nodes).map(hosted).collect();
         let mut cluster = create_cluster(dir.path(), nodes, agents);
         cluster.start().expect("the nodes start");
-        cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
         let client = client(cluster.urls(), cluster.token());
         Self { client, cluster, dir }
     }
 
     async fn submit(&self) -> TaskId {
         let spec = TaskSpec { capabilities: vec!["dig".to_owned()], ..TaskSpec::default() };
-        self.client.submit(spec).await.expect("the task is accepted").id
+        self.client.submit(spec).await.expect("accepted").id
     }
 
     async fn result(&self, task: TaskId) -> Vec<u8> {
         let ended = tokio::time::timeout(TIMEOUT, self.client.wait(task)).await;
-        let ended = ended.expect("no task is lost").expect("the nodes respond");
+        let ended = ended.expect("no task is lost").expect("replies");
         assert_eq!((ended.state, ended.attempts), (TaskState::Completed, 1), "{ended:?}");
         let Some(Payload::Inline(result)) = ended.result else { panic!("a letter: {ended:?}") };
         result.to_vec()
@@ -80,7 +80,7 @@ async fn upgrade_lets_running_tasks_finish_on_old_version() {
     for _task in 0..6 {
         let task = env.submit().await;
         let deadline = Instant::now() + TIMEOUT;
-        while env.client.progress(task).await.expect("the nodes respond").is_none() {
+        while env.client.progress(task).await.expect("replies").is_none() {
             // On a stalled machine the task can finish between two polls.
             let read = env.client.task(task, Consistency::Linearizable).await;
             if read.expect("the task exists").task.state == TaskState::Completed {
@@ -106,8 +106,8 @@ async fn upgrade_lets_running_tasks_finish_on_old_version() {
     assert!(ends.iter().all(|end| end == b"a"), "{ends:?}");
 
     // A node that was down catches up from the log.
-    env.cluster.kill_node(2).expect("the node is running");
-    env.cluster.start_node(2).expect("the process starts");
+    env.cluster.kill_node(2).expect("a live node");
+    env.cluster.start_node(2).expect("spawned");
     env.cluster.wait_ready(2, TIMEOUT).await.expect("the node restarts");
     for _call in 0..12 {
         let reply = env.client.call(&CallRequest::new("dig", "x")).await.expect("an answer");
@@ -126,7 +126,7 @@ async fn upgrade_lets_running_tasks_finish_on_old_version() {
 #[tokio::test(flavor = "multi_thread")]
 async fn crashing_agent_is_restarted_and_reported() {
     let env = TestCluster::open(1, &guests::agent(&[], "(unreachable)")).await;
-    let mut events = env.client.events(None).await.expect("the nodes respond");
+    let mut events = env.client.events(None).await.expect("replies");
     let caller = env.client.clone();
     let calls = tokio::spawn(async move {
         loop {
@@ -138,8 +138,7 @@ async fn crashing_agent_is_restarted_and_reported() {
     let mut reported = Vec::new();
     while reported.len() < 2 {
         let seen = tokio::time::timeout(TIMEOUT, events.next()).await;
-        let seen =
-            seen.expect("no timeout").expect("the stream stays open").expect("the nodes respond");
+        let seen = seen.expect("no timeout").expect("the stream stays open").expect("replies");
         let of_interest = matches!(seen.kind, EventKind::AgentDown { .. })
             || matches!(seen.kind, EventKind::AgentUp { .. }) && !reported.is_empty();
         reported.extend(of_interest.then_some(seen.kind));
@@ -216,10 +215,7 @@ async fn hostile_agents_cost_no_requests_or_leadership() {
     let apply = async |component: Vec<u8>| {
         let source = PolicySource::Component(component.into(), "digger".to_owned());
         let terms = PolicyTerms { allow_slow: true, ..PolicyTerms::default() };
-        env.client
-            .apply_policy("agent:digger", source, terms)
-            .await
-            .expect("the policy is applied");
+        env.client.apply_policy("agent:digger", source, terms).await.expect("applied");
     };
     let before = terms(&env.client).await;
     for (attack, end, imports, handle) in ATTACKS {

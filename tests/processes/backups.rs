@@ -26,7 +26,7 @@ impl TestCluster {
         let dir = tempfile::tempdir().expect("a folder");
         let mut cluster = create_sharded_cluster(dir.path(), nodes, shards, Vec::new());
         cluster.start().expect("the nodes start");
-        cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
         Self { dir, cluster }
     }
 
@@ -67,11 +67,10 @@ fn spec(number: usize) -> TaskSpec {
     TaskSpec { capabilities, idempotency_key: key, ..TaskSpec::default() }
 }
 
-/// Submits tasks until stopped.
 async fn submit(client: Client, stop: Arc<AtomicBool>) -> Vec<TaskId> {
     let mut acked = Vec::new();
     while !stop.load(Ordering::Relaxed) {
-        acked.push(client.submit(spec(acked.len())).await.expect("the cluster responds").id);
+        acked.push(client.submit(spec(acked.len())).await.expect("a reply").id);
     }
     acked
 }
@@ -80,9 +79,9 @@ async fn submit(client: Client, stop: Arc<AtomicBool>) -> Vec<TaskId> {
 async fn live_backup_is_complete_or_rejected() {
     let env = TestCluster::of(3, 2).await;
     let client = env.client();
-    let stored = client.put_blob(vec![5; 3_000_000].into()).await.expect("the data is stored");
+    let stored = client.put_blob(vec![5; 3_000_000].into()).await.expect("stored");
     let input = Payload::Blob { digest: stored.sha256, size: stored.size };
-    client.submit(TaskSpec { input, ..spec(1_000_000) }).await.expect("the cluster responds");
+    client.submit(TaskSpec { input, ..spec(1_000_000) }).await.expect("a reply");
     let stop = Arc::new(AtomicBool::new(false));
     let submitting = tokio::spawn(submit(env.client(), Arc::clone(&stop)));
     let file = env.backup("first");
@@ -94,7 +93,7 @@ async fn live_backup_is_complete_or_rejected() {
         assert!(output.contains(fragment), "no `{fragment}` in: {output}");
     }
     // Only a complete backup gets its final name, and no file is overwritten.
-    let names = fs::read_dir(env.dir.path()).expect("the test owns this path");
+    let names = fs::read_dir(env.dir.path()).expect("I/O");
     let parts = names.filter(|name| {
         let name = name.as_ref().expect("readable").file_name();
         name.to_string_lossy().ends_with(".part")
@@ -107,18 +106,18 @@ async fn live_backup_is_complete_or_rejected() {
     env.done(&format!("cluster backup {} --without-blobs", bare.display()));
     let output = env.done(&format!("storage verify {}", bare.display()));
     assert!(output.contains("1 were left out"), "{output}");
-    let size = |file: &Path| fs::metadata(file).expect("the item exists").len();
+    let size = |file: &Path| fs::metadata(file).expect("present").len();
     assert!(size(&bare) < 3_000_000 && size(&file) > 3_000_000);
 
-    let whole = fs::read(&file).expect("the item exists");
-    fs::write(&file, &whole[..whole.len() / 2]).expect("the test owns this path");
+    let whole = fs::read(&file).expect("present");
+    fs::write(&file, &whole[..whole.len() / 2]).expect("I/O");
     let verify = format!("storage verify {}", file.display());
     env.refused(&verify, 7, &["was cut", "quorate cluster backup"]);
     let mut corrupt = whole.clone();
     corrupt[whole.len() / 2] ^= 1;
-    fs::write(&file, corrupt).expect("the test owns this path");
+    fs::write(&file, corrupt).expect("I/O");
     env.refused(&verify, 7, &["damaged at byte"]);
-    fs::write(&file, "something else").expect("the test owns this path");
+    fs::write(&file, "something else").expect("I/O");
     env.refused(&verify, 2, &["no backup of quorate's"]);
     env.refused("storage verify /nowhere/at/all", 3, &[]);
 }
@@ -143,7 +142,7 @@ async fn assert_all_have(client: &Client, value: &str) {
     let link = client.connect_stream().await.expect("connected");
     for key in KEYS {
         let (found, _) = link.get(NAMESPACE, key, Consistency::Linearizable).await.expect("read");
-        assert_eq!(found.expect("the data is stored").value, value.into(), "{key}");
+        assert_eq!(found.expect("stored").value, value.into(), "{key}");
     }
 }
 
@@ -165,16 +164,16 @@ impl TestCluster {
 async fn restore_in_place_never_reuses_tokens_or_revisions() {
     let mut env = TestCluster::of(3, 2).await;
     let client = env.client();
-    let stored = client.put_blob(vec![5; 300_000].into()).await.expect("the data is stored");
+    let stored = client.put_blob(vec![5; 300_000].into()).await.expect("stored");
     let input = Payload::Blob { digest: stored.sha256, size: stored.size };
     let mut acked = vec![client.submit(TaskSpec { input, ..spec(0) }).await.expect("served").id];
     for number in 1..50 {
-        acked.push(client.submit(spec(number)).await.expect("the cluster responds").id);
+        acked.push(client.submit(spec(number)).await.expect("a reply").id);
     }
     write(&client, "then").await;
     let file = env.backup("then.backup");
     // A restore discards the writes after the backup.
-    let later = client.submit(spec(99)).await.expect("the cluster responds").id;
+    let later = client.submit(spec(99)).await.expect("a reply").id;
     let (fence, seen) = write(&client, "later").await;
 
     env.refused(&env.restore(1, &file, ""), 4, &["in use by another process"]);
@@ -182,17 +181,16 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
     let over = ["is not empty", "node n1 of `local`, era 0", "mv "];
     env.refused(&env.restore(1, &file, ""), 4, &over);
     for node in 1..=3 {
-        fs::rename(env.data(node), env.data(node).with_extension("before"))
-            .expect("the test owns this path");
+        fs::rename(env.data(node), env.data(node).with_extension("before")).expect("I/O");
     }
     let other = env.path("other.toml");
-    let text = fs::read_to_string(env.config_file(1)).expect("the cluster files are valid");
-    fs::write(&other, text.replace("shards = 2", "shards = 3")).expect("the test owns this path");
+    let text = fs::read_to_string(env.config_file(1)).expect("a config");
+    fs::write(&other, text.replace("shards = 2", "shards = 3")).expect("I/O");
     let wrong = format!("cluster restore {} -f {}", file.display(), other.display());
     env.refused(&wrong, 4, &["a cluster of 2 shards", "write `shards = 2`"]);
     let cut = env.path("cut");
-    let whole = fs::read(&file).expect("the item exists");
-    fs::write(&cut, &whole[..whole.len() - 100]).expect("the test owns this path");
+    let whole = fs::read(&file).expect("present");
+    fs::write(&cut, &whole[..whole.len() - 100]).expect("I/O");
     env.refused(&env.restore(1, &cut, ""), 7, &["was cut", "quorate cluster backup"]);
     let strange = "--era 4:000000000000000000000000000000ab";
     env.refused(&env.restore(1, &file, strange), 2, &["does not follow era 0"]);
@@ -213,7 +211,7 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
         assert!(env.done(&verify).contains("1 with 300000 bytes"));
     }
     env.cluster.start().expect("the nodes start");
-    env.cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+    env.cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
     let client = env.client();
     assert_all_have(&client, "then").await;
     for task in &acked {
@@ -229,22 +227,19 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
     let link = client.connect_stream().await.expect("connected");
     let subject = Subject::Prefix("app/".to_owned());
     let watch = KvWatch { namespace: NAMESPACE.to_owned(), subject, after: Some(seen) };
-    let mut changes = link.watch(watch).await.expect("the request succeeds");
+    let mut changes = link.watch(watch).await.expect("a reply");
     let lost = changes.next().await.expect("a response").expect_err("the watch reports a gap");
     assert_eq!(lost.kind(), Some(ProblemKind::Compacted));
     let (now, revision) = write(&client, "now").await;
     assert!(now > fence && revision > seen);
-    assert!(
-        client.submit(spec(100)).await.expect("the cluster responds").id.sequence()
-            > later.sequence()
-    );
+    assert!(client.submit(spec(100)).await.expect("a reply").id.sequence() > later.sequence());
     env.done("cluster status");
 
     // A member returns with its old data directory.
-    env.cluster.kill_node(2).expect("the node is running");
-    fs::rename(env.data(3), env.data(3).with_extension("now")).expect("the test owns this path");
-    fs::rename(env.data(3).with_extension("before"), env.data(3)).expect("the test owns this path");
-    env.cluster.start_node(2).expect("the process starts");
+    env.cluster.kill_node(2).expect("a live node");
+    fs::rename(env.data(3), env.data(3).with_extension("now")).expect("I/O");
+    fs::rename(env.data(3).with_extension("before"), env.data(3)).expect("I/O");
+    env.cluster.start_node(2).expect("spawned");
     let log = env.cluster.log_file(2).to_owned();
     until("the node is rejected", || {
         let output = fs::read_to_string(&log).expect("a log");
@@ -252,9 +247,9 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
         reported.iter().all(|fragments| output.contains(fragments)).then_some(())
     });
     env.cluster.kill_node(2).ok();
-    fs::rename(env.data(3), env.data(3).with_extension("before")).expect("the test owns this path");
-    fs::rename(env.data(3).with_extension("now"), env.data(3)).expect("the test owns this path");
-    env.cluster.start_node(2).expect("the process starts");
+    fs::rename(env.data(3), env.data(3).with_extension("before")).expect("I/O");
+    fs::rename(env.data(3).with_extension("now"), env.data(3)).expect("I/O");
+    env.cluster.start_node(2).expect("spawned");
     env.cluster.wait_all_ready(TIMEOUT).await.expect("the node restarts from its own directory");
     assert_all_have(&client, "now").await;
     env.backup("now.backup");
@@ -264,21 +259,21 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
 async fn running_cluster_rejects_restored_node() {
     let mut env = TestCluster::of(3, 1).await;
     let client = env.client();
-    client.submit(spec(1_000_000)).await.expect("the cluster responds");
+    client.submit(spec(1_000_000)).await.expect("a reply");
     let file = env.backup("older");
-    let later = client.submit(spec(1_000_001)).await.expect("the cluster responds").id;
-    env.cluster.kill_node(2).expect("the node is running");
-    fs::rename(env.data(3), env.data(3).with_extension("lost")).expect("the test owns this path");
+    let later = client.submit(spec(1_000_001)).await.expect("a reply").id;
+    env.cluster.kill_node(2).expect("a live node");
+    fs::rename(env.data(3), env.data(3).with_extension("lost")).expect("I/O");
     let advice = ["a cluster runs", "quorate cluster member replace 3 NEW@ADDRESS"];
     env.refused(&env.restore(3, &file, ""), 4, &advice);
     // The restore trusts a generation that matches the backup, but the running cluster does not.
-    let digest = look_at_backup(&file).expect("the backup is valid").digest.to_string();
+    let digest = look_at_backup(&file).expect("a backup").digest.to_string();
     let generation = format!("1:{}00000000000000ab", &digest[..16]);
     env.done(&env.restore(3, &file, &format!("--era {generation}")));
 
     let stop = Arc::new(AtomicBool::new(false));
     let submitting = tokio::spawn(submit(env.client(), Arc::clone(&stop)));
-    env.cluster.start_node(2).expect("the process starts");
+    env.cluster.start_node(2).expect("spawned");
     let log = env.cluster.log_file(2).to_owned();
     until("the node is rejected", || {
         let output = fs::read_to_string(&log).expect("a log");
@@ -307,9 +302,9 @@ async fn restore_does_not_reuse_node_ids() {
     env.done(&add);
     let file = env.backup("two.backup");
     env.cluster.stop(TIMEOUT);
-    fs::remove_dir_all(env.data(1)).expect("the test owns this path");
+    fs::remove_dir_all(env.data(1)).expect("I/O");
     env.done(&env.restore(1, &file, ""));
-    env.cluster.start().expect("the process starts");
-    env.cluster.wait_all_ready(TIMEOUT).await.expect("the cluster responds");
+    env.cluster.start().expect("spawned");
+    env.cluster.wait_all_ready(TIMEOUT).await.expect("a reply");
     env.refused(&add, 4, &[]);
 }

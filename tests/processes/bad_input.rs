@@ -30,7 +30,7 @@ const GROWS: &str = "(loop $more (br_if $more (i32.ne (memory.grow (i32.const 1)
 /// Runs a command that must fail, and returns its error output.
 #[track_caller]
 fn refused(args: &[&str], code: i32) -> String {
-    let output = Command::new(QUORATE).args(args).output().expect("the process starts");
+    let output = Command::new(QUORATE).args(args).output().expect("spawned");
     let printed = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{printed}");
     printed
@@ -53,14 +53,14 @@ fn node_run(dir: &Path) -> String {
 }
 
 fn edit(dir: &Path, from: &str, to: &str) {
-    let text = std::fs::read_to_string(config_file(dir)).expect("the cluster files are valid");
+    let text = std::fs::read_to_string(config_file(dir)).expect("a config");
     assert!(text.contains(from), "{text}");
     std::fs::write(config_file(dir), text.replace(from, to)).expect("writable");
 }
 
 /// The listen address in this section of the config file.
 fn listen(dir: &Path, section: &str) -> String {
-    let text = std::fs::read_to_string(config_file(dir)).expect("the cluster files are valid");
+    let text = std::fs::read_to_string(config_file(dir)).expect("a config");
     let table: toml::Table = text.parse().expect("TOML");
     table[section]["listen"].as_str().expect("an address").to_owned()
 }
@@ -96,8 +96,8 @@ fn bootstrap_rejects_invalid_voter_count() {
     );
     // A node with existing data may list members that are not voters.
     let data = dir.path().join("node-1/data");
-    std::fs::create_dir_all(&data).expect("the test owns this path");
-    std::fs::write(data.join("identity"), "of another format").expect("the test owns this path");
+    std::fs::create_dir_all(&data).expect("I/O");
+    std::fs::write(data.join("identity"), "of another format").expect("I/O");
     assert_mentions(&node_run(dir.path()), &["cannot use the data directory"]);
 }
 
@@ -136,10 +136,9 @@ async fn wrong_cluster_id_is_rejected_until_corrected() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_cluster(dir.path(), 3, Vec::new());
     let folder = dir.path().join("node-3");
-    let right =
-        std::fs::read_to_string(folder.join("node.toml")).expect("the cluster files are valid");
+    let right = std::fs::read_to_string(folder.join("node.toml")).expect("a config");
     let wrong = right.replace("id = \"local\"", "id = \"elsewhere\"");
-    std::fs::write(folder.join("node.toml"), wrong).expect("the test owns this path");
+    std::fs::write(folder.join("node.toml"), wrong).expect("I/O");
     cluster.start().expect("the nodes start");
     let log = cluster.log_file(2).to_owned();
     harness::until("the node is rejected", || {
@@ -149,9 +148,9 @@ async fn wrong_cluster_id_is_rejected_until_corrected() {
         reported.iter().all(|fragments| output.contains(fragments)).then_some(())
     });
     cluster.kill_node(2).ok();
-    std::fs::write(folder.join("node.toml"), right).expect("the test owns this path");
+    std::fs::write(folder.join("node.toml"), right).expect("I/O");
     std::fs::remove_dir_all(folder.join("data")).expect("the other cluster is created");
-    cluster.start_node(2).expect("the process starts");
+    cluster.start_node(2).expect("spawned");
     cluster.wait_all_ready(TIMEOUT).await.expect("the nodes bootstrap");
 }
 
@@ -224,20 +223,20 @@ impl TestCluster {
             retry: Retry { attempts_max: 1, ..Retry::default() },
             ..TaskSpec::default()
         };
-        let submitted = self.client.submit(spec).await.expect("the node is running");
+        let submitted = self.client.submit(spec).await.expect("a live node");
         let ended = tokio::time::timeout(TIMEOUT, self.client.wait(submitted.id)).await;
-        ended.expect("no task is lost").expect("the node is running")
+        ended.expect("no task is lost").expect("a live node")
     }
 
     async fn works(&self) {
         let ended = self.task("dig").await;
         assert_eq!(ended.state, TaskState::Completed, "{ended:?}");
-        let pid = self.cluster.pid(0).expect("the node is running");
+        let pid = self.cluster.pid(0).expect("a live node");
         assert!(Path::new(&format!("/proc/{pid}")).exists(), "the node did not restart");
     }
 
     async fn figure(&self, sample: &str) -> u64 {
-        let page = self.client.metrics().await.expect("the node is running");
+        let page = self.client.metrics().await.expect("a live node");
         let line = page.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' '));
         line.and_then(|value| value.parse().ok()).unwrap_or(0)
     }
@@ -285,7 +284,7 @@ async fn rejected_policy_changes_nothing() {
             refused(&["policy", "apply", &file, "--url", url, "--token", env.cluster.token()], 4);
         assert_mentions(&output, &["is not ready for the component", fragments]);
         let listed = env.client.policies(Consistency::Linearizable).await;
-        assert_eq!(listed.expect("the node is running").policies, []);
+        assert_eq!(listed.expect("a live node").policies, []);
         env.works().await;
     }
 }
@@ -329,8 +328,7 @@ async fn oversized_input_is_rejected_with_limit() {
     });
     let component: u64 = 32 << 20;
     let json: u64 = 4 << 20;
-    let zeroes =
-        |bytes: u64| vec![b' '; usize::try_from(bytes + 1).expect("the size fits in usize")];
+    let zeroes = |bytes: u64| vec![b' '; usize::try_from(bytes + 1).expect("a usize")];
     let call = u64::try_from(CALL_BYTES_MAX).expect("64 bits");
     for (method, path, kind, body, limit) in [
         ("PUT", "/v1/blobs", "application/octet-stream", zeroes(BLOB_BYTES_MAX), BLOB_BYTES_MAX),
@@ -366,6 +364,6 @@ async fn oversized_input_is_rejected_with_limit() {
     let spec =
         TaskSpec { capabilities: vec!["dig".to_owned()], input: payload, ..TaskSpec::default() };
     let largest = env.client.submit(spec).await.expect("the limit itself is allowed");
-    let ended = env.client.wait(largest.id).await.expect("the node is running");
+    let ended = env.client.wait(largest.id).await.expect("a live node");
     assert_eq!(ended.state, TaskState::Completed);
 }

@@ -33,14 +33,13 @@ fn begin(dir: &Path) {
     let mut keys = Vec::new();
     for at in 0..=TWIN {
         let folder = folder(dir, at);
-        fs::create_dir_all(&folder).expect("the test owns this path");
+        fs::create_dir_all(&folder).expect("I/O");
         if at < MEMBERS {
             keys.push(made(&format!("bft key {}", folder.join("key").display())));
         }
         let file = folder.with_file_name("node.toml");
-        let text = fs::read_to_string(&file).expect("the cluster files are valid");
-        fs::write(file, format!("{text}\n[council]\ndir = \"council\"\n"))
-            .expect("the test owns this path");
+        let text = fs::read_to_string(&file).expect("a config");
+        fs::write(file, format!("{text}\n[council]\ndir = \"council\"\n")).expect("I/O");
     }
     let operator = made(&format!("bft key {}", dir.join("operator").display()));
     let genesis = dir.join("genesis.toml");
@@ -50,10 +49,9 @@ fn begin(dir: &Path) {
         genesis.display()
     ));
     for at in 0..=TWIN {
-        fs::copy(&genesis, folder(dir, at).join("genesis.toml")).expect("the test owns this path");
+        fs::copy(&genesis, folder(dir, at).join("genesis.toml")).expect("I/O");
     }
-    fs::copy(folder(dir, BYZANTINE).join("key"), folder(dir, TWIN).join("key"))
-        .expect("the test owns this path");
+    fs::copy(folder(dir, BYZANTINE).join("key"), folder(dir, TWIN).join("key")).expect("I/O");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,11 +84,11 @@ async fn council_decides_under_every_byzantine_behavior() {
         let mut byzantine_nodes: Vec<Program> =
             (BYZANTINE..=last_node).map(|at| start(at, behavior)).collect();
         for at in 0..=last_node {
-            cluster.wait_ready(at, TIMEOUT).await.expect("the cluster responds");
+            cluster.wait_ready(at, TIMEOUT).await.expect("a reply");
         }
         let asked_of = client([urls[0].clone()], &token);
         let speaks = async || {
-            let status = asked_of.council().await.expect("the node responds");
+            let status = asked_of.council().await.expect("a reply");
             status.members[BYZANTINE].node.is_some().then_some(())
         };
         until_async("the Byzantine node's startup", speaks).await;
@@ -120,7 +118,7 @@ async fn council_decides_under_every_byzantine_behavior() {
             for url in &urls {
                 let client = client([url.clone()], &token);
                 let named = async || {
-                    let status = client.council().await.expect("the node responds");
+                    let status = client.council().await.expect("a reply");
                     if status.liars.is_empty() {
                         let motion = motion(number * CLIENTS, nth);
                         let there = client.decide(&motion).await.expect("a quorum is up");
@@ -155,21 +153,21 @@ async fn council_decides_under_every_byzantine_behavior() {
             reported.len(),
             requested.len()
         );
-        let status = client.council().await.expect("the node responds");
+        let status = client.council().await.expect("a reply");
         let honest = |key| status.members[..BYZANTINE].iter().any(|member| member.key == key);
         assert!(!status.liars.iter().any(|byzantine| honest(byzantine.key)), "{status:?}");
         assert!(!status.liars.is_empty(), "some of this can be proven");
     }
     // The fifth node still has the fourth's key, and now sees its later signatures.
-    for file in fs::read_dir(folder(dir.path(), BYZANTINE)).expect("the test owns this path") {
+    for file in fs::read_dir(folder(dir.path(), BYZANTINE)).expect("I/O") {
         let file = file.expect("readable").path();
         let name = file.file_name().expect("a file");
-        fs::copy(&file, folder(dir.path(), TWIN).join(name)).expect("the test owns this path");
+        fs::copy(&file, folder(dir.path(), TWIN).join(name)).expect("I/O");
     }
     let _old = start(TWIN, None);
-    cluster.wait_ready(TWIN, TIMEOUT).await.expect("the cluster responds");
+    cluster.wait_ready(TWIN, TIMEOUT).await.expect("a reply");
     let old = client([cluster.urls()[TWIN].clone()], &token);
-    let status = old.council().await.expect("the node responds");
+    let status = old.council().await.expect("a reply");
     let barred = status.barred.unwrap_or_default();
     assert!(barred.contains("has said more than its log knows"), "{barred}");
     assert_eq!(Some(decided(&old, last).await), first, "it follows");
@@ -187,7 +185,7 @@ fn assert_certificates_checked(dir: &Path, urls: &[String], token: &str) {
     assert!(code == Some(0) && output.contains("by 3 members"), "{code:?}: {output}");
     let text = fs::read_to_string(&genesis).expect("written");
     let other = dir.join("other.toml");
-    fs::write(&other, text.replace("\"here\"", "\"there\"")).expect("the test owns this path");
+    fs::write(&other, text.replace("\"here\"", "\"there\"")).expect("I/O");
     let (code, output) = decide(&other);
     assert!(code == Some(2) && output.contains("and the council is"), "{code:?}: {output}");
 }

@@ -26,7 +26,6 @@ const CLIENTS: u64 = 32;
 /// The size and the faults of a council.
 struct Scenario {
     size: u8,
-    /// The Byzantine member.
     byzantine: usize,
     /// A member that is killed and restarted.
     killed: Option<usize>,
@@ -54,7 +53,7 @@ pub(crate) async fn decided(client: &Client, last: u64) -> Vec<Decided> {
     let know = async {
         while after < last {
             let page = client.council_decisions(after, None, 1_000, 5_000).await;
-            let page = page.expect("the node responds");
+            let page = page.expect("a reply");
             after = page.after;
             all.extend(page.decisions);
         }
@@ -81,7 +80,7 @@ async fn slot_accepts_council_decision_and_rejects_forgery() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_cluster(dir.path(), 4, Vec::new());
     cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes respond");
+    cluster.wait_all_ready(TIMEOUT).await.expect("replies");
     let client = client(cluster.urls(), cluster.token());
     let run = |command: &str| quorate(command, &cluster.urls(), cluster.token());
     let done = |command: &str| {
@@ -104,7 +103,7 @@ async fn slot_accepts_council_decision_and_rejects_forgery() {
     assert!(output.contains("default"), "what was there before was not decided: {output}");
 
     // Forge a decision for another policy.
-    let chain = client.council_chain().await.expect("the nodes respond");
+    let chain = client.council_chain().await.expect("replies");
     let mut forged: Decision = cbor::decode(&chain, chain.len()).expect("one decision");
     let mut batch = Batch::read(&forged.body).expect("a batch");
     let reconfiguration = batch.amendment.as_mut().expect("a change");
@@ -141,7 +140,7 @@ async fn decide(Scenario { size, byzantine, killed, quorum }: Scenario) {
         Program::start_program(program, &arguments, folder.join("log.jsonl"), &[])
     };
     let mut nodes: Vec<Program> = (0..usize::from(size)).map(start).collect();
-    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes respond");
+    cluster.wait_all_ready(TIMEOUT).await.expect("replies");
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let honest: Vec<String> = [0, 2].map(|at: usize| urls[at].clone()).to_vec();
 
@@ -245,12 +244,12 @@ async fn decide(Scenario { size, byzantine, killed, quorum }: Scenario) {
     run(format!("bft member replace {old} {new} {signed}"), "epoch 2, ");
     nodes[killed].signal("TERM");
     nodes[killed].end();
-    std::fs::rename(&next, folder.join("key")).expect("the test owns this path");
+    std::fs::rename(&next, folder.join("key")).expect("I/O");
     nodes[killed] = start(killed);
-    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes respond");
+    cluster.wait_all_ready(TIMEOUT).await.expect("replies");
     let renewed = client([urls[killed].clone()], &token);
     let decided = renewed.decide(&motion(CLIENTS, 1)).await.expect("a quorum is up");
-    let standing = renewed.council().await.expect("the node responds");
+    let standing = renewed.council().await.expect("a reply");
     assert!(standing.seat.is_some() && standing.barred.is_none(), "{standing:?}");
     let (proof, chain) = (dir.path().join("late"), dir.path().join("chain"));
     let files = format!("{} --chain {}", proof.display(), chain.display());

@@ -32,7 +32,7 @@ fn cluster(dir: &Path, nodes: u8, program: &Path) -> LocalCluster {
     let dir = Some(dir.to_owned());
     let agents = Vec::new();
     let layout = Layout { nodes, shards: 1, dir, first_api_port: None, agents, signed: false };
-    LocalCluster::lay_out(&layout, Launch::of(program)).expect("the cluster files are valid")
+    LocalCluster::lay_out(&layout, Launch::of(program)).expect("a config")
 }
 
 fn client(cluster: &LocalCluster) -> Client {
@@ -97,13 +97,11 @@ fn put_in(boot: u64, puts: &Puts) -> usize {
 
 /// Asserts that every key has its acknowledged version or a newer one.
 async fn assert_keys_survived(client: &Client, puts: &Puts) {
-    let link = client.connect_stream().await.expect("the cluster responds");
+    let link = client.connect_stream().await.expect("a reply");
     let puts = puts.lock().expect("no panic").clone();
     for (key, (version, value)) in puts {
-        let (record, _as_of) = link
-            .get("default", &key, Consistency::Linearizable)
-            .await
-            .expect("the cluster responds");
+        let (record, _as_of) =
+            link.get("default", &key, Consistency::Linearizable).await.expect("a reply");
         let record = record.unwrap_or_else(|| panic!("{key} was acknowledged and is gone"));
         assert!(record.version >= version, "{key}: {version} was acknowledged, got {record:?}");
         if record.version == version {
@@ -126,8 +124,7 @@ async fn ready(cluster: &mut LocalCluster) {
 /// Runs `quorate storage …`, and returns its exit code and output.
 fn storage(command: &str, dir: &Path) -> (Option<i32>, String) {
     let dir = dir.to_str().expect("UTF-8");
-    let output =
-        Command::new(QUORATE).args(["storage", command, dir]).output().expect("the process starts");
+    let output = Command::new(QUORATE).args(["storage", command, dir]).output().expect("spawned");
     let fragments = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8_lossy(&fragments).into_owned())
 }
@@ -153,7 +150,7 @@ async fn acknowledged_writes_survive_power_cuts_of_all_nodes() {
         assert_all_there(&client, &acked).await;
         assert_keys_survived(&client, &puts).await;
         // The puts continue through the power cut.
-        let link = client.connect_stream().await.expect("the cluster responds");
+        let link = client.connect_stream().await.expect("a reply");
         let mut writing: JoinSet<()> =
             (0..WRITERS).map(|writer| put(link.clone(), writer, cut, Arc::clone(&puts))).collect();
         submit(&client, 2 * BATCHES, &mut acked).await;
@@ -161,7 +158,7 @@ async fn acknowledged_writes_survive_power_cuts_of_all_nodes() {
         // An unsynced marker file proves that the power cut loses data.
         fs::write(mount.point.join("witness"), format!("{cut}")).expect("writable");
         for at in 0..3 {
-            signal(cluster.pid(at).expect("the node is running"), "STOP");
+            signal(cluster.pid(at).expect("a live node"), "STOP");
         }
         let copy = mount.copy_image();
         writing.shutdown().await;
@@ -224,7 +221,7 @@ async fn peers_detect_node_whose_disk_faked_syncs() {
     let Some(tampered) = need("strace", FaultyBinary::new(dir.path(), QUORATE)) else { return };
     let mut cluster = cluster(dir.path(), 3, &tampered.program);
     let file = dir.path().join("node-3/node.toml");
-    let text = fs::read_to_string(&file).expect("the cluster files are valid");
+    let text = fs::read_to_string(&file).expect("a config");
     let data = format!("data_dir = \"{}\"", mount.point.join("data").display());
     fs::write(&file, text.replace("data_dir = \"data\"", &data)).expect("writable");
     cluster.start().expect("started");
@@ -233,15 +230,15 @@ async fn peers_detect_node_whose_disk_faked_syncs() {
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
     // After the restart, the first syncs are real and all later ones are faked.
-    cluster.kill_node(2).expect("the node was running");
+    cluster.kill_node(2).expect("a live node");
     tampered.inject(3, "fsync,fdatasync:retval=0:when=40+");
     cluster.start_node(2).expect("started");
     ready(&mut cluster).await;
     // Each batch needs a sync, so most of these are never made durable.
     submit(&client, 300, &mut acked).await;
-    signal(cluster.pid(2).expect("the node is running"), "STOP");
+    signal(cluster.pid(2).expect("a live node"), "STOP");
     let copy = mount.copy_image();
-    signal(cluster.pid(2).expect("the node is running"), "KILL");
+    signal(cluster.pid(2).expect("a live node"), "KILL");
     cluster.kill_node(2).ok();
     mount.remount_from(copy);
     tampered.clear(3);
@@ -278,9 +275,9 @@ async fn council_resumes_when_full_disks_are_freed() {
     // The logs still have preallocated space, so the proposal is decided.
     members[0].decide(&large(1)).await.expect("a quorum is up");
     members[0].decide(&large(2)).await.expect("a quorum is up");
-    let shown = members[0].council_decisions(before, None, 1, 0).await.expect("the node responds");
+    let shown = members[0].council_decisions(before, None, 1, 0).await.expect("a reply");
     assert_eq!(shown.decisions, [], "the disk is full");
-    fs::remove_file(&ballast).expect("the test owns this path");
+    fs::remove_file(&ballast).expect("I/O");
     for (number, member) in (3..).zip(&members) {
         let height = member.decide(&large(number)).await.expect("the disk has space again").height;
         let all = decided(member, height).await;
@@ -295,7 +292,7 @@ async fn full_disk_rejects_writes_until_freed() {
     cluster.start().expect("started");
     ready(&mut cluster).await;
     let client = client(&cluster);
-    let mut acked = vec![client.submit(spec(10)).await.expect("the cluster responds").id];
+    let mut acked = vec![client.submit(spec(10)).await.expect("a reply").id];
     let ballast = fill(&mount);
     let impatient = short_timeout_client(cluster.urls(), cluster.token());
     let deadline = Instant::now() + TIMEOUT;
@@ -324,7 +321,7 @@ async fn full_disk_rejects_writes_until_freed() {
     assert_eq!(blob.kind(), Some(ProblemKind::Busy), "{blob}");
     assert!(blob.to_string().contains("the disk of n1 is full"), "{blob}");
     assert_all_there(&client, &acked).await;
-    fs::remove_file(&ballast).expect("the test owns this path");
+    fs::remove_file(&ballast).expect("I/O");
     let deadline = Instant::now() + TIMEOUT;
     let submitted = loop {
         match client.submit(spec(60_000)).await {
@@ -357,19 +354,19 @@ async fn stale_directory_copy_is_rejected() {
     submit(&client, BATCHES, &mut acked).await;
     // Copy the directory while it is in use, like a machine snapshot.
     let (data, copy) = (dir.path().join("node-2/data"), dir.path().join("copy"));
-    signal(cluster.pid(1).expect("the node is running"), "STOP");
+    signal(cluster.pid(1).expect("a live node"), "STOP");
     copy_tree(&data, &copy);
-    signal(cluster.pid(1).expect("the node is running"), "CONT");
+    signal(cluster.pid(1).expect("a live node"), "CONT");
     submit(&client, BATCHES, &mut acked).await;
     replicated(&client).await;
     // Peers record the end of a node's log before they accept its restart.
     cluster.kill_node(1).expect("the node runs");
     cluster.start_node(1).expect("the node restarts");
     ready(&mut cluster).await;
-    cluster.kill_node(1).expect("the node was running");
+    cluster.kill_node(1).expect("a live node");
     let newest = dir.path().join("newest");
-    fs::rename(&data, &newest).expect("the test owns this path");
-    fs::rename(&copy, &data).expect("the test owns this path");
+    fs::rename(&data, &newest).expect("I/O");
+    fs::rename(&copy, &data).expect("I/O");
     cluster.start_node(1).expect("started");
     let log = cluster.log_file(1).to_owned();
     until("peers reject the node", || {
@@ -377,8 +374,8 @@ async fn stale_directory_copy_is_rejected() {
             .then_some(())
     });
     cluster.kill_node(1).ok();
-    fs::remove_dir_all(&data).expect("the test owns this path");
-    fs::rename(&newest, &data).expect("the test owns this path");
+    fs::remove_dir_all(&data).expect("I/O");
+    fs::rename(&newest, &data).expect("I/O");
     cluster.start_node(1).expect("started");
     ready(&mut cluster).await;
     assert_all_there(&client, &acked).await;
@@ -396,7 +393,7 @@ async fn corruption_is_detected_at_startup_and_by_verify() {
     assert!(output.contains("in use by another process"), "{output}");
     let mut acked = Vec::new();
     submit(&client(&cluster), BATCHES, &mut acked).await;
-    client(&cluster).put_blob(vec![1; 100_000].into()).await.expect("the data is stored");
+    client(&cluster).put_blob(vec![1; 100_000].into()).await.expect("stored");
     cluster.stop(TIMEOUT);
     let (code, output) = storage("verify", &data);
     assert_eq!(code, Some(0), "{output}");
@@ -409,18 +406,18 @@ async fn corruption_is_detected_at_startup_and_by_verify() {
         assert!(output.contains(fragment), "no `{fragment}` in {output}");
     }
     let segment = data.join("log/00000000000000000001.wal");
-    let mut bytes = fs::read(&segment).expect("the item exists");
+    let mut bytes = fs::read(&segment).expect("present");
     bytes[4_000] ^= 0x20;
     fs::write(&segment, &bytes).expect("writable");
     let (code, output) = storage("verify", &data);
     assert_eq!(code, Some(7), "{output}");
     assert!(output.contains("log/00000000000000000001.wal` is damaged at byte"), "{output}");
-    let before = fs::read(&segment).expect("the item exists");
+    let before = fs::read(&segment).expect("present");
     cluster.start().expect("started");
     until("it refuses", || cluster.has_ended().then_some(()));
     let log = cluster.log_file(0).to_owned();
     assert!(logged_error(&log, &["is damaged at byte", "quorate cluster member replace"]));
-    assert_eq!(fs::read(&segment).expect("the item exists"), before, "the file is unchanged");
+    assert_eq!(fs::read(&segment).expect("present"), before, "the file is unchanged");
     assert_eq!(storage("verify", &dir.path().join("nowhere")).0, Some(3));
     assert!(!log_lines(&log).is_empty());
 }
@@ -444,32 +441,28 @@ async fn rot_is_repaired(shards: u16) {
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
     replicated(&client).await;
-    cluster.kill_node(1).expect("the node was running");
+    cluster.kill_node(1).expect("a live node");
     let data = dir.path().join("node-2/data");
     let segment = data.join("log/00000000000000000001.wal");
-    let mut bytes = fs::read(&segment).expect("the item exists");
+    let mut bytes = fs::read(&segment).expect("present");
     bytes[5_000..5_600].iter_mut().for_each(|byte| *byte = !*byte);
     fs::write(&segment, &bytes).expect("writable");
     assert_eq!(storage("verify", &data).0, Some(7), "it is damaged");
     // Repair needs every other voter, so the node waits and changes nothing.
-    cluster.kill_node(2).expect("the node was running");
+    cluster.kill_node(2).expect("a live node");
     cluster.start_node(1).expect("started");
     let log = cluster.log_file(1).to_owned();
     until("the repair waits for a voter", || {
         logged_error(&log, &["waits for every other voter"]).then_some(())
     });
-    assert_eq!(
-        fs::read(&segment).expect("the item exists"),
-        bytes,
-        "nothing is changed until then"
-    );
+    assert_eq!(fs::read(&segment).expect("present"), bytes, "nothing is changed until then");
     cluster.start_node(2).expect("started");
     // The remaining node had no quorum; now the repair restores it.
     ready(&mut cluster).await;
     submit(&client, BATCHES, &mut acked).await;
     assert_all_there(&client, &acked).await;
     // The repaired node and one other form a quorum with all the data.
-    cluster.kill_node(0).expect("the node was running");
+    cluster.kill_node(0).expect("a live node");
     assert_all_there(&client, &acked).await;
     cluster.stop(TIMEOUT);
     let (code, output) = storage("verify", &data);
@@ -503,19 +496,19 @@ async fn corrupt_snapshot_is_replaced_from_one_peer() {
             fs::read_dir(data.join("snapshots")).ok()?.flatten().map(|file| file.path());
         files.find(|file| file.extension().is_some_and(|ending| ending == "snap"))
     });
-    cluster.kill_node(1).expect("the node was running");
-    let mut bytes = fs::read(&snapshot).expect("the item exists");
+    cluster.kill_node(1).expect("a live node");
+    let mut bytes = fs::read(&snapshot).expect("present");
     bytes[5_000] ^= 1;
     fs::write(&snapshot, bytes).expect("writable");
     assert_eq!(storage("verify", &data).0, Some(7), "it is damaged");
-    cluster.kill_node(2).expect("the node was running");
+    cluster.kill_node(2).expect("a live node");
     cluster.start_node(1).expect("started");
     let log = cluster.log_file(1).to_owned();
     until("the repair", || logged_error(&log, &["the snapshot was replaced"]).then_some(()));
     cluster.start_node(2).expect("started");
     ready(&mut cluster).await;
     // The repaired node and one other form a quorum with all the data.
-    cluster.kill_node(0).expect("the node was running");
+    cluster.kill_node(0).expect("a live node");
     assert_all_there(&client, &acked).await;
     cluster.stop(TIMEOUT);
     let (code, output) = storage("verify", &data);

@@ -13,7 +13,7 @@ const OLDER: &str = env!("CARGO_BIN_EXE_quorate-faulty");
 
 async fn submit(client: &Client, count: usize, acked: &mut Vec<TaskId>) {
     for _ in 0..count {
-        acked.push(client.submit(TaskSpec::default()).await.expect("the cluster responds").id);
+        acked.push(client.submit(TaskSpec::default()).await.expect("a reply").id);
     }
 }
 
@@ -33,8 +33,8 @@ async fn feature_level_needs_all_members_and_excludes_older_binaries() {
         let arguments = ["--fault", "feature-level=1", "node", "run", "-f", &third];
         Program::start_program(OLDER, &arguments, log.clone(), &[])
     };
-    cluster.start_node(0).expect("the process starts");
-    cluster.start_node(1).expect("the process starts");
+    cluster.start_node(0).expect("spawned");
+    cluster.start_node(1).expect("spawned");
     let running = older();
     cluster.wait_all_ready(TIMEOUT).await.expect("ready");
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
@@ -63,7 +63,7 @@ async fn feature_level_needs_all_members_and_excludes_older_binaries() {
     let (code, output) = request(&format!("feature-level raise --to {NEWEST}"));
     assert_eq!(code, Some(4), "a silent node blocks the raise: {output}");
     assert!(output.contains("n3 did not answer"), "{output}");
-    cluster.start_node(2).expect("the process starts");
+    cluster.start_node(2).expect("spawned");
     cluster.wait_all_ready(TIMEOUT).await.expect("ready");
     until("all members report", || (request("feature-level raise").0 == Some(0)).then_some(()));
     submit(&client, 20, &mut acked).await;
@@ -78,7 +78,7 @@ async fn feature_level_needs_all_members_and_excludes_older_binaries() {
     assert!(output.contains("never lowered"), "{output}");
 
     // The older binary refuses data that it cannot read, and leaves it intact.
-    cluster.kill_node(2).expect("the node is running");
+    cluster.kill_node(2).expect("a live node");
     let status = older().end();
     assert_eq!(status.code(), Some(1), "{}", fs::read_to_string(&log).unwrap_or_default());
     let output = fs::read_to_string(&log).expect("a log");
@@ -86,7 +86,7 @@ async fn feature_level_needs_all_members_and_excludes_older_binaries() {
     for fragments in ["error: ", &level, "this program knows 1", "quorate --version"] {
         assert!(output.contains(fragments), "no `{fragments}` in {output}");
     }
-    cluster.start_node(2).expect("the process starts");
+    cluster.start_node(2).expect("spawned");
     cluster.wait_all_ready(TIMEOUT).await.expect("ready");
     assert_tasks_exist(&client, &acked).await;
     done("status");

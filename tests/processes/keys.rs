@@ -43,7 +43,7 @@ fn quorate(cluster: &LocalCluster, arguments: &[&str]) -> Output {
     let url = cluster.urls().join(",");
     let mut command = Command::new(QUORATE);
     command.args(["--url", &url, "--token", cluster.token()]).args(arguments);
-    command.output().expect("the node is running")
+    command.output().expect("a live node")
 }
 
 fn stdout_of(output: &Output) -> String {
@@ -189,7 +189,7 @@ async fn puts_apply_once_across_leader_kill() {
     );
     assert!(!checks_timing() || half.elapsed() < TIMEOUT);
     let (found, _) = link.get(NAMESPACE, "app/a", Consistency::Linearizable).await.expect("read");
-    assert_eq!(found.expect("the item exists").version, PUTS, "each once");
+    assert_eq!(found.expect("present").version, PUTS, "each once");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -113,7 +113,7 @@ async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
     let layout =
         Layout { nodes: 3, shards: 1, dir: None, first_api_port: None, agents, signed: false };
     let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("the cluster files are valid");
+    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("a config");
     cluster.start().expect("started");
     cluster.wait_all_ready(TIMEOUT).await.expect("ready");
     let client = client(&cluster);
@@ -136,7 +136,7 @@ async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
         let victim = if must { leader_at } else { sampled };
         leaders += usize::from(victim == leader_at);
         wait_for(&shared, |record| record.in_flight() >= IN_FLIGHT).await;
-        cluster.kill_node(victim).expect("the node was running");
+        cluster.kill_node(victim).expect("a live node");
         cluster.start_node(victim).expect("the node restarts");
         cluster.wait_ready(victim, TIMEOUT).await.expect("the node restarts");
     }

@@ -50,7 +50,7 @@ fn second_signal_skips_in_flight_requests() {
     let cluster = create_cluster(dir.path(), 1, Vec::new());
     let (mut node, url) = run_node(dir.path());
     let address = url.strip_prefix("http://").expect("plain HTTP");
-    let mut slow = TcpStream::connect(address).expect("the cluster responds");
+    let mut slow = TcpStream::connect(address).expect("a reply");
     let head = format!(
         "PUT /v1/blobs HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\n\
          content-length: 10\r\n\r\nhalf",
@@ -59,9 +59,7 @@ fn second_signal_skips_in_flight_requests() {
     slow.write_all(head.as_bytes()).expect("taken");
     // A response on a later connection proves that the earlier one was accepted.
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    runtime
-        .block_on(client([url.clone()], cluster.token()).metrics())
-        .expect("the cluster responds");
+    runtime.block_on(client([url.clone()], cluster.token()).metrics()).expect("a reply");
     node.signal("TERM");
     let connected = || TcpStream::connect(address).ok();
     until("the API closes", || connected().is_none().then_some(()));
@@ -78,12 +76,12 @@ async fn voter_that_lost_its_directory_is_rejected() {
     let mut cluster = create_cluster(dir.path(), 3, Vec::new());
     cluster.start().expect("started");
     cluster.wait_all_ready(TIMEOUT).await.expect("ready");
-    cluster.kill_node(1).expect("the node was running");
+    cluster.kill_node(1).expect("a live node");
     let data = dir.path().join("node-2/data");
     let stored = dir.path().join("node-2/kept");
     std::fs::rename(&data, &stored).expect("moved away");
 
-    cluster.start_node(1).expect("the process starts");
+    cluster.start_node(1).expect("spawned");
     let refused =
         cluster.wait_ready(1, TIMEOUT).await.expect_err("the node must not rejoin").to_string();
     for fragments in
@@ -98,7 +96,7 @@ async fn voter_that_lost_its_directory_is_rejected() {
     // The rejected process has exited and released its directory lock.
     std::fs::remove_dir_all(&data).expect("the new one");
     std::fs::rename(&stored, &data).expect("put back");
-    cluster.start_node(1).expect("the process starts");
+    cluster.start_node(1).expect("spawned");
     cluster.wait_ready(1, TIMEOUT).await.expect("the node rejoins with its data");
     cluster.stop(Duration::from_secs(10));
 }
@@ -155,7 +153,7 @@ fn kill_process_using(file: &Path) {
     };
     let found =
         processes.filter(runs).find_map(|process| process.file_name().to_str()?.parse().ok());
-    signal(found.expect("the node is running"), "KILL");
+    signal(found.expect("a live node"), "KILL");
 }
 
 #[test]

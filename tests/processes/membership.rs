@@ -29,7 +29,7 @@ struct TestCluster {
 /// A joining node's config and CLI arguments.
 struct JoiningNode {
     file: PathBuf,
-    address_arg: String,
+    addr: String,
     peer: String,
     url: String,
 }
@@ -43,7 +43,7 @@ impl TestCluster {
         let dir = tempfile::tempdir().expect("a folder");
         let mut cluster = create_sharded_cluster(dir.path(), nodes, shards, Vec::new());
         cluster.start().expect("the nodes start");
-        cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
         let urls = cluster.urls();
         Self { dir, cluster, joined: Vec::new(), urls, shards }
     }
@@ -60,7 +60,7 @@ impl TestCluster {
             .env("QUORATE_URL", self.urls.join(","))
             .env("QUORATE_TOKEN", self.cluster.token())
             .output()
-            .expect("the process starts");
+            .expect("spawned");
         let mut printed = String::from_utf8_lossy(&output.stdout).into_owned();
         printed.push_str(&String::from_utf8_lossy(&output.stderr));
         (output.status.code(), printed)
@@ -85,7 +85,7 @@ impl TestCluster {
     /// The entry for `member` in the config file of `node`.
     fn entry(&self, node: u64, member: u64) -> String {
         let file = self.dir.path().join(format!("node-{node}/node.toml"));
-        let text = std::fs::read_to_string(file).expect("the cluster files are valid");
+        let text = std::fs::read_to_string(file).expect("a config");
         let mut members = text.split("[[member]]").skip(1);
         let entry = members.find(|entry| entry.contains(&format!("id = {member}\n")));
         format!("[[member]]{}\n", entry.expect("a member").trim_end())
@@ -109,12 +109,7 @@ impl TestCluster {
         );
         let file = folder.join("node.toml");
         std::fs::write(&file, text).expect("writable");
-        JoiningNode {
-            file,
-            address_arg: format!("{id}@{listen}"),
-            peer,
-            url: format!("http://{api}"),
-        }
+        JoiningNode { file, addr: format!("{id}@{listen}"), peer, url: format!("http://{api}") }
     }
 
     fn start(&mut self, new: &JoiningNode) {
@@ -128,7 +123,7 @@ impl TestCluster {
     /// Adds a node to the cluster and starts it.
     fn join(&mut self, id: u64) {
         let new = self.newcomer(id, 1);
-        self.done(&format!("cluster member add {} --peer {}", new.address_arg, new.peer));
+        self.done(&format!("cluster member add {} --peer {}", new.addr, new.peer));
         self.start(&new);
     }
 
@@ -220,7 +215,7 @@ async fn cluster_grows_to_seven_and_shrinks_to_three_under_load() {
     assert!(acked.len() > 100, "{} tasks", acked.len());
     let client = client(env.cluster.urls().into_iter().take(1), env.cluster.token());
     assert_tasks_exist(&client, &acked).await;
-    let members = client.members().await.expect("the node responds");
+    let members = client.members().await.expect("a reply");
     assert_eq!(members.iter().map(|member| member.node.0).collect::<Vec<_>>(), [1, 3, 5]);
     // The removed node is now rejected as an unknown peer.
     let log = env.dir.path().join("node-1/log.jsonl");
@@ -235,13 +230,13 @@ async fn replacement_member_votes_and_survives_restart() {
     let mut env = TestCluster::of(3).await;
     let load = Arc::new(Load::default());
     let submitting = tokio::spawn(submit(env.client(), Arc::clone(&load)));
-    env.cluster.kill_node(1).expect("the node is running");
+    env.cluster.kill_node(1).expect("a live node");
     let new = env.newcomer(4, 3);
     env.start(&new);
-    env.done(&format!("cluster member replace 2 {} --peer {}", new.address_arg, new.peer));
+    env.done(&format!("cluster member replace 2 {} --peer {}", new.addr, new.peer));
     env.until_voters(&[1, 3, 4], &[1, 3, 4]).await;
     // The new node votes: with another voter down, every commit needs it.
-    env.cluster.kill_node(0).expect("the node is running");
+    env.cluster.kill_node(0).expect("a live node");
     let before = load.acked.load(Ordering::Relaxed);
     // The submission in flight may have been committed before the kill.
     let more = async |_: &Client| load.acked.load(Ordering::Relaxed) > before + 1;
@@ -251,10 +246,10 @@ async fn replacement_member_votes_and_survives_restart() {
     println!("{} tasks acknowledged, the longest wait {longest:?}", acked.len());
     // Every node restarts with its original config file.
     env.joined.clear();
-    env.cluster.kill_node(2).expect("the node is running");
+    env.cluster.kill_node(2).expect("a live node");
     env.urls.truncate(3);
     env.start(&new);
-    env.cluster.start_node(2).expect("the process starts");
+    env.cluster.start_node(2).expect("spawned");
     env.until("a leader", async |client| client.ready().await.is_ok()).await;
     assert_tasks_exist(&env.client(), &acked).await;
     env.refused(&format!("cluster member add {} --peer {}", "2@127.0.0.1:1", new.peer), 4, &[]);
@@ -263,21 +258,21 @@ async fn replacement_member_votes_and_survives_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_rejoins_by_config_after_all_peers_were_replaced() {
     let mut env = TestCluster::of(3).await;
-    env.cluster.kill_node(0).expect("the node is running");
+    env.cluster.kill_node(0).expect("a live node");
     for (old, id, knows) in [(2, 4, 3), (3, 5, 4)] {
         let new = env.newcomer(id, knows);
         env.start(&new);
-        env.done(&format!("cluster member replace {old} {} --peer {}", new.address_arg, new.peer));
+        env.done(&format!("cluster member replace {old} {} --peer {}", new.addr, new.peer));
     }
     env.urls.drain(..3);
     env.until_voters(&[4, 5], &[1, 4, 5]).await;
-    env.cluster.kill_node(1).expect("the node is running");
-    env.cluster.kill_node(2).expect("the node is running");
+    env.cluster.kill_node(1).expect("a live node");
+    env.cluster.kill_node(2).expect("a live node");
     // The operator of node 1 adds a member to its config file.
     let file = env.dir.path().join("node-1/node.toml");
-    let known = std::fs::read_to_string(&file).expect("the cluster files are valid");
+    let known = std::fs::read_to_string(&file).expect("a config");
     std::fs::write(&file, known + "\n" + &env.entry(5, 5)).expect("writable");
-    env.cluster.start_node(0).expect("the process starts");
+    env.cluster.start_node(0).expect("spawned");
     env.cluster.wait_ready(0, TIMEOUT).await.expect("the node has rejoined");
     env.joined.clear();
 }
@@ -289,12 +284,12 @@ async fn cluster_recovers_from_one_survivor() {
     let recover = format!("cluster recover -f {file}");
     env.refused(&recover, 4, &["in use by another process"]);
     let client = env.client();
-    client.put_blob(vec![3; 100_000].into()).await.expect("the data is stored");
+    client.put_blob(vec![3; 100_000].into()).await.expect("stored");
     let mut acked = Vec::new();
     for number in 0..200 {
         let key = Some(format!("task-{number}"));
         let spec = TaskSpec { idempotency_key: key, ..TaskSpec::default() };
-        acked.push(client.submit(spec).await.expect("the cluster responds").id);
+        acked.push(client.submit(spec).await.expect("a reply").id);
     }
     // The survivor holds every acknowledged task.
     env.until("one state", async |client| {
@@ -306,10 +301,10 @@ async fn cluster_recovers_from_one_survivor() {
     })
     .await;
     for at in 0..3 {
-        env.cluster.kill_node(at).expect("the node is running");
+        env.cluster.kill_node(at).expect("a live node");
     }
     let data = |node: u64| env.dir.path().join(format!("node-{node}/data"));
-    std::fs::remove_dir_all(data(2)).expect("the test owns this path");
+    std::fs::remove_dir_all(data(2)).expect("I/O");
     // The third node should have been destroyed, but returns later.
     let stands = ["g0", "g1", "g2", "n1,n2,n3", "nothing was done", "--accept-loss"];
     let (code, output) = harness::quorate(&recover, &[], "");
@@ -321,23 +316,23 @@ async fn cluster_recovers_from_one_survivor() {
     assert!(started.contains("No other node of the era before may vote again"), "{started}");
     assert!(data(1).with_extension("era-0").join("identity").exists(), "the old directory is kept");
     // Simulate a recovery interrupted between the two renames.
-    std::fs::rename(data(1), data(1).with_extension("recovered")).expect("the test owns this path");
+    std::fs::rename(data(1), data(1).with_extension("recovered")).expect("I/O");
     let interrupted = "an interrupted `quorate cluster recover` has left";
     env.refused(&format!("node run -f {file}"), 1, &[interrupted]);
     env.done(&format!("{recover} --accept-loss"));
     env.refused(&format!("{recover} --accept-loss"), 4, &["only voter", "quorate node run"]);
 
     env.urls.truncate(1);
-    env.cluster.start_node(0).expect("the process starts");
+    env.cluster.start_node(0).expect("spawned");
     env.cluster.wait_ready(0, TIMEOUT).await.expect("the survivor responds");
     assert_tasks_exist(&env.client(), &acked).await;
-    let more = env.client().submit(TaskSpec::default()).await.expect("the cluster responds").id;
+    let more = env.client().submit(TaskSpec::default()).await.expect("a reply").id;
     assert!(acked.iter().all(|task| *task != more), "IDs are not reused");
     acked.push(more);
     env.refused("cluster member add 3@127.0.0.1:1 --peer x", 2, &[]);
     let known = env.newcomer(3, 1);
     env.refused(
-        &format!("cluster member add {} --peer {}", known.address_arg, known.peer),
+        &format!("cluster member add {} --peer {}", known.addr, known.peer),
         4,
         &["given before", "n4"],
     );
@@ -347,7 +342,7 @@ async fn cluster_recovers_from_one_survivor() {
     env.until_voters(&[1, 4, 5], &[1, 4, 5]).await;
 
     // A node of the previous generation returns and is rejected.
-    env.cluster.start_node(2).expect("the process starts");
+    env.cluster.start_node(2).expect("spawned");
     let log = env.cluster.log_file(2).to_owned();
     until("it ends", || env.cluster.ended(2));
     let output = std::fs::read_to_string(&log).expect("a log");
@@ -355,9 +350,9 @@ async fn cluster_recovers_from_one_survivor() {
         assert!(output.contains(reported), "no `{reported}` in {output}");
     }
     // The new voters serve all the data without the survivor.
-    env.cluster.kill_node(0).expect("the node is running");
+    env.cluster.kill_node(0).expect("a live node");
     assert_tasks_exist(&env.client(), &acked).await;
-    env.client().submit(TaskSpec::default()).await.expect("the nodes respond");
+    env.client().submit(TaskSpec::default()).await.expect("replies");
     env.joined.clear();
 }
 
@@ -379,10 +374,10 @@ async fn group_leaders_rebalance_automatically() {
     let even = async |client: &Client| led(client).await == [1, 1, 1];
     env.until("one each", even).await;
     // A killed node's group moves to another node, and it leads one again after its restart.
-    env.cluster.kill_node(1).expect("the node is running");
+    env.cluster.kill_node(1).expect("a live node");
     let taken = async |client: &Client| led(client).await.iter().sum::<usize>() == 3;
     env.until("three led by two", taken).await;
-    env.cluster.start_node(1).expect("the process starts");
+    env.cluster.start_node(1).expect("spawned");
     env.until("one each", even).await;
     load.stop.store(true, Ordering::Relaxed);
     let (acked, longest) = submitting.await.expect("the submitter finishes");
@@ -408,12 +403,12 @@ async fn membership_changes_with_per_shard_leaders() {
     env.refused("cluster member remove 2", 4, &["votes in group g2"]);
     env.done("cluster voters set 1,3,4 --group 2");
     env.done("cluster member remove 2");
-    env.cluster.kill_node(1).expect("the node was running");
+    env.cluster.kill_node(1).expect("a live node");
     // Replace a dead node in every group.
-    env.cluster.kill_node(2).expect("the node is running");
+    env.cluster.kill_node(2).expect("a live node");
     let new = env.newcomer(6, 1);
     env.start(&new);
-    env.done(&format!("cluster member replace 3 {} --peer {}", new.address_arg, new.peer));
+    env.done(&format!("cluster member replace 3 {} --peer {}", new.addr, new.peer));
     env.until_voters(&[1, 4, 6], &[1, 4, 6]).await;
     advances("tasks on the new voters", &load.acked, 51).await;
     load.stop.store(true, Ordering::Relaxed);
@@ -421,7 +416,7 @@ async fn membership_changes_with_per_shard_leaders() {
     println!("{} tasks acknowledged, the longest wait {longest:?}", acked.len());
     assert!(acked.len() > 50, "{} tasks", acked.len());
     // The new voters form a quorum with all the data in every group.
-    env.cluster.kill_node(0).expect("the node is running");
+    env.cluster.kill_node(0).expect("a live node");
     assert_tasks_exist(&env.client(), &acked).await;
     env.joined.clear();
 }
@@ -441,8 +436,8 @@ async fn invalid_membership_changes_are_rejected_with_next_step() {
         4,
         &["another key is another node", "n4"],
     );
-    env.done(&format!("cluster member add {} --peer {}", new.address_arg, new.peer));
-    env.done(&format!("cluster member add {} --peer {}", new.address_arg, new.peer));
+    env.done(&format!("cluster member add {} --peer {}", new.addr, new.peer));
+    env.done(&format!("cluster member add {} --peer {}", new.addr, new.peer));
     env.refused("cluster voters set 1,2,3,4", 2, &["odd number"]);
     env.refused("cluster leader transfer --to 4", 4, &["not a voter"]);
     // No command can remove the last voter.
@@ -452,12 +447,12 @@ async fn invalid_membership_changes_are_rejected_with_next_step() {
     // IDs are never reused.
     env.done("cluster member remove 4");
     env.refused(
-        &format!("cluster member add {} --peer {}", new.address_arg, new.peer),
+        &format!("cluster member add {} --peer {}", new.addr, new.peer),
         4,
         &["given before", "n5"],
     );
     // The member list shows an unresponsive member.
-    env.cluster.kill_node(2).expect("the node is running");
+    env.cluster.kill_node(2).expect("a live node");
     env.until("the unresponsive member is shown", async |_| shows_unresponsive(&env)).await;
     for node in ["node-1", "node-2"] {
         let log = env.dir.path().join(node).join("log.jsonl");
@@ -476,7 +471,7 @@ fn shows_unresponsive(env: &TestCluster) -> bool {
         .env("QUORATE_URL", env.urls[0].clone())
         .env("QUORATE_TOKEN", env.cluster.token())
         .output()
-        .expect("the process starts");
+        .expect("spawned");
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     printed.lines().any(|line| line.starts_with("n3") && line.contains("no answer"))
 }
@@ -487,7 +482,7 @@ fn key_file_is_never_overwritten() {
     let file = dir.path().join("key");
     let print = |file: &Path| {
         let output = Command::new(QUORATE).args(["node", "key"]).arg(file).output();
-        String::from_utf8(output.expect("the process starts").stdout).expect("text")
+        String::from_utf8(output.expect("spawned").stdout).expect("text")
     };
     let first = print(&file);
     assert!(first.starts_with("12D3KooW"), "{first}");
@@ -498,7 +493,7 @@ fn key_file_is_never_overwritten() {
 async fn key_admitted_under_wrong_id_is_rejected() {
     let mut env = TestCluster::of(3).await;
     let new = env.newcomer(5, 1);
-    let mistyped = new.address_arg.replace("5@", "4@");
+    let mistyped = new.addr.replace("5@", "4@");
     env.done(&format!("cluster member add {mistyped} --peer {}", new.peer));
     env.start(&new);
     assert!(!env.joined[0].end().success());
@@ -510,8 +505,8 @@ async fn key_admitted_under_wrong_id_is_rejected() {
     // The suggested command works.
     env.urls.pop();
     env.done("cluster member remove 4");
-    env.done(&format!("cluster member add {} --peer {}", new.address_arg, new.peer));
-    std::fs::remove_dir_all(new.file.with_file_name("data")).expect("the test owns this path");
+    env.done(&format!("cluster member add {} --peer {}", new.addr, new.peer));
+    std::fs::remove_dir_all(new.file.with_file_name("data")).expect("I/O");
     env.start(&new);
     env.until_voters(&[1, 2, 3, 5], &[1, 2, 3]).await;
 }

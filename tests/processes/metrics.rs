@@ -12,8 +12,7 @@ use quorate_types::{Faults, Reply, Request, Submission, TaskSpec};
 
 fn secret(file: &Path, text: &str) {
     std::fs::write(file, text).expect("writable");
-    std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600))
-        .expect("the test owns this path");
+    std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o600)).expect("I/O");
 }
 
 /// Starts a single-node cluster that hosts a search agent.
@@ -45,7 +44,7 @@ async fn start(dir: &Path) -> Node {
     );
     let file = dir.join("node.toml");
     std::fs::write(&file, text).expect("writable");
-    let config = NodeConfig::read(&file).expect("the backup is valid");
+    let config = NodeConfig::read(&file).expect("a backup");
     let node = Node::start(&config, &Faults::none(), None).await.expect("started");
     let ready = async {
         while node.door().ready().is_err() {
@@ -94,7 +93,7 @@ async fn every_subsystem_exports_well_formed_metrics() {
         panic!("it leads by itself")
     };
     let id = answers[0].as_ref().expect("the task is valid").id;
-    api.ask(Request::Task(id, Consistency::Linearizable), 60_000).await.expect("the item exists");
+    api.ask(Request::Task(id, Consistency::Linearizable), 60_000).await.expect("present");
     let call = CallSpec {
         namespace: "default".to_owned(),
         capabilities: vec!["code-search".to_owned()],

@@ -24,10 +24,9 @@ async fn strict(dir: &Path) -> (LocalCluster, Client) {
         agents: Vec::new(),
         signed: true,
     };
-    let mut cluster =
-        LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("the cluster files are valid");
+    let mut cluster = LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("a config");
     cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+    cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
     let client = client(cluster.urls(), cluster.token());
     (cluster, client)
 }

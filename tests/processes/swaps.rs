@@ -57,14 +57,13 @@ impl TestCluster {
         }
         let mut cluster = create_cluster(dir.path(), 3, agents);
         cluster.start().expect("the nodes start");
-        cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
         let client = client(cluster.urls(), cluster.token());
         Self { client, cluster, _dir: dir }
     }
 
     async fn slot(&self) -> PolicyView {
-        let policies =
-            self.client.policies(Consistency::Linearizable).await.expect("the nodes respond");
+        let policies = self.client.policies(Consistency::Linearizable).await.expect("replies");
         policies.policies.into_iter().next().expect("a policy was applied")
     }
 }
@@ -155,13 +154,13 @@ async fn policies_swap_under_load_and_no_request_fails() {
         let applying = tokio::spawn(apply(env.client.clone(), name, plan.clone(), loses));
         if loses {
             // Kill a node while the swap is in flight.
-            env.cluster.kill_node(lost).expect("the node is running");
+            env.cluster.kill_node(lost).expect("a live node");
         }
-        let applied = applying.await.expect("the policy is applied");
+        let applied = applying.await.expect("applied");
         seen.applied.store(swap, Ordering::Relaxed);
         assert_eq!((applied.name.as_str(), applied.epoch), (name, PolicyEpoch(swap)));
         if loses {
-            env.cluster.start_node(lost).expect("the process starts");
+            env.cluster.start_node(lost).expect("spawned");
             env.cluster.wait_ready(lost, TIMEOUT).await.expect("the node restarts");
         }
     }
@@ -176,7 +175,7 @@ async fn policies_swap_under_load_and_no_request_fails() {
     }
     for task in &tasks {
         let ended = tokio::time::timeout(TIMEOUT, env.client.wait(*task)).await;
-        let ended = ended.expect("no task is lost").expect("the nodes respond");
+        let ended = ended.expect("no task is lost").expect("replies");
         assert_eq!(ended.state, TaskState::Completed, "{ended:?}");
     }
     for task in tasks.iter().step_by(tasks.len() / 100 + 1) {
@@ -229,9 +228,9 @@ async fn rollout_is_controlled_manually() {
     let line = "policy apply least-used --soak 10m --wait";
     let waits = tokio::task::spawn_blocking(move || quorate(line, &urls, &token));
     let until_async = async { while env.slot().await.name != "least-used" {} };
-    tokio::time::timeout(TIMEOUT, until_async).await.expect("the operation completes");
+    tokio::time::timeout(TIMEOUT, until_async).await.expect("completion");
     run("policy apply peak-ewma --soak 0s", "peak-ewma");
-    let (code, output) = waits.await.expect("the process exits");
+    let (code, output) = waits.await.expect("an exit");
     assert!(code == Some(4) && output.contains("took its place"), "{code:?}: {output}");
 }
 
@@ -239,10 +238,7 @@ async fn rollout_is_controlled_manually() {
 async fn decisions_are_explained_and_replayed_with_another_policy() {
     let env = TestCluster::open().await;
     let first = PolicySource::Builtin("round-robin".to_owned());
-    env.client
-        .apply_policy("balancer", first, Plan::default())
-        .await
-        .expect("the policy is applied");
+    env.client.apply_policy("balancer", first, Plan::default()).await.expect("applied");
     for _call in 0..90 {
         let mut request = CallRequest::new("dig", "x");
         request.idempotent = true;
@@ -317,7 +313,7 @@ async fn slower_policy_fails_its_canary() {
     let env = TestCluster::with_pauses([1, 1, 250]).await;
     let trusted = Plan { soak_ms: 0, ..Plan::default() };
     let first = PolicySource::Builtin("peak-ewma".to_owned());
-    env.client.apply_policy("balancer", first, trusted).await.expect("the policy is applied");
+    env.client.apply_policy("balancer", first, trusted).await.expect("applied");
     let seen = Arc::new(Seen::of_any_epoch());
     let callers: Vec<_> =
         (0..CALLERS).map(|_| tokio::spawn(call(env.client.clone(), Arc::clone(&seen)))).collect();
@@ -332,7 +328,7 @@ async fn slower_policy_fails_its_canary() {
         if slot.rollout.is_none() {
             break slot;
         }
-        let trial = env.client.policy_trial("balancer").await.expect("the nodes respond");
+        let trial = env.client.policy_trial("balancer").await.expect("replies");
         assert!(Instant::now() < deadline, "{slot:?}: {trial:?}");
     };
     seen.over.store(true, Ordering::Relaxed);
@@ -352,7 +348,7 @@ async fn trapping_policy_is_rolled_back() {
     // A policy that is still soaking is not a rollback target.
     let trusted = Plan { soak_ms: 0, ..Plan::default() };
     let applied = env.client.apply_policy("balancer", first, trusted).await;
-    applied.expect("the policy is applied");
+    applied.expect("applied");
     let seen = Arc::new(Seen::of_any_epoch());
     let caller = tokio::spawn(call(env.client.clone(), Arc::clone(&seen)));
     let bad = || {

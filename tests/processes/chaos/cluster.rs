@@ -58,8 +58,7 @@ impl ChaosCluster {
             agents: Vec::new(),
             signed: false,
         };
-        let mut cluster =
-            LocalCluster::lay_out(&layout, launch).expect("the cluster files are valid");
+        let mut cluster = LocalCluster::lay_out(&layout, launch).expect("a config");
         let nodes = usize::from(nodes);
         let files: Vec<PathBuf> =
             (1..=nodes).map(|id| dir.join(format!("node-{id}/node.toml"))).collect();
@@ -97,17 +96,14 @@ impl ChaosCluster {
         self.cluster.ended(at)
     }
 
-    /// A running node's process ID.
     pub(crate) fn pid(&self, at: usize) -> u32 {
-        self.cluster.pid(at).expect("the node is running")
+        self.cluster.pid(at).expect("a live node")
     }
 
-    /// The ID of the node at this index.
     pub(crate) fn id(&self, at: usize) -> NodeId {
         self.ids[at]
     }
 
-    /// Each node's data directory.
     pub(crate) fn directories(&self) -> Vec<PathBuf> {
         let config = |file: &PathBuf| NodeConfig::read(file).expect("a valid config file");
         self.files.iter().map(|file| config(file).node.data_dir).collect()
@@ -120,7 +116,7 @@ impl ChaosCluster {
         let old = self.ids[at];
         let new = NodeId(self.ids.iter().map(|id| id.0).max().unwrap_or(0) + 1);
         self.ids[at] = new;
-        std::fs::remove_dir_all(&self.directories()[at]).expect("the test owns this path");
+        std::fs::remove_dir_all(&self.directories()[at]).expect("I/O");
         let key = self.files[at].with_file_name("key");
         std::fs::write(&key, quorate_node::new_key()).expect("the key file is writable");
         let mut members: Vec<Member> = self.ids.iter().zip(&self.files).map(member).collect();
@@ -128,7 +124,7 @@ impl ChaosCluster {
         members[at].address.set_port(port);
         let (peer, address) = (&members[at].peer, members[at].address);
         rewrite(&self.files[at], at, &members);
-        self.cluster.start_node(at).expect("the process starts");
+        self.cluster.start_node(at).expect("spawned");
         let command = format!("cluster member replace {} {}@{address} --peer {peer}", old.0, new.0);
         let (code, output) = self.quorate(command).await;
         if code == Some(0) { Ok(()) } else { Err(format!("{old} was not replaced: {output}")) }
@@ -141,7 +137,6 @@ impl ChaosCluster {
         ran.await.expect("no panic")
     }
 
-    /// Waits until every node is ready.
     pub(crate) async fn wait_ready(&mut self) -> Result<(), String> {
         let ready = self.cluster.wait_all_ready(TIMEOUT).await;
         ready.map_err(|error| format!("{error:#}"))
@@ -163,18 +158,16 @@ fn inside(dir: &Path, fault: Option<&str>) -> PathBuf {
     );
     std::fs::write(&program, script).expect("writable");
     let mode = std::fs::Permissions::from_mode(0o700);
-    std::fs::set_permissions(&program, mode).expect("the test owns this path");
+    std::fs::set_permissions(&program, mode).expect("I/O");
     program
 }
 
 /// Moves each peer address from loopback to the node's own IP. Returns the API addresses.
 fn assign_addresses(files: &[PathBuf]) -> Vec<SocketAddr> {
-    let configs: Vec<NodeConfig> = files
-        .iter()
-        .map(|file| NodeConfig::read(file).expect("the cluster files are valid"))
-        .collect();
+    let configs: Vec<NodeConfig> =
+        files.iter().map(|file| NodeConfig::read(file).expect("a config")).collect();
     for file in files {
-        let mut text = std::fs::read_to_string(file).expect("the cluster files are valid");
+        let mut text = std::fs::read_to_string(file).expect("a config");
         for (node, config) in configs.iter().enumerate() {
             let old = config.node.listen;
             let new = SocketAddr::new(address(node).into(), old.port());
@@ -186,12 +179,11 @@ fn assign_addresses(files: &[PathBuf]) -> Vec<SocketAddr> {
 }
 
 fn move_data(file: &Path, mount: &Path) {
-    let args = std::fs::read_to_string(file).expect("the cluster files are valid");
+    let args = std::fs::read_to_string(file).expect("a config");
     let data = format!("data_dir = \"{}\"", text(&mount.join("data")));
     std::fs::write(file, args.replace("data_dir = \"data\"", &data)).expect("writable");
 }
 
-/// A member entry of a config file.
 struct Member {
     id: NodeId,
     peer: String,
@@ -200,16 +192,16 @@ struct Member {
 
 fn member((id, file): (&NodeId, &PathBuf)) -> Member {
     let config = NodeConfig::read(file).expect("a valid config file");
-    let key = std::fs::read_to_string(config.node.key_file).expect("the cluster files are valid");
+    let key = std::fs::read_to_string(config.node.key_file).expect("a config");
     let peer = quorate_node::peer_id_of(&key).expect("a key");
     Member { id: *id, peer, address: config.node.listen }
 }
 
 /// Rewrites a config file for a node that joins the cluster.
 fn rewrite(file: &Path, at: usize, members: &[Member]) {
-    let text = std::fs::read_to_string(file).expect("the cluster files are valid");
-    let mut table: toml::Table = text.parse().expect("the cluster files are valid");
-    let number = |id: NodeId| toml::Value::Integer(i64::try_from(id.0).expect("a small number"));
+    let text = std::fs::read_to_string(file).expect("a config");
+    let mut table: toml::Table = text.parse().expect("a config");
+    let number = |id: NodeId| toml::Value::Integer(i64::try_from(id.0).expect("in range"));
     let node = table["node"].as_table_mut().expect("a section");
     node.insert("id".to_owned(), number(members[at].id));
     node.insert("joins".to_owned(), true.into());

@@ -145,13 +145,13 @@ async fn follower(chaos: &ChaosCluster, rng: &mut Rng) -> Result<usize, String> 
 }
 
 fn start(chaos: &mut ChaosCluster, at: usize) {
-    chaos.cluster.start_node(at).expect("the process starts");
+    chaos.cluster.start_node(at).expect("spawned");
 }
 
 async fn kill(chaos: &mut ChaosCluster, victims: &[usize], hold: Duration) -> Injected {
     let mut at = None;
     for victim in victims {
-        let killed = chaos.cluster.kill_node(*victim).expect("the node was running");
+        let killed = chaos.cluster.kill_node(*victim).expect("a live node");
         at.get_or_insert(killed);
     }
     sleep(hold).await;
@@ -172,7 +172,7 @@ async fn cascade(chaos: &mut ChaosCluster, hold: Duration) -> Injected {
         match leader(chaos).await {
             Ok(leader) if dead.contains(&leader) => sleep(Duration::from_millis(10)).await,
             Ok(leader) => {
-                let killed = chaos.cluster.kill_node(leader).expect("the node was running");
+                let killed = chaos.cluster.kill_node(leader).expect("a live node");
                 at.get_or_insert(killed);
                 dead.push(leader);
             }
@@ -314,7 +314,7 @@ async fn disk_full(chaos: &mut ChaosCluster, hold: Duration) -> Injected {
     futures::future::join_all((0..FILLERS).map(fill)).await;
     sleep(hold).await;
     drop(file);
-    std::fs::remove_file(&ballast).expect("the test owns this path");
+    std::fs::remove_file(&ballast).expect("I/O");
     if let Some(status) = chaos.ended(last) {
         return Err(format!("on a full disk the node exited with {status}: {}", log.display()));
     }
@@ -327,7 +327,7 @@ fn cut_power(chaos: &mut ChaosCluster) -> Result<(), String> {
     std::fs::write(chaos.image.point.join("witness"), unique_marker()).expect("writable");
     signal(chaos.pid(victim), "STOP");
     let copy = chaos.image.copy_image();
-    chaos.cluster.kill_node(victim).expect("the node was running");
+    chaos.cluster.kill_node(victim).expect("a live node");
     let before = std::fs::read(chaos.image.point.join("witness")).expect("written");
     chaos.image.remount_from(copy);
     let after = std::fs::read(chaos.image.point.join("witness")).unwrap_or_default();

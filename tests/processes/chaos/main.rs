@@ -51,7 +51,6 @@ const KEY_ROTATION: Duration = Duration::from_secs(3);
 const FAULT_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout after which a client tries another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time limit for a graceful shutdown.
 const STOP_MAX: Duration = Duration::from_secs(20);
 
 fn main() {
@@ -132,7 +131,7 @@ async fn run(plan: &Plan) -> bool {
     violations.iter().for_each(|violation| println!("FAILED: {violation}"));
     drop(chaos);
     if violations.is_empty() {
-        std::fs::remove_dir_all(&dir).expect("the test owns this path");
+        std::fs::remove_dir_all(&dir).expect("I/O");
     } else {
         println!("node logs are in {}", dir.display());
     }
@@ -153,7 +152,7 @@ fn load(plan: &Plan) -> Load {
 async fn transports(chaos: &ChaosCluster, count: u32) -> Vec<Transport> {
     let (urls, token) = (chaos.cluster.urls(), chaos.cluster.token());
     let mut transports = Vec::new();
-    for number in 0..usize::try_from(count).expect("a small number") {
+    for number in 0..usize::try_from(count).expect("in range") {
         transports.push(if number % 3 == 2 {
             let mut urls = urls.clone();
             urls.rotate_left(number % chaos.nodes);

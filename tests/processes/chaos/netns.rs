@@ -19,7 +19,6 @@ pub(crate) struct Netns {
 }
 
 impl Netns {
-    /// Creates a node's namespace.
     pub(crate) fn new(node: usize) -> Result<Self, String> {
         let netns = Self { name: format!("{}{node}", Self::prefix()) };
         run("ip", &["netns", "add", &netns.name])?;

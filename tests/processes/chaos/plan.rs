@@ -4,20 +4,16 @@ use std::time::Duration;
 
 use quorate_types::rng::Rng;
 
-/// The parameters of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// The duration of fault injection.
     pub(crate) duration: Duration,
     pub(crate) nodes: u8,
     pub(crate) seed: u64,
-    /// The number of key-value clients.
     pub(crate) clients: u32,
-    /// The number of worker processes.
     pub(crate) workers: usize,
     /// Tasks submitted per second.
     pub(crate) tasks: u64,
-    /// The enabled fault kinds.
     pub(crate) kinds: Vec<Kind>,
     /// An injected bug for the nodes to run with.
     pub(crate) fault: Option<String>,
@@ -84,7 +80,7 @@ impl Plan {
         let number = |name: &str, default: u64| {
             value(name).map_or(default, |text| text.parse().expect("a number"))
         };
-        let few = |name, default| u8::try_from(number(name, default)).expect("a small number");
+        let few = |name, default| u8::try_from(number(name, default)).expect("in range");
         let minutes = number("--minutes", 0);
         let brief = minutes == 0;
         let (seconds, nodes, clients) = if brief { (60, 5, 48) } else { (60 * minutes, 7, 96) };
@@ -99,7 +95,7 @@ impl Plan {
             clients: u32::from(few("--clients", clients)),
             workers: usize::from(few("--workers", 10)),
             tasks: number("--tasks", 100),
-            goal: Goal::new(usize::try_from(minutes).expect("a small number"), &kinds),
+            goal: Goal::new(usize::try_from(minutes).expect("in range"), &kinds),
             kinds,
             fault: value("--fault").map(str::to_owned),
             recovery_max: Duration::from_secs(if brief { 3 } else { 10 }),
@@ -140,7 +136,6 @@ const RATE_MIN: u32 = 1_000;
 const BRIEF_KINDS_MIN: usize = 3;
 const BRIEF_RATE_MIN: u32 = 100;
 
-/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// SIGKILL of a follower.

@@ -21,7 +21,6 @@ pub(crate) struct Fault {
     pub(crate) at: Result<Instant, String>,
 }
 
-/// The table row of one fault kind.
 #[derive(Default)]
 struct Row {
     counted: usize,

@@ -105,12 +105,10 @@ impl Network {
         Ok(Self { switch, namespaces, threads })
     }
 
-    /// The namespaces, by node.
     pub(crate) fn namespaces(&self) -> &[Netns] {
         &self.namespaces
     }
 
-    /// Sets the state of a directed link.
     pub(crate) fn set(&self, from: usize, to: usize, link_state: LinkState) {
         let (lost, late) = match link_state {
             LinkState::Clear => (0, 0),
@@ -122,14 +120,12 @@ impl Network {
         self.switch.link_state(from, to).store(packed, Ordering::Relaxed);
     }
 
-    /// All directed links.
     pub(crate) fn links(&self) -> Vec<(usize, usize)> {
         let nodes = self.namespaces.len();
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         pairs.filter(|(from, to)| from != to).collect()
     }
 
-    /// Heals every link.
     pub(crate) fn clear(&self) {
         for (from, to) in self.links() {
             self.set(from, to, LinkState::Clear);

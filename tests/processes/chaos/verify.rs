@@ -22,7 +22,6 @@ const PAGE: u32 = 1_000;
 /// Concurrent clients for the final read of all keys.
 const READERS: usize = 16;
 
-/// The result of the task checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tasks {
     pub(crate) acknowledged: usize,

@@ -63,8 +63,7 @@ pub(crate) async fn submit(
     per_second: u64,
     stop: Arc<AtomicBool>,
 ) {
-    let every =
-        Duration::from_secs(BATCH) / u32::try_from(per_second.max(1)).expect("a small number");
+    let every = Duration::from_secs(BATCH) / u32::try_from(per_second.max(1)).expect("in range");
     let mut pace = tokio::time::interval(every);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !stop.load(Ordering::Relaxed) {
@@ -74,7 +73,7 @@ pub(crate) async fn submit(
         let Ok(answers) = client.submit_many(specs).await else { continue };
         let acked: Vec<TaskId> =
             answers.into_iter().flatten().map(|submitted| submitted.id).collect();
-        task_log.meter.served(u64::try_from(acked.len()).expect("a small number"));
+        task_log.meter.served(u64::try_from(acked.len()).expect("in range"));
         task_log.record().acked.extend(acked);
     }
 }
@@ -97,7 +96,6 @@ fn spec() -> TaskSpec {
     TaskSpec { capabilities: vec!["echo".to_owned()], ..TaskSpec::default() }
 }
 
-/// The worker processes.
 pub(crate) struct Workers {
     urls: String,
     token: String,
@@ -133,7 +131,7 @@ impl Workers {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("the process starts");
+            .expect("spawned");
         let out = child.stdout.take().expect("piped");
         let task_log = self.task_log.clone();
         std::thread::spawn(move || {

@@ -121,7 +121,7 @@ impl Shell {
 
 async fn end(mut command: Command) -> Finished {
     let run = tokio::time::timeout(Duration::from_secs(60), command.output());
-    let output = run.await.expect("the process exits").expect("the process starts");
+    let output = run.await.expect("an exit").expect("spawned");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     Finished {
         code: output.status.code().expect("no signal"),
@@ -180,7 +180,7 @@ async fn unknown_capability_lists_available_ones() {
     assert!(!busy.err.contains("known are"), "{busy:?}");
 
     let mut command = shell.command(&["task", "submit", "-c", "ecko", "--wait"]);
-    let mut running = command.stderr(Stdio::piped()).spawn().expect("the process starts");
+    let mut running = command.stderr(Stdio::piped()).spawn().expect("spawned");
     let mut lines = BufReader::new(running.stderr.take().expect("piped")).lines();
     let note = async {
         loop {
@@ -193,7 +193,7 @@ async fn unknown_capability_lists_available_ones() {
     let note = tokio::time::timeout(Duration::from_secs(60), note).await.expect("no timeout");
     assert!(note.contains("no agent has offered a slot; did you mean `echo`?"), "{note}");
     shell.run(&["task", "cancel", "t0000000000000001"]).await.is(0);
-    assert_eq!(running.wait().await.expect("the process exits").code(), Some(1));
+    assert_eq!(running.wait().await.expect("an exit").code(), Some(1));
 }
 
 #[tokio::test]
@@ -347,7 +347,7 @@ async fn lease_keepalive_runs_until_signal() {
     let shell = Shell::open().await;
     let lease = shell.run(&["kv", "lease", "grant", "app", "--ttl", "1"]).await.is(0).out;
     let mut command = shell.command(&["kv", "lease", "keep", lease.trim(), "-o", "jsonl"]);
-    let mut running = command.stdout(Stdio::piped()).spawn().expect("the process starts");
+    let mut running = command.stdout(Stdio::piped()).spawn().expect("spawned");
     let mut lines = BufReader::new(running.stdout.take().expect("piped")).lines();
     for _sign in 0..3 {
         let line = tokio::time::timeout(Duration::from_secs(60), lines.next_line()).await;
@@ -413,7 +413,7 @@ async fn policy_applies_by_name_or_file() {
 async fn events_are_streamed() {
     let shell = Shell::open().await;
     let mut command = shell.command(&["events", "-o", "jsonl", "--after", "0-0.0"]);
-    let mut running = command.stdout(Stdio::piped()).spawn().expect("the process starts");
+    let mut running = command.stdout(Stdio::piped()).spawn().expect("spawned");
     let mut lines = BufReader::new(running.stdout.take().expect("piped")).lines();
     for n in 1..3 {
         shell.run(&["task", "submit", "-c", "x"]).await.is(0);

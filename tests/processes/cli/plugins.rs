@@ -90,8 +90,7 @@ fn failing(folder: &Path, lang: &str, world: &str) -> Vec<String> {
     eprintln!("{lang} {world}: {report:#}");
     let checks = report["checks"].as_array().expect("rows");
     if world == "agent" {
-        let reply =
-            checks.iter().find(|check| check["what"] == "work").expect("the operation succeeds");
+        let reply = checks.iter().find(|check| check["what"] == "work").expect("success");
         assert_eq!(reply["found"], "5 bytes: \"HELLO\"");
     }
     if lang == "python" {
@@ -156,9 +155,9 @@ async fn works(lang: &str, plugin: String, balancer: Vec<u8>) {
     let layout =
         Layout { nodes: 1, shards: 1, dir: None, first_api_port: None, agents, signed: false };
     let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("the cluster files are valid");
+    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("a config");
     cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("the cluster responds");
+    cluster.wait_all_ready(TIMEOUT).await.expect("a reply");
     let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
     options.timeout = TIMEOUT;
     let client = Client::new(options).expect("valid addresses");
@@ -171,7 +170,7 @@ async fn works(lang: &str, plugin: String, balancer: Vec<u8>) {
         assert!(output.contains("--allow-slow"), "{output}");
     }
     let terms = PolicyTerms { allow_slow: true, plan, ..PolicyTerms::default() };
-    client.apply_policy("balancer", source(), terms).await.expect("the policy is applied");
+    client.apply_policy("balancer", source(), terms).await.expect("applied");
     for _call in 0..20 {
         let mut call = CallRequest::new("shout", "hello");
         call.deadline = Duration::from_secs(30);
@@ -208,7 +207,7 @@ fn balancer_reloads_when_source_changes() {
     let mut dev = program(folder.path(), &["dev", "--nodes", "1", "--plugin", "mine"]);
     let dev = dev.env("HOME", folder.path()).env("XDG_CONFIG_HOME", folder.path());
     let dev = dev.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut dev = Child(dev.spawn().expect("the process starts"));
+    let mut dev = Child(dev.spawn().expect("spawned"));
     let mut remarks = dev.0.stderr.take().expect("piped");
     let reported = BufReader::new(dev.0.stdout.take().expect("piped")).lines();
     let mut applied = reported
@@ -217,10 +216,9 @@ fn balancer_reloads_when_source_changes() {
     assert!(applied.next().is_some_and(|line| line.ends_with("as epoch 1")));
     let mut call = program(folder.path(), &["call", "code-search", "--input", "no query"]);
     let call = call.env("HOME", folder.path()).env("XDG_CONFIG_HOME", folder.path()).output();
-    let refused = call.expect("the node is running").stderr;
+    let refused = call.expect("a live node").stderr;
     assert!(String::from_utf8_lossy(&refused).contains("another format"), "the agent has seen it");
-    fs::write(folder.path().join("mine/balancing.js"), changed(folder.path()))
-        .expect("the test owns this path");
+    fs::write(folder.path().join("mine/balancing.js"), changed(folder.path())).expect("I/O");
     assert!(applied.next().is_some_and(|line| line.ends_with("as epoch 2")));
     drop(dev);
     let mut output = String::new();
@@ -244,7 +242,7 @@ fn replace_sources(from: &Path, to: &Path) {
     {
         let name = file.file_name().expect("a name").to_string_lossy().into_owned();
         if name.contains("shout") || name.starts_with("working.") {
-            fs::remove_file(&file).expect("the test owns this path");
+            fs::remove_file(&file).expect("I/O");
         }
     }
     copy(from, to);
@@ -346,9 +344,9 @@ async fn answers(folder: &Path) {
         signed: false,
     };
     let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("the cluster files are valid");
+    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("a config");
     cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("the cluster responds");
+    cluster.wait_all_ready(TIMEOUT).await.expect("a reply");
     let client = Client::new(ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned())));
     let client = client.expect("valid addresses");
 
@@ -421,7 +419,7 @@ fn plugin_is_pulled_from_oci_registry() {
     assert_eq!(code, Some(0), "{printed}");
     let file = folder.path().join("nought.wasm");
     assert_eq!(fs::read(&file).expect("the file was written"), component);
-    fs::remove_file(&file).expect("the test owns this path");
+    fs::remove_file(&file).expect("I/O");
     let (code, printed) = pull("acme:nought@1.0.1");
     assert!(code == Some(1) && !file.exists(), "another content than was promised: {printed}");
     let (code, printed) = pull("acme:nought@2.0.0");

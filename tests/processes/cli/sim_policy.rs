@@ -9,7 +9,7 @@ use serde_json::Value;
 fn quorate(folder: &Path, arguments: &str) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(arguments.split(' ')).env_clear().current_dir(folder);
-    let output = command.output().expect("the process starts");
+    let output = command.output().expect("spawned");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     (output.status.code().expect("no signal"), text(output.stdout), text(output.stderr))
 }

@@ -72,7 +72,7 @@ impl Fixture {
                 self.cluster.start_node(node).expect("the node starts");
             }
         }
-        self.cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+        self.cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
         client(self.cluster.urls(), self.cluster.token())
     }
 

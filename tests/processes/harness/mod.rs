@@ -32,7 +32,6 @@ pub(crate) fn scale(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, parse)
 }
 
-/// The binary under test.
 pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
 /// Writes keys, tokens and config files for a cluster, without starting it.
@@ -49,7 +48,7 @@ pub(crate) fn create_sharded_cluster(
 ) -> LocalCluster {
     let dir = Some(dir.to_owned());
     let layout = Layout { nodes, shards, dir, first_api_port: None, agents, signed: false };
-    LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("the cluster files are valid")
+    LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("a config")
 }
 
 /// Runs a CLI command against these nodes. Returns its exit code and combined output.
@@ -60,12 +59,11 @@ pub(crate) fn quorate(command: &str, urls: &[String], token: &str) -> (Option<i3
         .env("QUORATE_URL", urls.join(","))
         .env("QUORATE_TOKEN", token)
         .output()
-        .expect("the process starts");
+        .expect("spawned");
     let printed = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
 }
 
-/// The config of a hosted agent.
 pub(crate) fn agent(name: &str, plugin: &str, slots: u32) -> LocalAgent {
     LocalAgent { name: name.to_owned(), plugin: plugin.to_owned(), slots, http: Vec::new() }
 }
@@ -92,7 +90,7 @@ pub(crate) fn http() -> reqwest::Client {
 
 /// The term of each group on each node. Unchanged terms show that no election happened.
 pub(crate) async fn terms(client: &Client) -> Vec<Term> {
-    let nodes = client.cluster().await.expect("the nodes respond");
+    let nodes = client.cluster().await.expect("replies");
     nodes.iter().flat_map(|node| &node.groups).map(|group| group.term).collect()
 }
 
@@ -116,7 +114,6 @@ impl Program {
         Self::start_program(QUORATE, arguments, log, variables)
     }
 
-    /// Starts another binary.
     pub(crate) fn start_program(
         program: &str,
         arguments: &[&str],
@@ -131,7 +128,7 @@ impl Program {
             .stdout(Stdio::piped())
             .stderr(errors)
             .spawn()
-            .expect("the process starts");
+            .expect("spawned");
         Self { child, log }
     }
 
@@ -166,7 +163,6 @@ impl Program {
         assert!(sent.success(), "SIG{name} to {pid}");
     }
 
-    /// Waits for the process to exit.
     pub(crate) fn end(&mut self) -> ExitStatus {
         until("the program ends", || self.child.try_wait().expect("a child"))
     }

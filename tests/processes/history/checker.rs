@@ -12,12 +12,10 @@ const STEPS_MAX: u64 = 20_000_000;
 /// Operations of context shown before one that cannot be linearized.
 const SHOWN: usize = 6;
 
-/// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CheckResult {
     pub(crate) keys: usize,
     pub(crate) operations: usize,
-    /// Writes that were acknowledged.
     pub(crate) acknowledged: usize,
     /// Writes with an unknown outcome.
     pub(crate) unknown: usize,

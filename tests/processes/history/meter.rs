@@ -20,7 +20,6 @@ impl Meter {
         Self { started_at: Instant::now(), bins: (0..bins).map(|_| AtomicU64::new(0)).collect() }
     }
 
-    /// Records completed operations.
     pub(crate) fn served(&self, count: u64) {
         if let Some(bin) = self.bins.get(self.bin(Instant::now())) {
             bin.fetch_add(count, Ordering::Relaxed);
@@ -35,7 +34,6 @@ impl Meter {
         count as f64 / window.as_secs_f64()
     }
 
-    /// The total number of operations.
     pub(crate) fn total(&self) -> u64 {
         self.bins.iter().map(|bin| bin.load(Ordering::Relaxed)).sum()
     }

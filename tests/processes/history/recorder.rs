@@ -19,7 +19,6 @@ use super::meter::Meter;
 
 const NAMESPACE: &str = "default";
 
-/// The workload's parameters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     /// Clients, each with a connection of its own.
@@ -28,7 +27,6 @@ pub(crate) struct Load {
     pub(crate) keys: u64,
     /// The rotation interval of the key set. Unknown outcomes make long histories slow to check.
     pub(crate) rotation: Duration,
-    /// Whether the workload includes deletes.
     pub(crate) deletes: bool,
     /// Seeds the choice of operations.
     pub(crate) seed: u64,
@@ -39,7 +37,6 @@ pub(crate) struct Load {
 pub(crate) enum Transport {
     /// The native stream, which retries with deduplication.
     Stream(Link),
-    /// Over HTTP.
     Http(Caller),
 }
 
@@ -66,9 +63,8 @@ impl Recorder {
         })
     }
 
-    /// Starts the clients.
     pub(crate) fn start(self: &Arc<Self>, transports: Vec<Transport>, load: Load) -> JoinSet<()> {
-        assert_eq!(transports.len(), usize::try_from(load.clients).expect("a small number"));
+        assert_eq!(transports.len(), usize::try_from(load.clients).expect("in range"));
         (0..)
             .zip(transports)
             .map(|(number, transport)| one_client(transport, Arc::clone(self), load, number))

@@ -46,7 +46,6 @@ pub(crate) fn text(path: &Path) -> &str {
 
 /// A mounted file system; unmounted when dropped.
 pub(crate) struct Mount {
-    /// The mount point.
     pub(crate) point: PathBuf,
     image: Option<PathBuf>,
     base: TempDir,
@@ -105,7 +104,7 @@ impl Mount {
     pub(crate) fn remount_from(&mut self, copy: PathBuf) {
         self.unmount().expect("unmounted");
         let old = self.image.replace(copy.clone()).expect("an image was mounted");
-        fs::remove_file(old).expect("the test owns this path");
+        fs::remove_file(old).expect("I/O");
         self.attach(copy).expect("a journal is replayed at the mount");
     }
 
@@ -135,7 +134,6 @@ impl Drop for Mount {
 /// holds that node's `strace -e inject=` expression.
 pub(crate) struct FaultyBinary {
     dir: PathBuf,
-    /// The wrapper script.
     pub(crate) program: PathBuf,
 }
 

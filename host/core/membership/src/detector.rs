@@ -26,7 +26,6 @@ use crate::suspicion::{self, Accusations};
 /// Maximum pings per `probe_every`: one per member of a full mesh.
 const PINGS_MAX: usize = 64;
 
-/// An output of the detector.
 #[derive(Debug)]
 #[must_use]
 pub(crate) enum Action {

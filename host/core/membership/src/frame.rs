@@ -57,7 +57,7 @@ pub struct FrameError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameFault {
     /// The sender is not a member.
-    #[error("the sender is not a peer in this cluster")]
+    #[error("the sender is not a peer")]
     // RENAME: UnknownSender
     Stranger,
     /// The frame exceeds the size limit.
@@ -142,7 +142,6 @@ pub(crate) struct Deltas<'b> {
     pub(crate) deltas: Vec<Delta<'b>>,
 }
 
-/// A decoded gossip frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message<'b> {
     /// A direct probe.

@@ -31,7 +31,6 @@ const REPLIES_PER_SYNC_MAX: u32 = 20;
 /// Above this many tombstones, a node starts a new incarnation without them.
 const DELETED_MAX: usize = KEYS_MAX / 4;
 
-/// A connected peer.
 #[derive(Debug, Default)]
 struct PeerSync {
     /// The counter up to which the peer was sent this incarnation's records.

@@ -34,7 +34,6 @@ pub struct Membership {
     config: Config,
     /// Seeds the detector, which needs the time of the first step.
     rng: Rng,
-    /// Time of the last step.
     now: Time,
     /// Present from the first step on.
     detector: Option<Detector>,

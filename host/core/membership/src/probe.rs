@@ -43,7 +43,6 @@ pub(crate) struct Suspicion {
     pub(crate) down_at: Time,
 }
 
-/// One other member.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) status: Status,

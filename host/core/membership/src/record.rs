@@ -47,7 +47,6 @@ pub(crate) struct Key {
     pub(crate) id: u64,
 }
 
-/// A decoded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
     Presence,

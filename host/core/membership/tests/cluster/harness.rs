@@ -28,7 +28,6 @@ pub(crate) fn named(name: &str) -> Presence {
     Presence { name: name.to_owned(), ..Presence::default() }
 }
 
-/// A recorded status change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StatusChange {
     pub(crate) at: Time,

@@ -97,10 +97,7 @@ fn push_of_foreign_records_is_rejected() {
         Delta { owner: 2, incarnation: INCARNATION, since: 0, upto: 50, records: &records };
     cluster.inject(n(3), n(1), deltas(PUSH, &[forged]));
     cluster.run(ms(20));
-    assert_eq!(
-        cluster.faults,
-        ["gossip frame from n3: it writes records of n2, which only n2 may"]
-    );
+    assert_eq!(cluster.faults, ["gossip frame from n3: pushed records belong to another node, n2"]);
     assert_eq!(cluster.core(n(1)).reading(AgentId(5)), None);
 }
 
@@ -250,10 +247,7 @@ fn frames_from_non_members_and_self_are_rejected() {
     cluster.inject(n(1), n(1), digest(&[]));
     cluster.run(ms(5));
     assert_eq!(cluster.faults.len(), 2);
-    assert_eq!(
-        cluster.faults[0],
-        "gossip frame from n99: the sender is not a peer in this cluster"
-    );
+    assert_eq!(cluster.faults[0], "gossip frame from n99: the sender is not a peer");
 }
 
 /// One node among members 1 to 3, for step-by-step tests.
