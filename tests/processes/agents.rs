@@ -120,7 +120,7 @@ async fn upgrade_lets_running_tasks_finish_on_old_version() {
     std::fs::write(&next, guests::agent(&["sleep"], "(unreachable)")).expect("writable");
     let other = format!("agent apply {} --plugin gravedigger", next.display());
     let (code, output) = quorate(&other, &env.cluster.urls(), env.cluster.token());
-    assert!(code == Some(4) && output.contains("it calls itself `digger`"), "{output}");
+    assert!(code == Some(4) && output.contains("is named `digger`"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

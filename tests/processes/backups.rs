@@ -89,7 +89,7 @@ async fn live_backup_is_complete_or_rejected() {
     submitting.await.expect("the submitter finishes");
 
     let output = env.done(&format!("storage verify {}", file.display()));
-    for fragment in ["group g0", "group g1", "group g2", "all 3 of 2 shards", "1, each with"] {
+    for fragment in ["group g0", "group g1", "group g2", "all 3 of 2 shards", "1, each matching"] {
         assert!(output.contains(fragment), "no `{fragment}` in: {output}");
     }
     // Only a complete backup gets its final name, and no file is overwritten.
@@ -100,7 +100,7 @@ async fn live_backup_is_complete_or_rejected() {
     });
     assert_eq!(parts.count(), 0, "no temporary file remains");
     let again = format!("cluster backup {}", file.display());
-    env.refused(&again, 4, &["not written over", "another file"]);
+    env.refused(&again, 4, &["will not be overwritten", "another file"]);
 
     let bare = env.path("bare");
     env.done(&format!("cluster backup {} --without-blobs", bare.display()));
@@ -112,13 +112,13 @@ async fn live_backup_is_complete_or_rejected() {
     let whole = fs::read(&file).expect("present");
     fs::write(&file, &whole[..whole.len() / 2]).expect("I/O");
     let verify = format!("storage verify {}", file.display());
-    env.refused(&verify, 7, &["was cut", "quorate cluster backup"]);
+    env.refused(&verify, 7, &["is truncated", "quorate cluster backup"]);
     let mut corrupt = whole.clone();
     corrupt[whole.len() / 2] ^= 1;
     fs::write(&file, corrupt).expect("I/O");
-    env.refused(&verify, 7, &["damaged at byte"]);
+    env.refused(&verify, 7, &["corrupt at byte"]);
     fs::write(&file, "something else").expect("I/O");
-    env.refused(&verify, 2, &["no backup of quorate's"]);
+    env.refused(&verify, 2, &["not a Quorate backup"]);
     env.refused("storage verify /nowhere/at/all", 3, &[]);
 }
 
@@ -178,7 +178,7 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
 
     env.refused(&env.restore(1, &file, ""), 4, &["in use by another process"]);
     env.cluster.stop(TIMEOUT);
-    let over = ["is not empty", "node n1 of `local`, era 0", "mv "];
+    let over = ["is not empty", "node n1 of `local`, generation 0", "mv "];
     env.refused(&env.restore(1, &file, ""), 4, &over);
     for node in 1..=3 {
         fs::rename(env.data(node), env.data(node).with_extension("before")).expect("I/O");
@@ -187,13 +187,13 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
     let text = fs::read_to_string(env.config_file(1)).expect("a config");
     fs::write(&other, text.replace("shards = 2", "shards = 3")).expect("I/O");
     let wrong = format!("cluster restore {} -f {}", file.display(), other.display());
-    env.refused(&wrong, 4, &["a cluster of 2 shards", "write `shards = 2`"]);
+    env.refused(&wrong, 4, &["the backup has 2 shards", "set `shards = 2`"]);
     let cut = env.path("cut");
     let whole = fs::read(&file).expect("present");
     fs::write(&cut, &whole[..whole.len() - 100]).expect("I/O");
-    env.refused(&env.restore(1, &cut, ""), 7, &["was cut", "quorate cluster backup"]);
+    env.refused(&env.restore(1, &cut, ""), 7, &["is truncated", "quorate cluster backup"]);
     let strange = "--era 4:000000000000000000000000000000ab";
-    env.refused(&env.restore(1, &file, strange), 2, &["does not follow era 0"]);
+    env.refused(&env.restore(1, &file, strange), 2, &["does not follow the backup's generation 0"]);
     assert!(!env.data(1).exists(), "a rejected restore leaves no files");
 
     let output = env.done(&env.restore(1, &file, "-o json"));
@@ -203,7 +203,7 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
     let (number, mark) = generation.split_once(':').expect("a number and a mark");
     let first = if mark.starts_with('0') { '1' } else { '0' };
     let other = format!("--era {number}:{first}{}", &mark[1..]);
-    env.refused(&env.restore(2, &file, &other), 4, &["began from another backup"]);
+    env.refused(&env.restore(2, &file, &other), 4, &["restored from a different backup"]);
     for node in [2, 3] {
         let output = env.done(&env.restore(node, &file, &format!("--era {generation}")));
         assert!(output.contains(&generation), "{output}");
@@ -243,7 +243,7 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
     let log = env.cluster.log_file(2).to_owned();
     until("the node is rejected", || {
         let output = fs::read_to_string(&log).expect("a log");
-        let reported = ["error: ", "is of era 0", &generation, "cluster member add"];
+        let reported = ["error: ", "belongs to generation 0", &generation, "cluster member add"];
         reported.iter().all(|fragments| output.contains(fragments)).then_some(())
     });
     env.cluster.kill_node(2).ok();
@@ -264,7 +264,7 @@ async fn running_cluster_rejects_restored_node() {
     let later = client.submit(spec(1_000_001)).await.expect("a reply").id;
     env.cluster.kill_node(2).expect("a live node");
     fs::rename(env.data(3), env.data(3).with_extension("lost")).expect("I/O");
-    let advice = ["a cluster runs", "quorate cluster member replace 3 NEW@ADDRESS"];
+    let advice = ["must not overwrite a live cluster", "quorate cluster member replace 3 NEW@ADDRESS"];
     env.refused(&env.restore(3, &file, ""), 4, &advice);
     // The restore trusts a generation that matches the backup, but the running cluster does not.
     let digest = look_at_backup(&file).expect("a backup").digest.to_string();
@@ -278,7 +278,7 @@ async fn running_cluster_rejects_restored_node() {
     until("the node is rejected", || {
         let output = fs::read_to_string(&log).expect("a log");
         let reported =
-            ["error: ", &format!("is of era {generation}"), "node n1 of era 0", advice[1]];
+            ["error: ", &format!("belongs to generation {generation}"), "node n1 in generation 0", advice[1]];
         reported.iter().all(|fragments| output.contains(fragments)).then_some(())
     });
     env.cluster.kill_node(2).ok();

@@ -84,7 +84,7 @@ fn bootstrap_rejects_invalid_voter_count() {
     for (nodes, fragments) in [("4", "odd number"), ("9", "at most 7"), ("0", "at least one")] {
         assert_mentions(&refused(&["demo", "--nodes", nodes], 2), &[fragments]);
     }
-    assert_mentions(&refused(&["demo", "--nodes", "1"], 2), &["name 3, 5 or 7"]);
+    assert_mentions(&refused(&["demo", "--nodes", "1"], 2), &["use 3, 5 or 7"]);
     let dir = tempfile::tempdir().expect("a folder");
     create_cluster(dir.path(), 1, Vec::new());
     let second =
@@ -92,7 +92,7 @@ fn bootstrap_rejects_invalid_voter_count() {
     edit(dir.path(), "[[member]]", second);
     assert_mentions(
         &node_run(dir.path()),
-        &["[[member]]s", "odd number", "quorate cluster member add"],
+        &["[[member]] entries", "odd number", "quorate cluster member add"],
     );
     // A node with existing data may list members that are not voters.
     let data = dir.path().join("node-1/data");
@@ -144,7 +144,7 @@ async fn wrong_cluster_id_is_rejected_until_corrected() {
     harness::until("the node is rejected", || {
         let output = std::fs::read_to_string(&log).expect("a log");
         let reported =
-            ["error: ", "cluster `elsewhere` by its file", "are of `local`", "[cluster]"];
+            ["error: ", "configured for cluster `elsewhere`", "belong to `local`", "[cluster]"];
         reported.iter().all(|fragments| output.contains(fragments)).then_some(())
     });
     cluster.kill_node(2).ok();
@@ -172,7 +172,7 @@ fn unloadable_agent_is_reported_with_reason() {
     }
     let dir = tempfile::tempdir().expect("a folder");
     create_cluster(dir.path(), 1, vec![vec![agent("lost", "no-such-plugin", 1)]]);
-    assert_mentions(&node_run(dir.path()), &["`no-such-plugin` is no built-in plugin"]);
+    assert_mentions(&node_run(dir.path()), &["`no-such-plugin` is neither a built-in plugin"]);
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn demo_reports_missing_corpus() {
     assert_mentions(&output, &["has no files"]);
     let missing = format!("{empty}/missing");
     let output = refused(&["demo", "--headless", "--corpus", &missing], 1);
-    assert_mentions(&output, &["is not a folder"]);
+    assert_mentions(&output, &["is not a directory"]);
 }
 
 /// A running node with a good agent for `dig`, and the given bad agents.

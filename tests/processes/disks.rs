@@ -204,7 +204,7 @@ async fn failed_sync_stops_node_without_data_loss() {
     .await;
     assert!(!acked.is_empty(), "the node served before the sync failed");
     let output = fs::read_to_string(cluster.log_file(0)).expect("a log");
-    assert!(output.contains("error: the node cannot go on: a sync in"), "{output}");
+    assert!(output.contains("error: node failed: a sync in"), "{output}");
     tampered.clear(1);
     drop(cluster);
     let mut cluster = self::cluster(dir.path(), 1, Path::new(QUORATE));
@@ -245,7 +245,7 @@ async fn peers_detect_node_whose_disk_faked_syncs() {
     cluster.start_node(2).expect("started");
     let log = cluster.log_file(2).to_owned();
     until("peers reject the node", || {
-        logged_error(&log, &["error: ", "older than the node", "cluster member replace 3"])
+        logged_error(&log, &["error: ", "is stale: it has boot count", "cluster member replace 3"])
             .then_some(())
     });
     assert_all_there(&client, &acked).await;
@@ -370,7 +370,7 @@ async fn stale_directory_copy_is_rejected() {
     cluster.start_node(1).expect("started");
     let log = cluster.log_file(1).to_owned();
     until("peers reject the node", || {
-        logged_error(&log, &["error: ", "older than the node", "cluster member replace 2"])
+        logged_error(&log, &["error: ", "is stale: it has boot count", "cluster member replace 2"])
             .then_some(())
     });
     cluster.kill_node(1).ok();
@@ -402,7 +402,7 @@ async fn corruption_is_detected_at_startup_and_by_verify() {
     }
     let (code, output) = storage("inspect", &data);
     assert_eq!(code, Some(0), "{output}");
-    for fragment in ["in order", "n1 in term", "segment 1", "live", "lives"] {
+    for fragment in ["clean", "n1 in term", "segment 1", "live", "boot count"] {
         assert!(output.contains(fragment), "no `{fragment}` in {output}");
     }
     let segment = data.join("log/00000000000000000001.wal");
@@ -411,12 +411,12 @@ async fn corruption_is_detected_at_startup_and_by_verify() {
     fs::write(&segment, &bytes).expect("writable");
     let (code, output) = storage("verify", &data);
     assert_eq!(code, Some(7), "{output}");
-    assert!(output.contains("log/00000000000000000001.wal` is damaged at byte"), "{output}");
+    assert!(output.contains("log/00000000000000000001.wal` is corrupt at byte"), "{output}");
     let before = fs::read(&segment).expect("present");
     cluster.start().expect("started");
     until("it refuses", || cluster.has_ended().then_some(()));
     let log = cluster.log_file(0).to_owned();
-    assert!(logged_error(&log, &["is damaged at byte", "quorate cluster member replace"]));
+    assert!(logged_error(&log, &["is corrupt at byte", "quorate cluster member replace"]));
     assert_eq!(fs::read(&segment).expect("present"), before, "the file is unchanged");
     assert_eq!(storage("verify", &dir.path().join("nowhere")).0, Some(3));
     assert!(!log_lines(&log).is_empty());
@@ -453,7 +453,7 @@ async fn rot_is_repaired(shards: u16) {
     cluster.start_node(1).expect("started");
     let log = cluster.log_file(1).to_owned();
     until("the repair waits for a voter", || {
-        logged_error(&log, &["waits for every other voter"]).then_some(())
+        logged_error(&log, &["waiting for every other voter"]).then_some(())
     });
     assert_eq!(fs::read(&segment).expect("present"), bytes, "nothing is changed until then");
     cluster.start_node(2).expect("started");
@@ -470,7 +470,7 @@ async fn rot_is_repaired(shards: u16) {
     // With shards, the system group holds no tasks but must still be listed.
     let groups = output.lines().filter(|line| line.starts_with("group g")).count();
     assert_eq!(groups, if shards == 1 { 1 } else { usize::from(shards) + 1 }, "{output}");
-    assert!(logged_error(&log, &["written anew from other voters"]), "the repair is logged");
+    assert!(logged_error(&log, &["rebuilt the log from the other voters"]), "the repair is logged");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

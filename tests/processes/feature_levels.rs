@@ -55,7 +55,7 @@ async fn feature_level_needs_all_members_and_excludes_older_binaries() {
     assert!(shown(&output, &format!("n1 1 {NEWEST}")) && shown(&output, "n3 1 1"), "{output}");
     let (code, output) = request("feature-level raise");
     assert_eq!(code, Some(4), "{output}");
-    assert!(output.contains("n3 runs a program that knows feature level 1 at most"), "{output}");
+    assert!(output.contains("n3 runs a binary that supports feature level 1 at most"), "{output}");
     done("status");
 
     // Upgrade the node in place, which allows the level to be raised.
@@ -83,7 +83,7 @@ async fn feature_level_needs_all_members_and_excludes_older_binaries() {
     assert_eq!(status.code(), Some(1), "{}", fs::read_to_string(&log).unwrap_or_default());
     let output = fs::read_to_string(&log).expect("a log");
     let level = format!("feature level {NEWEST}");
-    for fragments in ["error: ", &level, "this program knows 1", "quorate --version"] {
+    for fragments in ["error: ", &level, "this binary supports 1", "quorate --version"] {
         assert!(output.contains(fragments), "no `{fragments}` in {output}");
     }
     cluster.start_node(2).expect("spawned");

@@ -67,7 +67,7 @@ fn second_signal_skips_in_flight_requests() {
     let status = node.end();
     let log = std::fs::read_to_string(dir.path().join("log.jsonl")).expect("written");
     assert_eq!(status.code(), Some(1), "{log}");
-    assert!(log.contains("told twice to stop"), "{log}");
+    assert!(log.contains("a second stop request"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,7 +85,7 @@ async fn voter_that_lost_its_directory_is_rejected() {
     let refused =
         cluster.wait_ready(1, TIMEOUT).await.expect_err("the node must not rejoin").to_string();
     for fragments in
-        ["node n2 has voted from the directory", "remembers", "Put the old directory back"]
+        ["node n2 has voted from data directory", "according to node", "Put the old directory back"]
     {
         assert!(refused.contains(fragments), "no `{fragments}` in: {refused}");
     }

@@ -223,7 +223,7 @@ async fn cluster_grows_to_seven_and_shrinks_to_three_under_load() {
         .await;
 }
 
-const UNKNOWN_PEER: &str = "refused a peer that is no member; to let it in: quorate cluster member add ID@ADDR --peer PEER";
+const UNKNOWN_PEER: &str = "refused an unknown peer; to admit it: quorate cluster member add ID@ADDR --peer PEER";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replacement_member_votes_and_survives_restart() {
@@ -306,14 +306,14 @@ async fn cluster_recovers_from_one_survivor() {
     let data = |node: u64| env.dir.path().join(format!("node-{node}/data"));
     std::fs::remove_dir_all(data(2)).expect("I/O");
     // The third node should have been destroyed, but returns later.
-    let stands = ["g0", "g1", "g2", "n1,n2,n3", "nothing was done", "--accept-loss"];
+    let stands = ["g0", "g1", "g2", "n1,n2,n3", "nothing was changed", "--accept-loss"];
     let (code, output) = harness::quorate(&recover, &[], "");
     assert_eq!(code, Some(4), "{output}");
     for fragment in stands {
         assert!(output.contains(fragment), "no `{fragment}` in {output}");
     }
     let started = env.done(&format!("{recover} --accept-loss"));
-    assert!(started.contains("No other node of the era before may vote again"), "{started}");
+    assert!(started.contains("No other node of the previous generation may vote again"), "{started}");
     assert!(data(1).with_extension("era-0").join("identity").exists(), "the old directory is kept");
     // Simulate a recovery interrupted between the two renames.
     std::fs::rename(data(1), data(1).with_extension("recovered")).expect("I/O");
@@ -334,7 +334,7 @@ async fn cluster_recovers_from_one_survivor() {
     env.refused(
         &format!("cluster member add {} --peer {}", known.addr, known.peer),
         4,
-        &["given before", "n4"],
+        &["already used", "n4"],
     );
     env.join(4);
     env.join(5);
@@ -346,7 +346,7 @@ async fn cluster_recovers_from_one_survivor() {
     let log = env.cluster.log_file(2).to_owned();
     until("it ends", || env.cluster.ended(2));
     let output = std::fs::read_to_string(&log).expect("a log");
-    for reported in ["error: ", "is of era 0", "begun anew as era 1:", "cluster member add"] {
+    for reported in ["error: ", "belongs to generation 0", "recovered as generation 1:", "cluster member add"] {
         assert!(output.contains(reported), "no `{reported}` in {output}");
     }
     // The new voters serve all the data without the survivor.
@@ -434,7 +434,7 @@ async fn invalid_membership_changes_are_rejected_with_next_step() {
     env.refused(
         &format!("cluster member add 3@127.0.0.1:9 --peer {}", new.peer),
         4,
-        &["another key is another node", "n4"],
+        &["a different key needs a new node id", "n4"],
     );
     env.done(&format!("cluster member add {} --peer {}", new.addr, new.peer));
     env.done(&format!("cluster member add {} --peer {}", new.addr, new.peer));
@@ -449,7 +449,7 @@ async fn invalid_membership_changes_are_rejected_with_next_step() {
     env.refused(
         &format!("cluster member add {} --peer {}", new.addr, new.peer),
         4,
-        &["given before", "n5"],
+        &["already used", "n5"],
     );
     // The member list shows an unresponsive member.
     env.cluster.kill_node(2).expect("a live node");

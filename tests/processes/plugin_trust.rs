@@ -68,7 +68,7 @@ async fn untrusted_plugins_are_denied_and_audited() {
     let signed = |version, grants: &[&str]| {
         quorate_proof::seal(&component, manifest(version, grants), &SEED)
     };
-    denied(&client, component.clone(), "nobody has signed it").await;
+    denied(&client, component.clone(), "is not signed").await;
     denied(&client, signed("1.1.0", &[]), "does not trust").await;
     let key = quorate_proof::publisher_of(&SEED);
     let publisher = Publisher { key, name: "acme".to_owned(), grants: BTreeSet::new() };
@@ -84,14 +84,14 @@ async fn untrusted_plugins_are_denied_and_audited() {
     tampered[name] = b'G';
     denied(&client, tampered, "changed after it was signed").await;
     denied(&client, signed("1.0.9", &[]), "older than 1.1.0").await;
-    denied(&client, signed("1.2.0", &["blobs"]), "asks for `blobs`").await;
+    denied(&client, signed("1.2.0", &["blobs"]), "requests `blobs`").await;
 
     // Every node records the same denials.
     for url in cluster.urls() {
         let node = crate::harness::client([url], cluster.token());
         let denied = node.audit(100).await.expect("the audit").into_iter();
         let denied: Vec<String> = denied.filter_map(|entry| entry.denied).collect();
-        let fragments = ["asks for", "older than", "changed after", "does not trust", "nobody has"];
+        let fragments = ["asks for", "older than", "changed after", "does not trust", "is not signed"];
         assert_eq!(denied.len(), fragments.len(), "{denied:?}");
         for (reason, fragment) in denied.iter().zip(fragments) {
             assert!(reason.contains(fragment), "`{reason}` does not say `{fragment}`");
@@ -148,7 +148,7 @@ fn assert_registry_commands(cluster: &LocalCluster, dir: &Path, component: &[u8]
             line if line == format!("plugin push {other}") => (4, "--version 2.0.1"),
             // The publisher keeps its existing grants.
             line if line == format!("plugin trust {publisher} --name myself") => (0, "log"),
-            "policy replay fewest@2.0.0" => (3, "no node has decided"),
+            "policy replay fewest@2.0.0" => (3, "no routing decisions were recorded"),
             _sound => (0, ""),
         };
         assert_eq!(code, Some(wanted), "{line}: {output}");

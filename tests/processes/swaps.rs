@@ -210,16 +210,16 @@ async fn rollout_is_controlled_manually() {
     };
     run("policy apply round-robin --soak 0s --wait", "activated");
     run("policy promote", "round-robin");
-    run("policy apply least-used --canary 5%,25% --soak 10m", "least-used has 5%");
+    run("policy apply least-used --canary 5%,25% --soak 10m", "least-used canary at 5%");
     env.client.call(&CallRequest::new("dig", "x")).await.expect("an answer");
     run("policy diff", "least-used");
-    run("policy promote", "soaks");
+    run("policy promote", "soaking");
     run("policy history", "activated");
     run("policy rollback", "round-robin");
     assert_eq!(env.slot().await.name, "round-robin");
     let (code, output) = quorate("policy promote", &env.cluster.urls(), env.cluster.token());
     assert!(
-        code == Some(4) && output.contains("`least-used` was taken back"),
+        code == Some(4) && output.contains("`least-used` was rolled back"),
         "{code:?}: {output}"
     );
 
@@ -231,7 +231,7 @@ async fn rollout_is_controlled_manually() {
     tokio::time::timeout(TIMEOUT, until_async).await.expect("completion");
     run("policy apply peak-ewma --soak 0s", "peak-ewma");
     let (code, output) = waits.await.expect("an exit");
-    assert!(code == Some(4) && output.contains("took its place"), "{code:?}: {output}");
+    assert!(code == Some(4) && output.contains("superseded by"), "{code:?}: {output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,7 +29,7 @@ const USE_UP_MAX: Duration = Duration::from_secs(10);
 /// The log messages for a full disk: one for the Raft log, one for snapshots.
 const FULL: [&str; 2] = [
     "the disk is full: work is refused until there is space again",
-    "the disk is full; it is tried again",
+    "the disk is full; retrying the snapshot",
 ];
 /// Concurrent writers of the large value.
 const FILLERS: usize = 8;
@@ -352,7 +352,7 @@ async fn sync_lies(chaos: &mut ChaosCluster, hold: Duration) -> Injected {
         if chaos.ended(victim).is_some() {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
             let reported =
-                text.lines().rev().take(20).any(|line| line.contains("older than the node"));
+                text.lines().rev().take(20).any(|line| line.contains("is stale: it has boot count"));
             assert!(reported, "the node must report its stale data: {}", log.display());
             return chaos.replace(victim).await.map(|()| at);
         }

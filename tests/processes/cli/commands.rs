@@ -199,7 +199,7 @@ async fn unknown_capability_lists_available_ones() {
 #[tokio::test]
 async fn each_failure_has_exit_code_and_next_command() {
     let shell = Shell::open().await;
-    shell.run(&["task", "get", "t00000000000000ff"]).await.is(3).says("next: see what there is");
+    shell.run(&["task", "get", "t00000000000000ff"]).await.is(3).says("next: list what exists");
     let keyed = |input| ["task", "submit", "-c", "x", "--key", "k", "--input", input];
     shell.run(&keyed("a")).await.is(0);
     shell.run(&keyed("a")).await.is(0);
@@ -216,9 +216,9 @@ async fn each_failure_has_exit_code_and_next_command() {
     shell.run(&unreachable).await.is(6).says("cannot reach").says("quorate dev");
     shell.toy.refuse(Refusal::Agent("it trapped".to_owned()));
     shell.run(&["call", "echo", "--input", "x"]).await.is(1).says("it trapped");
-    end(shell.bare(&["agent", "ls"])).await.is(2).says("no cluster is named").says("quorate dev");
+    end(shell.bare(&["agent", "ls"])).await.is(2).says("no cluster configured").says("quorate dev");
     let unsigned = shell.bare(&["dev", "--signed", "--plugin", "mine"]);
-    end(unsigned).await.is(2).says("takes nothing unsigned").says("quorate dev --plugin DIR");
+    end(unsigned).await.is(2).says("which --signed rejects").says("quorate dev --plugin DIR");
 }
 
 #[tokio::test]
@@ -333,7 +333,7 @@ async fn lease_is_granted_renewed_listed_and_revoked() {
     shell.run(&["kv", "put", "app/a", "x", "--lease", lease]).await.is(0);
     let keep = ["kv", "lease", "keep", lease, "--once"];
     let stored = shell.run(&keep).await.is(0);
-    assert_eq!(stored.out, format!("{lease} lives 60s\n"));
+    assert_eq!(stored.out, format!("{lease} renewed, TTL 60s\n"));
     let listed = shell.run(&["kv", "lease", "ls", "-o", "jsonl"]).await.is(0).json();
     assert_eq!((&listed["lease"], &listed["holds"]), (&json!(lease), &json!(1)));
     let revoked = shell.run(&["kv", "lease", "revoke", lease, "-o", "json"]).await.is(0).json();
@@ -367,9 +367,9 @@ async fn batch_continues_after_error_and_exits_with_first() {
     assert_eq!(done["results"][1]["done"]["got"]["value"]["text"], "x");
     let half = json!({ "ops": [put("app/a", "absent"), put("app/b", "absent")] });
     let half = shell.file("half.json", half.to_string().as_bytes());
-    shell.run(&["kv", "batch", &half]).await.is(4).says("1 of 2 were refused").says("app/a");
+    shell.run(&["kv", "batch", &half]).await.is(4).says("1 of 2 operations failed").says("app/a");
     shell.run(&["kv", "get", "app/b"]).await.is(0);
-    shell.run(&["kv", "batch", &shell.file("no.json", b"{}")]).await.is(1).says("is no batch");
+    shell.run(&["kv", "batch", &shell.file("no.json", b"{}")]).await.is(1).says("is not a valid batch");
 }
 
 #[tokio::test]

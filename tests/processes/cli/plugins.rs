@@ -223,7 +223,7 @@ fn balancer_reloads_when_source_changes() {
     drop(dev);
     let mut output = String::new();
     remarks.read_to_string(&mut output).expect("text");
-    for fragment in ["a pick costs ", " of the last 1 decisions would have been others"] {
+    for fragment in ["a pick costs ", " of the last 1 decisions would have been different"] {
         assert!(output.contains(fragment), "no `{fragment}` in: {output}");
     }
 }

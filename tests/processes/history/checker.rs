@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::linear::{Model, Operation, check_within};
+use quorate_sim::linearizability::{Model, Operation, check_within};
 use quorate_types::Time;
 use quorate_types::history::{self, Asked, End, History};
 

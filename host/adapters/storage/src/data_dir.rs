@@ -27,7 +27,7 @@ const FILE_BYTES_MAX: usize = 4096;
 /// All such errors share this text.
 // RENAME: REJOIN_HINT
 pub const JOIN_ANEW: &str = "move the data directory aside and rejoin as a new node with an empty \
-    one: configure an unused ID, `joins = true` under [node], and a key and port that no member \
+    one: configure an unused ID, `join = true` under [node], and a key and port that no member \
     uses, then start the node. On any other node, run \
     `quorate cluster member replace OLD NEW@ADDRESS --peer PEER` (`quorate node key FILE` prints \
     PEER)";
