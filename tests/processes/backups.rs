@@ -264,7 +264,8 @@ async fn running_cluster_rejects_restored_node() {
     let later = client.submit(spec(1_000_001)).await.expect("a reply").id;
     env.cluster.kill_node(2).expect("a live node");
     fs::rename(env.data(3), env.data(3).with_extension("lost")).expect("I/O");
-    let advice = ["must not overwrite a live cluster", "quorate cluster member replace 3 NEW@ADDRESS"];
+    let advice =
+        ["must not overwrite a live cluster", "quorate cluster member replace 3 NEW@ADDRESS"];
     env.refused(&env.restore(3, &file, ""), 4, &advice);
     // The restore trusts a generation that matches the backup, but the running cluster does not.
     let digest = look_at_backup(&file).expect("a backup").digest.to_string();
@@ -277,8 +278,12 @@ async fn running_cluster_rejects_restored_node() {
     let log = env.cluster.log_file(2).to_owned();
     until("the node is rejected", || {
         let output = fs::read_to_string(&log).expect("a log");
-        let reported =
-            ["error: ", &format!("belongs to generation {generation}"), "node n1 in generation 0", advice[1]];
+        let reported = [
+            "error: ",
+            &format!("belongs to generation {generation}"),
+            "node n1 in generation 0",
+            advice[1],
+        ];
         reported.iter().all(|fragments| output.contains(fragments)).then_some(())
     });
     env.cluster.kill_node(2).ok();

@@ -223,7 +223,8 @@ async fn cluster_grows_to_seven_and_shrinks_to_three_under_load() {
         .await;
 }
 
-const UNKNOWN_PEER: &str = "refused an unknown peer; to admit it: quorate cluster member add ID@ADDR --peer PEER";
+const UNKNOWN_PEER: &str =
+    "refused an unknown peer; to admit it: quorate cluster member add ID@ADDR --peer PEER";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replacement_member_votes_and_survives_restart() {
@@ -313,7 +314,10 @@ async fn cluster_recovers_from_one_survivor() {
         assert!(output.contains(fragment), "no `{fragment}` in {output}");
     }
     let started = env.done(&format!("{recover} --accept-loss"));
-    assert!(started.contains("No other node of the previous generation may vote again"), "{started}");
+    assert!(
+        started.contains("No other node of the previous generation may vote again"),
+        "{started}"
+    );
     assert!(data(1).with_extension("era-0").join("identity").exists(), "the old directory is kept");
     // Simulate a recovery interrupted between the two renames.
     std::fs::rename(data(1), data(1).with_extension("recovered")).expect("I/O");
@@ -346,7 +350,9 @@ async fn cluster_recovers_from_one_survivor() {
     let log = env.cluster.log_file(2).to_owned();
     until("it ends", || env.cluster.ended(2));
     let output = std::fs::read_to_string(&log).expect("a log");
-    for reported in ["error: ", "belongs to generation 0", "recovered as generation 1:", "cluster member add"] {
+    for reported in
+        ["error: ", "belongs to generation 0", "recovered as generation 1:", "cluster member add"]
+    {
         assert!(output.contains(reported), "no `{reported}` in {output}");
     }
     // The new voters serve all the data without the survivor.

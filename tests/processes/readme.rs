@@ -28,7 +28,8 @@ fn tour_swaps_a_policy_and_rolls_it_back() {
     let path = format!("{}:{}", binaries.display(), std::env::var("PATH").expect("a PATH"));
     let environment = [
         ("HOME", home_path),
-        ("XDG_CONFIG_HOME", home_path),
+        ("XDG_STATE_HOME", home_path),
+        ("QUORATE_CONTEXT", ""),
         ("TMPDIR", home_path),
         ("PATH", &path),
     ];
@@ -49,14 +50,14 @@ fn tour_swaps_a_policy_and_rolls_it_back() {
         ("call echo", "hello"),
         ("task submit", "completed"),
         ("policy ls", "round-robin"),
-        ("policy explain", "round-robin"),
+        ("policy explain", " e1 "),
         ("kv get", "hello"),
         ("quorate lock", "I hold the lock"),
     ] {
         let step = transcript.iter().find(|(line, _)| line.contains(command));
         assert!(step.is_some_and(|(_, output)| output.contains(expected)), "{command}: {step:?}");
     }
-    assert!(run("quorate policy ls").contains("peak-ewma"), "the rollback restores the default");
+    assert!(run("quorate policy ls").contains("default"), "the rollback restores the default");
     dev.signal("INT");
     assert!(dev.end().success());
 }

@@ -351,8 +351,11 @@ async fn sync_lies(chaos: &mut ChaosCluster, hold: Duration) -> Injected {
     while Instant::now() < until {
         if chaos.ended(victim).is_some() {
             let text = std::fs::read_to_string(&log).unwrap_or_default();
-            let reported =
-                text.lines().rev().take(20).any(|line| line.contains("is stale: it has boot count"));
+            let reported = text
+                .lines()
+                .rev()
+                .take(20)
+                .any(|line| line.contains("is stale: it has boot count"));
             assert!(reported, "the node must report its stale data: {}", log.display());
             return chaos.replace(victim).await.map(|()| at);
         }

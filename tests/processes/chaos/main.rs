@@ -3,10 +3,7 @@
 //! the history must be linearizable (Herlihy and Wing), no acknowledged write or task may be
 //! missing, no task may be completed twice, and all nodes must hold the same state.
 //!
-//! The default run takes a minute. For a long run, use `cargo test --release -p quorate-cli --test
-//! chaos -- --minutes 10`. Other flags are `--nodes`, `--seed`, `--seconds`, `--clients`,
-//! `--workers`, `--tasks`, `--only KIND,KIND` and `--fault NAME`, which enables one of the
-//! simulator's injected bugs for the run to find.
+//! The default run injects each network fault once. `docs/testing.md` lists the flags.
 
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
 #![allow(clippy::print_stdout, reason = "what it prints is its result")]
@@ -167,7 +164,7 @@ async fn transports(chaos: &ChaosCluster, count: u32) -> Vec<Transport> {
     transports
 }
 
-/// Injects faults until time is up, waiting for the cluster and the load to recover after each.
+/// Injects the planned faults, waiting for the cluster and the load to recover after each.
 async fn inject_faults(
     chaos: &mut ChaosCluster,
     workers: &mut Workers,
@@ -180,7 +177,7 @@ async fn inject_faults(
     // Measure one window before the first fault.
     sleep(WINDOW).await;
     let started_at = Instant::now();
-    while started_at.elapsed() < plan.duration {
+    while plan.faults.map_or(started_at.elapsed() < plan.duration, |count| faults.len() < count) {
         let waits = Instant::now() + plan.recovery_max;
         // Each fault needs its own measurement of the load.
         sleep(FAULT_INTERVAL).await;

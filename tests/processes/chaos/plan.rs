@@ -8,6 +8,8 @@ use quorate_types::rng::Rng;
 pub(crate) struct Plan {
     /// The duration of fault injection.
     pub(crate) duration: Duration,
+    /// A fixed number of faults to inject, however long that takes. It overrides `duration`.
+    pub(crate) faults: Option<usize>,
     pub(crate) nodes: u8,
     pub(crate) seed: u64,
     pub(crate) clients: u32,
@@ -20,7 +22,7 @@ pub(crate) struct Plan {
     pub(crate) goal: Goal,
     /// The longest wait for the load to recover before the next fault.
     pub(crate) recovery_max: Duration,
-    /// Whether this is the one-minute run, which is skipped on machines without the prerequisites.
+    /// Whether this is a short run, which is skipped on machines without the prerequisites.
     pub(crate) brief: bool,
 }
 
@@ -57,7 +59,7 @@ impl Goal {
 }
 
 impl Plan {
-    /// Parses the command line. The default is the one-minute run.
+    /// Parses the command line. Without a duration, the run injects each network fault once.
     pub(crate) fn read(args: &[String]) -> Self {
         let unknown = args.iter().find(|arg| {
             arg.starts_with("--")
@@ -83,19 +85,25 @@ impl Plan {
         let few = |name, default| u8::try_from(number(name, default)).expect("in range");
         let minutes = number("--minutes", 0);
         let brief = minutes == 0;
+        let is_fixed = brief && value("--seconds").is_none();
         let (seconds, nodes, clients) = if brief { (60, 5, 48) } else { (60 * minutes, 7, 96) };
+        let is_default = |kind: &Kind| {
+            if is_fixed { NETWORK.contains(kind) } else { !brief || !LONG_RUN.contains(kind) }
+        };
         let kinds: Vec<Kind> = value("--only").map_or_else(
-            || Kind::ALL.into_iter().filter(|kind| !brief || !LONG_RUN.contains(kind)).collect(),
+            || Kind::ALL.into_iter().filter(is_default).collect(),
             |names| names.split(',').map(|name| Kind::named(name).expect("a kind")).collect(),
         );
+        let goal = Goal::new(usize::try_from(minutes).expect("in range"), &kinds);
         Self {
             duration: Duration::from_secs(number("--seconds", seconds)),
+            faults: is_fixed.then_some(kinds.len()),
             nodes: few("--nodes", nodes),
             seed: number("--seed", 1),
             clients: u32::from(few("--clients", clients)),
             workers: usize::from(few("--workers", 10)),
             tasks: number("--tasks", 100),
-            goal: Goal::new(usize::try_from(minutes).expect("in range"), &kinds),
+            goal: if is_fixed { Goal { rate: 0, ..goal } } else { goal },
             kinds,
             fault: value("--fault").map(str::to_owned),
             recovery_max: Duration::from_secs(if brief { 3 } else { 10 }),
@@ -119,6 +127,9 @@ const CHAOS_FLAGS: [&str; 9] = [
 const LIBTEST_FLAGS: [&str; 6] =
     ["--nocapture", "--no-capture", "--quiet", "--exact", "--show-output", "--include-ignored"];
 
+/// The faults of the default tier. The other process tests cover crashes and disks.
+const NETWORK: [Kind; 4] = [Kind::OneWay, Kind::Isolated, Kind::HalfLate, Kind::Lossy];
+
 /// A long run needs this many fault kinds, including those in the list below.
 const KINDS_MIN: usize = 8;
 const NAMED: [Kind; 7] = [
@@ -131,7 +142,7 @@ const NAMED: [Kind; 7] = [
     Kind::PowerCut,
 ];
 const RATE_MIN: u32 = 1_000;
-/// The one-minute run has lower minimums, because it uses unoptimised binaries on a possibly busy
+/// A short run has lower minimums, because it uses unoptimised binaries on a possibly busy
 /// machine (as low as 424 operations per second).
 const BRIEF_KINDS_MIN: usize = 3;
 const BRIEF_RATE_MIN: u32 = 100;

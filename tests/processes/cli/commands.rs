@@ -369,7 +369,11 @@ async fn batch_continues_after_error_and_exits_with_first() {
     let half = shell.file("half.json", half.to_string().as_bytes());
     shell.run(&["kv", "batch", &half]).await.is(4).says("1 of 2 operations failed").says("app/a");
     shell.run(&["kv", "get", "app/b"]).await.is(0);
-    shell.run(&["kv", "batch", &shell.file("no.json", b"{}")]).await.is(1).says("is not a valid batch");
+    shell
+        .run(&["kv", "batch", &shell.file("no.json", b"{}")])
+        .await
+        .is(1)
+        .says("is not a valid batch");
 }
 
 #[tokio::test]

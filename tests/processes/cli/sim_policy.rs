@@ -49,15 +49,15 @@ fn invalid_input_is_rejected_with_next_step() {
     let folder = tempfile::tempdir().expect("a folder");
     std::fs::write(folder.path().join("text.wasm"), "no component").expect("written");
     for (arguments, code, fragments) in [
-        ("--scenario slow", 2, ["unknown scenario `slow`", "slow-node, failing-node", "--scenario all"]),
+        (
+            "--scenario slow",
+            2,
+            ["unknown scenario `slow`", "slow-node, failing-node", "--scenario all"],
+        ),
         ("none.wasm", 3, ["cannot read none.wasm", "os error 2", "next: quorate plugin build"]),
         ("text.wasm", 1, ["text.wasm is not a valid balancing policy", ": ", "docs/plugins.md"]),
         ("--load 70%", 2, ["70%", "0.01 to 2", "--help"]),
-        (
-            "--seeds 1 --endpoints 10 --chart no/x.svg",
-            1,
-            ["no/x.svg", "cannot write", "next:"],
-        ),
+        ("--seeds 1 --endpoints 10 --chart no/x.svg", 1, ["no/x.svg", "cannot write", "next:"]),
     ] {
         let (ended, _out, err) = quorate(folder.path(), &format!("sim policy {arguments}"));
         assert_eq!(ended, code, "{arguments}: {err}");

@@ -112,7 +112,9 @@ async fn assert_writable(fixture: &Fixture, client: &Client) {
     let old = &tasks["snapshot-queued-1"];
     let repeated = client.submit(old.spec.clone()).await.expect("submitted");
     assert_eq!((repeated.id, repeated.existed), (old.id, true));
-    let new = client.submit(TaskSpec::default()).await.expect("submitted").id;
+    // No agent has this capability, so the task stays queued until it is cancelled.
+    let unserved = TaskSpec { capabilities: vec!["unserved".into()], ..TaskSpec::default() };
+    let new = client.submit(unserved).await.expect("submitted").id;
     let mut same_shard = tasks.values().filter(|task| task.id.shard() == new.shard());
     assert!(same_shard.all(|task| task.id < new));
     client.cancel(new).await.expect("cancelled");

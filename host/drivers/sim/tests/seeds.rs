@@ -116,6 +116,7 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
         assert!(store.tally.keys > 100 * store.seeds, "too few key operations: {store}");
     }
     let all = [mixed, busy, quiet];
+    assert!(all.iter().all(|one| one.faults > 0), "a sweep injected no faults");
     let simulated: Duration = all.iter().map(|one| one.simulated).sum();
     let faults: u64 = all.iter().map(|one| one.faults).sum();
     log(&format!(
