@@ -1,13 +1,12 @@
-//! Builds the components that ship inside the binary, from `plugins/`.
+//! Builds the built-in components from `plugins/`.
 //!
-//! The guests are a workspace of their own for another target, so cargo runs once
-//! more, within this build. It must not see the outer build's settings (clippy's
-//! and llvm-cov's wrappers, profile overrides, flags), and it writes to a target
-//! folder of its own, because the outer cargo holds the lock of the outer one. The
-//! modules become components here; no committed binary, no tool to install.
+//! The plugins are a separate workspace with another target, so this script runs a nested cargo.
+//! The nested build must not inherit the outer build's settings (clippy and llvm-cov wrappers,
+//! profile overrides, flags), and needs its own target directory because the outer cargo holds the
+//! lock on the main one. Modules are wrapped into components here, so no binary is committed and no
+//! extra tool is needed.
 //!
-//! Equal sources give equal bytes wherever they are built: components are known by
-//! their digest, so the paths of this machine are mapped away.
+//! Components are identified by digest, so local paths are remapped to make the build reproducible.
 
 use std::env;
 use std::error::Error;
@@ -18,7 +17,7 @@ use std::process::{Command, ExitCode};
 
 const GUEST_TARGET: &str = "wasm32-unknown-unknown";
 
-/// Each is a package of `plugins/` and becomes `OUT_DIR/<name>.wasm`.
+/// Packages in `plugins/`. Each becomes `OUT_DIR/<name>.wasm`.
 const PLUGINS: [&str; 16] = [
     "round-robin",
     "least-used",
@@ -41,7 +40,7 @@ const PLUGINS: [&str; 16] = [
 fn main() -> ExitCode {
     match build() {
         Ok(()) => ExitCode::SUCCESS,
-        // As text: an error that `main` returns is shown with its line ends escaped.
+        // Returning the error from `main` would print it with escaped newlines.
         Err(error) => {
             eprintln!("{error}");
             ExitCode::FAILURE
@@ -59,14 +58,13 @@ fn build() -> Result<(), Box<dyn Error>> {
     for name in PLUGINS {
         let module = format!("{GUEST_TARGET}/release/{}.wasm", name.replace('-', "_"));
         let component = componentize(&fs::read(target_dir.join(module))?)
-            .map_err(|why| format!("the plugin {name} does not make a component: {why}"))?;
+            .map_err(|why| format!("cannot wrap plugin {name} as a component: {why}"))?;
         fs::write(out_dir.join(format!("{name}.wasm")), component)?;
     }
     Ok(())
 }
 
-/// Runs again when a source, the contract or the lock file changes; never for what the
-/// guests' own builds leave behind.
+/// Reruns this script when sources, WIT files or the lock file change, but not for build output.
 fn watch(root: &Path) {
     let plugins = root.join("plugins");
     let mut watched =
@@ -80,7 +78,7 @@ fn watch(root: &Path) {
     }
 }
 
-/// Makes sure that the guests' target is installed, or says what to type.
+/// Installs the wasm target if it is missing, or returns the command that installs it.
 fn add_target() -> Result<(), Box<dyn Error>> {
     let sysroot = Command::new(needed("RUSTC")?).args(["--print", "sysroot"]).output()?;
     let sysroot = PathBuf::from(String::from_utf8(sysroot.stdout)?.trim());
@@ -88,7 +86,7 @@ fn add_target() -> Result<(), Box<dyn Error>> {
     if lib.is_dir() {
         return Ok(());
     }
-    // Under rustup a toolchain's folder has the toolchain's name.
+    // Under rustup, add the target to the toolchain that runs this build.
     let toolchain = env::var("RUSTUP_TOOLCHAIN").ok();
     let mut rustup = Command::new("rustup");
     rustup.args(["target", "add", GUEST_TARGET]);
@@ -112,8 +110,8 @@ fn add_target() -> Result<(), Box<dyn Error>> {
     .into())
 }
 
-/// A folder that every profile of this workspace shares, since the guests are always
-/// built the same way: `plugins` in the outer target folder, which cargo tags.
+/// Returns `plugins` inside the outer target directory, which cargo marks with `CACHEDIR.TAG`. All
+/// profiles share it, because plugins are always built the same way.
 fn guest_target_dir(out_dir: &Path) -> PathBuf {
     let tagged = out_dir.ancestors().find(|folder| folder.join("CACHEDIR.TAG").is_file());
     tagged.unwrap_or(out_dir).join("plugins")
@@ -142,8 +140,8 @@ fn build_guests(root: &Path, target_dir: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What cargo, clippy and llvm-cov set for the outer build. Where cargo keeps its own
-/// files, which registry it asks and how many jobs may run stays.
+/// Whether cargo, clippy or llvm-cov set this variable for the outer build. Cargo's home, registry
+/// and jobserver settings are inherited.
 fn belongs_to_outer_build(name: &OsString) -> bool {
     let Some(name) = name.to_str() else { return false };
     let kept = ["CARGO_HOME", "CARGO_MAKEFLAGS", "CARGO_TERM_COLOR"].contains(&name)
@@ -154,8 +152,8 @@ fn belongs_to_outer_build(name: &OsString) -> bool {
     !kept && outer.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Flags separated by the byte that cargo splits at. Also set where there is nothing to
-/// say, since it is what keeps flags of a user's cargo configuration out.
+/// Returns rustc flags in cargo's encoded form. Setting them also overrides any flags from the
+/// user's cargo configuration.
 fn guest_flags(root: &Path) -> String {
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| env::home_dir().map(|home| home.join(".cargo")));
@@ -166,7 +164,7 @@ fn guest_flags(root: &Path) -> String {
     flags.join("\u{1f}")
 }
 
-/// Wraps a core module, whose world stands in a custom section that wit-bindgen left.
+/// Wraps a core module as a component, using the world that wit-bindgen embedded in it.
 fn componentize(module: &[u8]) -> Result<Vec<u8>, String> {
     wit_component::ComponentEncoder::default()
         .validate(true)

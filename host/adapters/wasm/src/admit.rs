@@ -1,101 +1,101 @@
-//! Why a component was not taken. Each refusal says what, why, and what to try.
+//! Errors from creating hosts, admitting components and opening instances.
 
 use crate::cache::CacheError;
 
-/// Why a component was refused.
+/// Why a component was rejected at admission.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmitError {
-    /// Too large as a whole.
+    /// The component exceeds the size limit.
     #[error(
         "the component has {got} bytes and the limit is {limit}; build it in release mode and \
          strip its debug information"
     )]
     TooLarge {
-        /// Its size, bytes.
+        /// Actual size in bytes.
         got: usize,
-        /// The limit, bytes.
+        /// Limit in bytes.
         limit: usize,
     },
-    /// Code that was compiled elsewhere.
+    /// The input is precompiled native code.
     #[error(
         "this is a precompiled artefact, which a node never runs because it cannot check it; give \
          the `.wasm` component it was made from and each node compiles for itself"
     )]
     Precompiled,
-    /// A core module.
+    /// The input is a core module.
     #[error(
         "this is a core WebAssembly module, not a component; wrap it with \
          `wasm-tools component new`"
     )]
     CoreModule,
-    /// Not WebAssembly, or broken.
+    /// The input is not valid WebAssembly.
     #[error(
         "this is not a valid WebAssembly component: {reason}; build it again and compare its digest"
     )]
     NotComponent {
-        /// What the reader met, and where.
+        /// The parser's error and offset.
         reason: String,
     },
-    /// One function is too large.
+    /// A function body exceeds the size limit.
     #[error(
         "function body {index} has {got} bytes and the limit is {limit}, because compile time \
          grows faster than the body; split the function, or build it with less inlining"
     )]
     FunctionTooLarge {
-        /// Which body, counted from 0 through the whole component.
+        /// Zero-based index of the body within the whole component.
         index: u32,
-        /// Its size, bytes.
+        /// Actual size in bytes.
         got: usize,
-        /// The limit, bytes.
+        /// Limit in bytes.
         limit: usize,
     },
-    /// Its functions together are too large.
+    /// The estimated compile cost exceeds the limit.
     #[error(
         "compiling the component may cost {cost} bytes² (the squares of its function bodies' \
          sizes, added up) and the limit is {limit}; split its largest functions"
     )]
     CompileTooCostly {
-        /// The sum, bytes².
+        /// Sum of the squared function body sizes, in bytes².
         cost: u64,
-        /// The limit, bytes².
+        /// Limit in bytes².
         limit: u64,
     },
-    /// It imports what no host offers.
+    /// The component imports an interface that no host provides.
     #[error(
         "the component imports `{import}`, which the world `{world}` does not have; it may import \
          {allowed}, so build it for that world and without WASI"
     )]
     UnknownImport {
-        /// The import.
+        /// Name of the import.
         import: String,
-        /// The world it was admitted to.
+        /// The expected world.
         world: &'static str,
-        /// What it may import.
+        /// The allowed imports.
         allowed: String,
     },
-    /// It is of another generation of the contract.
+    /// The component targets an unsupported WIT version.
     #[error(
         "the component is built for `{found}`, and this node knows {known}; build it against a version \
          of the WIT packages that both know, or update the node"
     )]
     OtherVersion {
-        /// What it names.
+        /// The interface and version that the component names.
         found: String,
-        /// What is known here.
+        /// The versions that this node supports.
         known: String,
     },
-    /// It imports what it was not granted.
+    /// The component imports an interface that was not granted.
     #[error(
         "the component imports `{import}`, which it was not granted; grant `{grant}` or build it \
          without"
     )]
     NotGranted {
-        /// The import.
+        /// Name of the import.
         import: String,
-        /// The grant it would need.
+        /// The missing grant.
         grant: &'static str,
     },
-    /// It does not export what its world demands.
+    /// The component lacks an export that its world requires.
     #[error(
         "the component does not export `{export}`, so it is not of the world `{world}` (it exports \
          {found}); build it against that version of the WIT packages"
@@ -103,101 +103,101 @@ pub enum AdmitError {
     LacksWorld {
         /// The missing export.
         export: &'static str,
-        /// The world it was admitted to.
+        /// The expected world.
         world: &'static str,
-        /// What it exports.
+        /// The actual exports.
         found: String,
     },
-    /// Names agree and types do not.
+    /// The interface names match the world, but the types do not.
     #[error(
         "the component names the world `{world}` but differs from it: {reason}; build it against \
          this node's WIT packages"
     )]
     WorldDiffers {
-        /// The world it was admitted to.
+        /// The expected world.
         world: &'static str,
-        /// Where they differ.
+        /// Description of the mismatch.
         reason: String,
     },
-    /// The compiler refused it.
+    /// The compiler rejected the component.
     #[error(
         "the component does not compile: {reason}; features beyond the WebAssembly 2.0 core are off"
     )]
     DoesNotCompile {
-        /// What the compiler said.
+        /// The compiler's error.
         reason: String,
     },
-    /// The compiler took too long.
+    /// The caller timed out waiting for the compiler.
     #[error(
-        "compiling the component takes longer than {limit_ms} ms; it goes on, so try again in a \
-         while, or split its largest functions"
+        "compilation timed out after {limit_ms} ms and continues in the background; try again \
+         later, or split the component's largest functions"
     )]
     CompileTooSlow {
-        /// The limit, milliseconds.
+        /// Timeout in milliseconds.
         limit_ms: u128,
     },
-    /// The compiler was stopped.
+    /// The compiler process was killed or died.
     #[error(
-        "compiling the component was cut off: {how}; split its largest functions, or build it with \
+        "compilation was aborted: {how}; split its largest functions, or build it with \
          less inlining"
     )]
     CompileCut {
-        /// By what.
+        /// The cause.
         how: String,
     },
-    /// It is of the class `interpreted`, and was not allowed to be.
+    /// The component needs the `interpreted` class, which the caller did not allow.
     #[error(
-        "the component is too large for quick answers ({why}); one that carries a language's engine \
-         is taken with `--allow-slow`, and takes some hundred times as long for each answer"
+        "the component is too large for the `hot` class ({why}); pass `--allow-slow` to accept one \
+         that embeds an interpreter, at a few hundred times the cost per decision"
     )]
     OnlySlow {
-        /// What is too large.
+        /// The `hot` limit that the component exceeds.
         why: Box<Self>,
     },
-    /// The compiler has too much before it.
-    #[error("the compiler has {waiting} components before this one; try again in a moment")]
+    /// The compile queue is full.
+    #[error("the compile queue is full ({waiting} components); try again in a moment")]
     CompilerBusy {
-        /// How many may wait.
+        /// Queue capacity.
         waiting: usize,
     },
-    /// What it needs cannot be known.
+    /// The component's resource needs cannot be determined statically.
     #[error(
-        "what the component needs cannot be known beforehand, because it instantiates a module or \
-         component that it imports; link that into it"
+        "cannot determine the component's resource needs, because it instantiates an imported \
+         module or component; link that import statically"
     )]
     NeedsUnknown,
-    /// It needs more than the pool has.
+    /// The component needs more resources than the instance pool provides.
     #[error(
-        "the component needs {needs} {what} and this node's pool gives {has}; build it to need less"
+        "the component needs {needs} {what} and the limit is {has}; build it to need less"
     )]
     NeedsTooMuch {
-        /// Of what, with its unit.
+        /// The resource and its unit.
         what: &'static str,
-        /// How much it needs.
+        /// Amount required.
         needs: u64,
-        /// How much there is.
+        /// Amount available.
         has: u64,
     },
-    /// Its first life failed.
-    #[error("the component failed in its first `{step}`: {reason}; try it with `{step}` alone")]
+    /// The trial instantiation failed.
+    #[error("the component failed in `{step}` during admission: {reason}; test that step alone")]
     FirstLife {
-        /// What it was asked.
+        /// The failing step.
         step: &'static str,
-        /// How it failed.
+        /// The cause.
         reason: String,
     },
-    /// It describes itself in a way that no host can serve.
-    #[error("the component describes itself with {what}; {expected}")]
+    /// The component's descriptor is invalid.
+    #[error("invalid descriptor: the component declares {what}; {expected}")]
     BadDescription {
-        /// What it said.
+        /// The invalid value.
         what: String,
-        /// What is expected.
+        /// A description of valid values.
         expected: String,
     },
 }
 
 impl AdmitError {
-    /// Whether wider limits may let the component in.
+    /// Whether a class with higher limits might admit the component.
     pub(crate) fn is_for_want_of_room(&self) -> bool {
         use AdmitError::{CompileTooCostly, FunctionTooLarge, NeedsTooMuch, TooLarge};
         matches!(
@@ -210,37 +210,37 @@ impl AdmitError {
     }
 }
 
-/// Why a host could not be made.
+/// Why a host could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// The engine or its pool.
-    #[error("the engine or its pool of {instances} instances could not be made: {reason}")]
+    /// Creating the engine or its instance pool failed.
+    #[error("the engine or its pool of {instances} instances could not be created: {reason}")]
     Engine {
-        /// Instances that the pool was to have.
+        /// Requested pool size.
         instances: u32,
-        /// What wasmtime said.
+        /// The wasmtime error.
         reason: String,
     },
-    /// The compile cache.
+    /// Opening the compile cache failed.
     #[error("the compile cache could not be opened")]
     Cache(#[from] CacheError),
 }
 
-/// Why an instance was not opened.
+/// Why a policy instance could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// No instance came to be.
+    /// Instantiation failed.
     #[error("the component could not be instantiated: {0}")]
     Instantiate(String),
-    /// It refused or failed.
-    #[error("the component did not open a pool")]
+    /// The policy's `open` or `restore` returned a fault or trapped.
+    #[error("the policy failed to open")]
     Open(#[source] quorate_policy::Fault),
-    /// A snapshot beyond the limit.
+    /// The snapshot exceeds the size limit.
     #[error("the snapshot has {got} bytes and the limit is {limit}")]
     SnapshotTooLarge {
-        /// Its size, bytes.
+        /// Actual size in bytes.
         got: usize,
-        /// The limit, bytes.
+        /// Limit in bytes.
         limit: usize,
     },
 }

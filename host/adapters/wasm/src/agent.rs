@@ -1,10 +1,9 @@
-//! Agents: components that do the work.
+//! Hosts agent components, which execute tasks and calls.
 //!
-//! An agent is one store with one instance, on a fiber while it works: whatever it
-//! asks of the host suspends the fiber, and so does the end of its slice. One
-//! piece of work at a time is in it. Work that is cancelled, too late or trapped takes
-//! the store with it, since its memory is in no known state; the next work begins
-//! a fresh one.
+//! An agent is one instance in its own store and handles one work item at a time. The instance runs
+//! on a fiber, which is suspended during async host calls and at the end of each time slice.
+//! Cancellation, a missed deadline or a trap drops the store, because its memory is then in an
+//! unknown state. The next work item gets a new instance.
 
 pub(crate) mod blobs;
 mod env;

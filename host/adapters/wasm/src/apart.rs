@@ -1,10 +1,10 @@
-//! Compiling in a process of its own.
+//! Compiles components in a subprocess.
 //!
-//! A compile cannot be cut off inside a process, and a component can be made so that it takes
-//! minutes or gigabytes. So a node starts its own program again for each: low in priority, bounded
-//! by the system in memory and processor time, killed at its deadline. It reads the
-//! component and writes its code. Where a component is large its code comes first without
-//! optimisation, in a third of the time, and is replaced by better code later.
+//! In-process compilation cannot be cancelled, and a crafted component can take minutes or
+//! gigabytes. A node therefore re-executes its own binary for each component, at low priority, with
+//! memory and CPU limits, and kills it at a deadline. The child reads the component from stdin and
+//! writes native code to stdout. Large components are first compiled without optimization, in a
+//! third of the time, and recompiled later.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -22,37 +22,37 @@ use crate::admit::AdmitError;
 use crate::engine::{self, Metering};
 use crate::trap::reason;
 
-/// What such a process may take, bytes. CPython's code takes it 1.3 GiB.
+/// Memory limit of the subprocess. Compiling CPython needs 1.3 GiB.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 
-/// Most that is read of it, bytes: native code is a few times the largest component.
+/// Output limit of the subprocess. Native code is a few times larger than its component.
 const CODE_BYTES_MAX: u64 = 512 << 20;
 
-/// Steps behind everything else on the machine.
+/// Gives the subprocess lower priority than the node.
 const NICENESS: i32 = 10;
 
-/// The compiling thread's stack, bytes; deeply nested blocks recurse in the compiler.
+/// Stack size of the compiling thread. The compiler recurses on deeply nested blocks.
 pub(crate) const STACK_BYTES: usize = 16 << 20;
 
-/// The first byte of an answer: code follows, or why there is none.
+/// The first output byte, which says whether code or an error message follows.
 const CODE: u8 = 0;
 const REFUSAL: u8 = 1;
 
-/// How a program is started that passes its last argument to [`compile_order`].
+/// A command that passes its last argument to [`run_compile_subprocess`].
 #[derive(Clone, Debug)]
 pub struct CompilerProgram {
-    /// The program.
+    /// Path of the executable.
     pub path: PathBuf,
-    /// What it is told before the order.
+    /// Arguments that precede the compile request.
     pub arguments: Vec<OsString>,
 }
 
-/// Why there is no code.
+/// Why compilation produced no code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Botched {
-    /// The compiler does not take it.
+    /// The compiler rejected the component.
     Refused(String),
-    /// It was cut off.
+    /// The subprocess timed out, died or could not start.
     Cut(String),
 }
 
@@ -65,12 +65,12 @@ impl From<Botched> for AdmitError {
     }
 }
 
-/// What a compiling process is asked for, as the argument that it is given.
+/// Compile settings, encoded as the subprocess's last argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Order {
     pub(crate) metering: Metering,
     pub(crate) quick: bool,
-    /// Of processor time.
+    /// CPU time limit.
     pub(crate) seconds_max: u64,
 }
 
@@ -87,7 +87,7 @@ impl FromStr for Order {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("`{text}` is no order that a node gives");
+        let bad = || format!("`{text}` is not a valid compile request");
         let (flags, seconds) = text.split_once('-').ok_or_else(bad)?;
         let [fuel, epoch, frames, quick] = flags.as_bytes() else { return Err(bad()) };
         let is_on = |flag: &u8| match flag {
@@ -102,14 +102,14 @@ impl FromStr for Order {
     }
 }
 
-/// What a compiling process does: reads a component from standard input, and writes its code to
-/// standard output. Lowers the limits of this process for good.
+/// Entry point of the subprocess: reads a component from stdin and writes its native code to
+/// stdout. Permanently lowers the resource limits of the calling process.
 ///
 /// # Errors
-/// `order` is none, or the node has gone away.
+/// Fails if `request` is malformed or the parent has exited.
 pub fn compile_order(order: &str) -> Result<(), String> {
     let order: Order = order.parse()?;
-    limit(&order).map_err(|error| format!("this process cannot be limited: {error}"))?;
+    limit(&order).map_err(|error| format!("cannot set resource limits: {error}"))?;
     let mut component = Vec::new();
     io::stdin().lock().read_to_end(&mut component).map_err(|error| error.to_string())?;
     let compile = move || {
@@ -130,10 +130,10 @@ pub fn compile_order(order: &str) -> Result<(), String> {
 
 fn limit(order: &Order) -> io::Result<()> {
     let at_most = |most| Rlimit { current: Some(most), maximum: Some(most) };
-    // At the first limit comes a signal that tells why it ends, at the second one that does not.
+    // The soft limit sends SIGXCPU, which identifies the cause. The hard limit sends SIGKILL.
     let (current, maximum) = (Some(order.seconds_max), Some(order.seconds_max + 2));
     setrlimit(Resource::Cpu, Rlimit { current, maximum })?;
-    // Not the address space, which wasmtime reserves generously. Only Linux counts `mmap` here.
+    // Limit data, not address space, which wasmtime over-reserves. Only Linux counts `mmap` here.
     #[cfg(target_os = "linux")]
     setrlimit(Resource::Data, at_most(MEMORY_BYTES_MAX))?;
     setrlimit(Resource::Core, at_most(0))?;
@@ -146,7 +146,7 @@ fn limit(order: &Order) -> io::Result<()> {
 }
 
 impl CompilerProgram {
-    /// The code of a component, from a process that is gone when this returns.
+    /// Compiles a component in a subprocess, which has exited by the time this returns.
     pub(crate) fn compile(
         &self,
         order: &Order,
@@ -158,10 +158,10 @@ impl CompilerProgram {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command
             .spawn()
-            .map_err(|error| Botched::Cut(format!("no process could be had for it ({error})")))?;
+            .map_err(|error| Botched::Cut(format!("cannot start the compiler ({error})")))?;
         let (answer, status) = converse(&mut child, component, within);
         let Some(answer) = answer else {
-            return Err(Botched::Cut(format!("it took longer than {} s", within.as_secs())));
+            return Err(Botched::Cut(format!("the compiler ran longer than {} s", within.as_secs())));
         };
         match (status, answer.split_first()) {
             (Ok(status), Some((&CODE, code))) if status.success() => Ok(code.to_vec()),
@@ -169,12 +169,12 @@ impl CompilerProgram {
                 Err(Botched::Refused(String::from_utf8_lossy(reason).into_owned()))
             }
             (Ok(status), _) => Err(Botched::Cut(how_it_died(status))),
-            (Err(error), _) => Err(Botched::Cut(format!("its process was lost ({error})"))),
+            (Err(error), _) => Err(Botched::Cut(format!("cannot wait for the compiler ({error})"))),
         }
     }
 }
 
-/// Gives the process its component, and takes what it says; nothing where that takes too long.
+/// Writes the component to the child and reads its output. The output is `None` on timeout.
 fn converse(
     child: &mut Child,
     component: &[u8],
@@ -182,19 +182,19 @@ fn converse(
 ) -> (Option<Vec<u8>>, io::Result<ExitStatus>) {
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
     std::thread::scope(|scope| {
-        // One that died early breaks the pipe; how it died says more.
+        // Ignore a broken pipe: the exit status explains an early death better.
         scope.spawn(move || stdin.map(|mut stdin| stdin.write_all(component)));
         let (tell, told) = sync_channel(1);
         scope.spawn(move || {
             let mut answer = Vec::new();
             let read = stdout.map(|stdout| stdout.take(CODE_BYTES_MAX).read_to_end(&mut answer));
             let whole = matches!(read, Some(Ok(_bytes)));
-            // Nobody listens any more where it took too long.
+            // The receiver is gone after a timeout.
             tell.send(if whole { answer } else { Vec::new() }).ok();
         });
         let answer = told.recv_timeout(within).ok();
         if answer.is_none() {
-            // It may have ended by itself just now.
+            // The child may have just exited.
             child.kill().ok();
         }
         (answer, child.wait())
@@ -204,12 +204,12 @@ fn converse(
 fn how_it_died(status: ExitStatus) -> String {
     match status.signal() {
         Some(signal) if signal == Signal::XCPU.as_raw() => {
-            "it took more processor time than it may".to_owned()
+            "the compiler exceeded its processor time limit".to_owned()
         }
         Some(signal) if signal == Signal::ABORT.as_raw() => {
-            format!("it wanted more than {} GiB of memory", MEMORY_BYTES_MAX >> 30)
+            format!("the compiler needed more than {} GiB of memory", MEMORY_BYTES_MAX >> 30)
         }
-        Some(_) | None => format!("its process ended with {status}"),
+        Some(_) | None => format!("the compiler ended with {status}"),
     }
 }
 
@@ -233,14 +233,14 @@ mod tests {
     fn who_compiles_limits_itself_first() {
         const CHILD: &str = "QUORATE_TEST_COMPILES";
         if std::env::var_os(CHILD).is_some() {
-            compile_order("1011-7").expect("it answers, if only by a refusal");
+            compile_order("1011-7").expect("the request is valid");
             let limits = std::fs::read_to_string("/proc/self/limits").expect("on Linux");
-            io::stderr().write_all(limits.as_bytes()).expect("it is read");
+            io::stderr().write_all(limits.as_bytes()).expect("write to stderr");
             return;
         }
         let mut again = Command::new(std::env::current_exe().expect("this program"));
-        again.args(["--exact", "--nocapture", "apart::tests::who_compiles_limits_itself_first"]);
-        let told = again.env(CHILD, "1").stdin(Stdio::null()).output().expect("it runs");
+        again.args(["--exact", "--nocapture", "compile::subprocess::tests::child_sets_resource_limits"]);
+        let told = again.env(CHILD, "1").stdin(Stdio::null()).output().expect("run the child");
         let told = String::from_utf8_lossy(&told.stderr).into_owned();
         let limit = |name: &str| {
             let line = told.lines().find_map(|line| line.strip_prefix(name));
@@ -261,7 +261,7 @@ mod tests {
         let metering = Metering { fuel: true, epoch: true, frames: false };
         let order = Order { metering, quick: false, seconds_max: 1 };
         let made = program(script).compile(&order, &[7; 1 << 20], timeout);
-        format!("{:?}", made.expect_err("it gives no code"))
+        format!("{:?}", made.expect_err("compilation fails"))
     }
 
     #[test]
@@ -271,7 +271,7 @@ mod tests {
         let failure = |script| failure_within(Duration::from_secs(60), script);
         assert!(failure("kill -ABRT $$").contains("4 GiB of memory"));
         assert!(failure("kill -XCPU $$").contains("processor time"));
-        assert!(failure("cat > /dev/null; printf '\\001no good'").contains("Refused(\"no good\")"));
+        assert!(failure("cat > /dev/null; printf '\\001no good'").contains("Rejected(\"no good\")"));
         assert!(failure("cat > /dev/null; printf '\\000half'; exit 3").contains("exit status: 3"));
         assert!(failure("cat > /dev/null").contains("exit status: 0"));
     }

@@ -1,10 +1,9 @@
-//! A component as a [`Balancer`].
+//! Adapts a policy component to the [`Balancer`] trait.
 //!
-//! Each call sets its fuel (and the epoch's net) and enters the guest once, through
-//! functions that were looked up and checked when it was instantiated; nothing is
-//! allocated for a pick. Every answer is checked against the slots that the host
-//! gave. After a trap, an overrun or an illegal answer the instance is not asked
-//! again: its state is unknown.
+//! Each call sets the fuel and epoch deadline, then enters the guest once through functions that
+//! were resolved and type-checked at instantiation. A pick does not allocate. Every result is
+//! validated against the pool's slots. After a trap, an exceeded budget or an illegal result, the
+//! instance's state is unknown and it is never called again.
 
 use std::sync::Arc;
 
@@ -21,16 +20,16 @@ use crate::speech::Speech;
 use crate::ticker::Hold;
 use crate::trap::Cut;
 
-/// How an instance came to its end.
+/// Why a policy instance failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// It trapped.
+    /// The guest trapped.
     Trap,
     /// Fuel or wall time ran out.
     OverBudget,
-    /// It chose a slot that is not in the pool, or none although there are some.
+    /// The guest picked a slot outside the pool, or nothing from a non-empty pool.
     Illegal,
-    /// It refused a table that is well formed.
+    /// The guest rejected a valid endpoint table.
     Refused,
 }
 
@@ -42,11 +41,11 @@ pub struct ComponentBalancer {
     limits: PolicyLimits,
     members: Members,
     failure: Option<Failure>,
-    /// Where others need its thread.
+    /// Set when the policy shares its thread with the event loop.
     share: Option<Arc<Share>>,
     /// Fuel given to the last call.
     given: u64,
-    /// It has picked before. The first time an interpreter sets up what it needs for that.
+    /// The first pick gets extra fuel, because interpreters initialize lazily.
     has_picked: bool,
 }
 
@@ -63,22 +62,21 @@ impl ComponentBalancer {
         Self { life, pool, descriptor, limits, members, failure, share, given, has_picked }
     }
 
-    /// Why this instance is not asked any more; `None` while it is well.
+    /// Returns why this instance failed, or `None` while it is healthy.
     pub fn failure(&self) -> Option<Failure> {
         self.failure
     }
 
-    /// Fuel that the last call used: the same for the same call on every machine.
+    /// Returns the fuel used by the last call, which is deterministic across machines.
     pub fn fuel_used(&self) -> u64 {
         self.given.saturating_sub(self.life.store.get_fuel().unwrap_or(0))
     }
 
-    /// What its linear memories have grown to, bytes.
+    /// Returns the total size of the instance's linear memories.
     pub fn memory_bytes(&self) -> usize {
         self.life.store.data().memory_bytes()
     }
 
-    /// Fuel for so many picks.
     #[inline]
     fn fuel_for_picks(&mut self, picks: usize) -> u64 {
         let fuel = self.limits.fuel_for_picks(picks, self.members.len());
@@ -89,7 +87,7 @@ impl ComponentBalancer {
         }
     }
 
-    /// Enters the guest with this much fuel.
+    /// Calls into the guest with the given fuel.
     #[inline]
     fn enter<R>(
         &mut self,
@@ -122,7 +120,7 @@ impl ComponentBalancer {
         Ok(answer)
     }
 
-    /// Of the engine's clock, which stands still where nothing hangs on time.
+    /// Returns the engine's tick count, which stays 0 without a wall-clock limit.
     #[inline]
     fn ticks(&self) -> u64 {
         self.life.hold.as_ref().map_or(0, Hold::ticks)
@@ -144,7 +142,7 @@ impl ComponentBalancer {
         Fault::Internal(what)
     }
 
-    /// The guest refused a table that the host knows to be well formed.
+    /// Records that the guest rejected a table that the host had validated.
     #[cold]
     fn refused(&mut self, refusal: Fault) -> Fault {
         self.failure = Some(Failure::Refused);
@@ -157,9 +155,9 @@ impl ComponentBalancer {
             Some(slot) if self.members.contains(slot) => Ok(picked),
             None if self.members.is_empty() => Ok(None),
             Some(slot) => {
-                Err(self.illegal(format!("it picked slot {slot}, which is not in the pool")))
+                Err(self.illegal(format!("the policy picked slot {slot}, which is not in the pool")))
             }
-            None => Err(self.illegal(format!("it picked none of {} slots", self.members.len()))),
+            None => Err(self.illegal(format!("policy picked none of {} slots", self.members.len()))),
         }
     }
 }
@@ -234,14 +232,14 @@ impl Balancer for ComponentBalancer {
         let (got, limit) = (saved.body.len(), self.limits.snapshot_bytes_max);
         if got > limit {
             return Err(Fault::Internal(format!(
-                "it saved a snapshot of {got} bytes and the limit is {limit}"
+                "the policy saved a snapshot of {got} bytes and the limit is {limit}"
             )));
         }
         Ok(saved)
     }
 }
 
-/// Refuses a table whose slots do not ascend or whose columns do not fit.
+/// Checks that slots are strictly ascending and that the columns have the right length.
 pub(crate) fn check_table(
     descriptor: &Descriptor,
     slots: &[Slot],
@@ -260,7 +258,7 @@ pub(crate) fn check_table(
     )))
 }
 
-/// The feature's place in `describe`, if the patch fits the pool.
+/// Validates a patch against the pool and returns the feature's index in the descriptor.
 pub(crate) fn check_patch(
     descriptor: &Descriptor,
     members: &Members,

@@ -1,5 +1,4 @@
-//! What wasmtime generates from `wit/`: one module a world. The types that both
-//! worlds share are generated twice; they never meet.
+//! Bindings that wasmtime generates for the policy worlds, each with its own copy of shared types.
 
 /// The world `quorate:balancer/policy`.
 pub(crate) mod policy {
@@ -17,8 +16,8 @@ pub(crate) mod failure {
     });
 }
 
-/// The world `quorate:agent/agent`. Imports that wait are futures and suspend the
-/// guest's fiber; any import may trap.
+/// Bindings for the `quorate:agent/agent` world. Async imports suspend the guest's fiber, and any
+/// import may trap.
 pub(crate) mod agent {
     wasmtime::component::bindgen!({
         world: "quorate:agent/agent",

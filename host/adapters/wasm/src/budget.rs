@@ -1,10 +1,9 @@
-//! Memory that all agents of a node share: each instance alone may have some, and a thousand of them far
-//! more together than a machine has.
+//! The memory budget shared by all agents of a node. Per-instance limits are not enough, because a
+//! thousand instances at their limit would exceed the machine's memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// So many bytes, and how many of them are taken.
 #[derive(Debug)]
 pub(crate) struct MemoryBudget {
     bytes_max: usize,
@@ -16,18 +15,18 @@ impl MemoryBudget {
         Arc::new(Self { bytes_max, taken: AtomicUsize::new(0) })
     }
 
-    /// Whether instances that only wait may keep what they have: the other half is for those at work.
+    /// Whether idle instances may keep their memory. Half of the budget is left for busy ones.
     pub(crate) fn is_half_free(&self) -> bool {
         self.taken.load(Ordering::Relaxed) <= self.bytes_max / 2
     }
 }
 
-/// What one instance has taken of a budget. It goes back with the instance.
+/// One instance's part of a budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct Portion {
     budget: Arc<MemoryBudget>,
     bytes: usize,
-    /// Whether it once wanted more than was left.
+    /// Whether a request has exceeded the remaining budget.
     pub(crate) was_refused: bool,
 }
 
@@ -36,7 +35,7 @@ impl Portion {
         Self { budget: Arc::clone(budget), bytes: 0, was_refused: false }
     }
 
-    /// Takes so many bytes more; false where not as many are left.
+    /// Reserves `more` bytes. Returns false if the budget has too few left.
     pub(crate) fn take(&mut self, more: usize) -> bool {
         let fits =
             |taken: usize| taken.checked_add(more).filter(|sum| *sum <= self.budget.bytes_max);

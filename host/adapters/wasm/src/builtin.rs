@@ -1,18 +1,18 @@
-//! The components that ship inside the binary; `build.rs` makes them from `plugins/`.
+//! The components embedded in the binary. `build.rs` compiles them from `plugins/`.
 
-/// What a component is for.
+/// The WIT world that a component implements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum World {
-    /// It chooses endpoints.
+    /// A load-balancing policy.
     Balancer,
-    /// It does work.
+    /// An agent.
     Agent,
-    /// It says what to do after a failure.
+    /// A failure policy.
     Failure,
 }
 
 impl World {
-    /// Its name in manifests.
+    /// Returns the name used in manifests.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Balancer => "balancer",
@@ -22,14 +22,14 @@ impl World {
     }
 }
 
-/// One component.
+/// A built-in component.
 #[derive(Clone, Copy, Debug)]
 pub struct Builtin {
-    /// Its name, which it also gives in `describe`.
+    /// The name, as also returned by `describe`.
     pub name: &'static str,
-    /// What it is for.
+    /// The world that the component implements.
     pub world: World,
-    /// Its bytes.
+    /// The component binary.
     pub bytes: &'static [u8],
 }
 
@@ -62,12 +62,12 @@ static BUILTINS: [Builtin; 16] = [
     builtin!("dev-echo", Agent),
 ];
 
-/// All of them.
+/// Returns all built-in components.
 pub fn all() -> &'static [Builtin] {
     &BUILTINS
 }
 
-/// The one of this name.
+/// Looks up a built-in component by name.
 pub fn find(name: &str) -> Option<&'static Builtin> {
     BUILTINS.iter().find(|builtin| builtin.name == name)
 }

@@ -1,11 +1,10 @@
-//! Compiled components on disk, so that a restart does not compile.
+//! On-disk cache of compiled components, which avoids recompiling after a restart.
 //!
-//! To load native code is to trust it wholly. So a file is read only if it carries a
-//! seal, HMAC-SHA256 (RFC 2104) over its name's parts and its bytes, under a key that
-//! was drawn here and lies beside the files, both with mode 0600 in a directory with mode 0700:
-//! whoever can write the key can already run as us. A file that was copied in,
-//! renamed, cut or flipped is removed and compiled again. A cache can only save
-//! time: whatever fails here is logged, and the compiler does the work.
+//! Loading native code means trusting it completely. Each file is therefore `LABEL`, an HMAC-SHA256
+//! tag (RFC 2104) and the code. The tag covers the label, engine key, component digest and code.
+//! Its key is generated locally and stored beside the files, all with mode 0600 in a 0700
+//! directory: anyone who can write the key can already run as this user. A copied, renamed,
+//! truncated or corrupt file is deleted. Cache errors are only logged, and cause a recompile.
 
 use std::fs::{File, OpenOptions};
 use std::hash::{Hash, Hasher};
@@ -23,75 +22,75 @@ use wasmtime::component::Component;
 
 use crate::trap::reason;
 
-/// Before everything in a sealed file; a new format is a new label.
+/// File header. A new format needs a new label.
 const LABEL: &[u8] = b"quorate compiled component 1\n";
 
 const SEAL_BYTES: usize = 32;
-/// One block of SHA-256, which HMAC takes as it is.
+/// One SHA-256 block, which HMAC uses without hashing or padding.
 const KEY_BYTES: usize = 64;
 const KEY_NAME: &str = "seal.key";
 const SUFFIX: &str = "cwasm";
-/// Of a file that is being written.
+/// Extension of a file that is still being written.
 const UNFINISHED: &str = "new";
 
-/// Files kept; the oldest leave first. Several times what one node runs at once.
+/// Several times the number of components that a node runs. The oldest files are evicted first.
 const FILES_MAX: usize = 256;
 
-/// All of them together, bytes: they lie beside the log. A component with a language's engine in it is
-/// some hundred megabytes of code.
+/// Limit on the total size, since the cache shares a disk with the log. A component that embeds an
+/// interpreter compiles to a few hundred megabytes.
 const BYTES_MAX: u64 = 2 << 30;
 
-/// Largest file that is read, bytes. Native code is a few times the component's 32 MiB at most.
+/// Limit on one file. Native code is a few times larger than its component (at most 32 MiB).
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// Why a cache directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
-    /// The directory.
-    #[error("the cache directory {path} could not be made or read")]
+    /// The directory could not be created or read.
+    #[error("the cache directory {path} could not be created or read")]
     Directory {
-        /// Where.
+        /// Path of the directory.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The key file.
-    #[error("the key {path} could not be made or read")]
+    /// The key file could not be created or read.
+    #[error("the key {path} could not be created or read")]
     Key {
-        /// Where.
+        /// Path of the key file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// Others may read or write it.
+    /// Other users have access to the directory or key.
     #[error(
         "{path} has mode {mode:03o}, so that others could plant compiled code; remove the \
          directory, or set mode {wanted:03o} if you trust its content"
     )]
     Loose {
-        /// What.
+        /// The affected path.
         path: PathBuf,
-        /// Its mode.
+        /// Actual mode.
         mode: u32,
-        /// The mode it must have.
+        /// Required mode.
         wanted: u32,
     },
-    /// The key file is not a key.
+    /// The key file has the wrong length.
     #[error("the key {path} has {got} bytes instead of 64; remove the directory it is in")]
     NotKey {
-        /// Where.
+        /// Path of the key file.
         path: PathBuf,
-        /// Its size, bytes.
+        /// Actual size in bytes.
         got: usize,
     },
-    /// No entropy.
-    #[error("the system gave no random bytes for a key: {0}")]
+    /// The system's random number generator failed.
+    #[error("cannot generate a random cache key: {0}")]
     Entropy(String),
 }
 
-/// A directory of sealed, compiled components. Shared by all engines of a process.
+/// A directory of authenticated native code, shared by all engines in a process.
 pub struct CompileCache {
     directory: PathBuf,
     key: [u8; KEY_BYTES],
@@ -104,7 +103,7 @@ impl std::fmt::Debug for CompileCache {
     }
 }
 
-/// What native code depends on besides the component: engine settings, version, CPU.
+/// A hash of the other inputs to compilation: engine settings, wasmtime version and CPU.
 pub(crate) struct EngineKey(Digest);
 
 impl EngineKey {
@@ -115,7 +114,7 @@ impl EngineKey {
     }
 }
 
-/// `Hash` into SHA-256; its 64-bit result is never asked for.
+/// Feeds a `Hash` value into SHA-256. `finish` is never used.
 struct Sha256Hasher(Sha256);
 
 impl Hasher for Sha256Hasher {
@@ -129,20 +128,20 @@ impl Hasher for Sha256Hasher {
 }
 
 impl CompileCache {
-    /// Opens or makes the directory and its key.
+    /// Opens the cache, creating the directory and key if necessary.
     pub fn open(directory: &Path) -> Result<Self, CacheError> {
         let failed = |source| CacheError::Directory { path: directory.to_owned(), source };
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
         refuse_loose(directory, 0o700).map_err(failed)??;
         for (_age, _bytes, path) in files(directory, UNFINISHED).map_err(failed)? {
-            // Whoever wrote it was killed, and if not compiles again.
+            // Left by a killed writer. A writer that is still running only loses a cache entry.
             discard(&path);
         }
         let key = read_or_make_key(&directory.join(KEY_NAME))?;
         Ok(Self { directory: directory.to_owned(), key, temporaries: AtomicU64::new(0) })
     }
 
-    /// The compiled component, if this cache made it and it is whole.
+    /// Returns the cached component if its authentication tag is valid.
     pub(crate) fn load(&self, engine: &Engine, key: &EngineKey, wasm: Digest) -> Option<Component> {
         let path = self.path(key, wasm);
         let sealed = match read_bounded(&path) {
@@ -154,18 +153,18 @@ impl CompileCache {
             }
         };
         let Some(code) = self.unseal(key, wasm, &sealed) else {
-            tracing::warn!(path = %path.display(), "a cached component lacks our seal and is removed");
+            tracing::warn!(path = %path.display(), "removing a cached component with a bad MAC");
             discard(&path);
             return None;
         };
-        // The seal covers every byte, and shows that a process which held this key made it for an
-        // engine of the same compatibility hash.
+        // The tag covers every byte, and proves that a holder of this key compiled the code for an
+        // engine with the same compatibility hash.
         match trusted(engine, code) {
             Ok(component) => Some(component),
             Err(error) => {
                 tracing::warn!(
                     reason = reason(&error),
-                    "a cached component does not fit and is removed"
+                    "removing an incompatible cached component"
                 );
                 discard(&path);
                 None
@@ -173,7 +172,7 @@ impl CompileCache {
         }
     }
 
-    /// Keeps the compiled component; on any failure it is merely not kept.
+    /// Caches a compiled component. Failures are only logged.
     pub(crate) fn store(&self, key: &EngineKey, wasm: Digest, component: &Component) {
         let kept = component
             .serialize()
@@ -196,7 +195,7 @@ impl CompileCache {
             .mode(0o600)
             .open(&temporary)?;
         [LABEL, &seal, code].into_iter().try_for_each(|part| file.write_all(part))?;
-        // Not fsynced: after a power cut the seal fails and the component is compiled again.
+        // No fsync: after a power loss the tag fails to verify and the component is recompiled.
         std::fs::rename(&temporary, self.path(key, wasm))
     }
 
@@ -215,7 +214,7 @@ impl CompileCache {
         self.directory.join(format!("{wasm}-{}.{SUFFIX}", key.0.short()))
     }
 
-    /// Removes the oldest files above the bounds.
+    /// Evicts the oldest files until the count and size limits hold.
     fn shed(&self) -> io::Result<()> {
         let mut files = files(&self.directory, SUFFIX)?;
         files.sort_unstable();
@@ -230,7 +229,7 @@ impl CompileCache {
     }
 }
 
-/// Files with this ending: when each was written, its size, and where it is.
+/// Lists the modification time, size and path of each file with this extension.
 fn files(directory: &Path, suffix: &str) -> io::Result<Vec<(SystemTime, u64, PathBuf)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
@@ -243,12 +242,12 @@ fn files(directory: &Path, suffix: &str) -> io::Result<Vec<(SystemTime, u64, Pat
     Ok(files)
 }
 
-/// The component of native code that this program has made: sealed by it earlier, or come through a
-/// pipe from a process that it has just started. Code from anyone else must never get here.
+/// Loads native code that this binary produced: either an authenticated cache entry or the output
+/// of its own compiler subprocess. Code from any other source must never reach this function.
 #[expect(unsafe_code, reason = "to deserialise native code is to trust it")]
 pub(crate) fn trusted(engine: &Engine, code: &[u8]) -> wasmtime::Result<Component> {
-    // SAFETY: both callers know that `code` is what wasmtime's compiler gave this program; whether it
-    // fits the engine is checked here.
+    // SAFETY: both callers guarantee that `code` is output of this binary's wasmtime compiler.
+    // `deserialize` checks that it is compatible with the engine.
     unsafe { Component::deserialize(engine, code) }
 }
 
@@ -271,7 +270,7 @@ fn read_or_make_key(path: &Path) -> Result<[u8; KEY_BYTES], CacheError> {
     }
 }
 
-/// Refuses modes that let anyone but the owner read or write.
+/// Rejects modes that give any access to the group or to others.
 fn refuse_loose(path: &Path, wanted: u32) -> io::Result<Result<(), CacheError>> {
     let mode = std::fs::metadata(path)?.permissions().mode() & 0o777;
     Ok(if mode & 0o077 == 0 {

@@ -1,9 +1,8 @@
-//! The conformance kit: whether a component keeps its contract, and what it costs.
+//! Conformance checks and benchmarks for plugin authors.
 //!
-//! Each check is one question. Its answer has a figure, or says what is wrong and by
-//! how much. What a node would refuse for its size or its speed is tried all the same,
-//! under the wide limits of [`PolicyLimits::trial`](crate::PolicyLimits::trial), so that its
-//! author learns everything at once.
+//! Each check reports either a measurement or what is wrong and by how much. Components run under
+//! the relaxed [`PolicyLimits::trial`](crate::PolicyLimits::trial) limits, so that a component that
+//! is too large or too slow for a node still gets a complete report.
 
 mod agent;
 mod balancer;
@@ -27,14 +26,14 @@ pub(crate) use balancer::{fill, slots_of};
 pub use failure::check_failure;
 pub use nodes::{answers, check_nodes};
 
-/// One question and its answer.
+/// The result of one conformance check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Check {
-    /// What was asked.
+    /// Name of the check.
     pub what: &'static str,
-    /// Whether a node can use a component with this answer.
+    /// Whether the component passed.
     pub passed: bool,
-    /// What was found: a figure, or what is wrong.
+    /// A measurement, or a description of the failure.
     pub found: String,
 }
 
@@ -46,7 +45,7 @@ impl Check {
     }
 }
 
-/// What a component is for, by what it exports: a balancer where that says nothing else.
+/// Infers a component's world from its exports, defaulting to the balancer world.
 pub fn world_of(component: &[u8]) -> Result<World, AdmitError> {
     let outline = Outline::read(component)?;
     let exports = |name| outline.exports.iter().any(|export| same_contract(export, name));
@@ -57,8 +56,8 @@ pub fn world_of(component: &[u8]) -> Result<World, AdmitError> {
     })
 }
 
-/// Whether a node admits it, and in which class; all that is too large is told at once. `needs` is
-/// what its pool says once it is compiled.
+/// Reports the component's limit class, or every size limit that it exceeds. `needs` is the result
+/// of checking the compiled component against the instance pool.
 fn check_size(
     component: &[u8],
     classed: &Result<(Class, Option<AdmitError>), AdmitError>,

@@ -1,4 +1,5 @@
-//! A host for each class of limits, since a pool is fixed when its engine is made.
+//! Assigns components to limit classes. Each class has its own host, because an engine's instance
+//! pool is fixed at creation.
 
 use std::sync::Arc;
 
@@ -13,12 +14,12 @@ use crate::outline::Outline;
 use crate::policy::{PolicyComponent, PolicyHost};
 
 impl Class {
-    /// The class that a policy is run in: `hot` where its outline keeps those limits.
+    /// Returns a policy's class: `hot` if it fits those limits, otherwise `interpreted`.
     pub fn of_policy(component: &[u8]) -> Result<Self, AdmitError> {
         Ok(classed(component, &policy_shapes())?.0)
     }
 
-    /// The class that an agent is run in.
+    /// Returns an agent's class.
     pub fn of_agent(component: &[u8]) -> Result<Self, AdmitError> {
         Ok(classed(component, &agent_shapes())?.0)
     }
@@ -32,7 +33,7 @@ pub(crate) const fn agent_shapes() -> [ShapeLimits; 2] {
     [AgentLimits::hot().shape, AgentLimits::interpreted().shape]
 }
 
-/// The class of a component, and what is too large in it for the class `hot`.
+/// Returns a component's class, and the `hot` limit that it exceeds, if any.
 pub(crate) fn classed(
     component: &[u8],
     [hot, interpreted]: &[ShapeLimits; 2],
@@ -54,8 +55,8 @@ pub struct PolicyHosts {
 }
 
 impl PolicyHosts {
-    /// Hosts that share a cache, and a program that compiles for them. What they run shares its thread with
-    /// the node's log.
+    /// Creates one host per class with a shared cache and compiler command. Policies on these hosts
+    /// share their thread with the node's event loop.
     pub fn new(
         cache: Option<&Arc<CompileCache>>,
         compiler: Option<&CompilerProgram>,
@@ -71,8 +72,8 @@ impl PolicyHosts {
         Ok(Self { hot: host(Class::Hot)?, interpreted: host(Class::Interpreted)? })
     }
 
-    /// As [`PolicyHost::admit`], in the class that the component is of. One of the class `interpreted`
-    /// is refused unless it may be `slow`.
+    /// Calls [`PolicyHost::admit`] on the host for the component's class. The `interpreted` class
+    /// is rejected unless `slow` is set.
     pub fn admit(&self, component: &[u8], slow: bool) -> Result<Arc<PolicyComponent>, AdmitError> {
         match classed(component, &policy_shapes())? {
             (Class::Hot, _) => self.hot.admit(component),
@@ -83,7 +84,7 @@ impl PolicyHosts {
         }
     }
 
-    /// Where the code of components came from so far.
+    /// Returns compile and cache hit counts over all classes.
     pub fn compiles(&self) -> CompileCounts {
         self.hot.compiles() + self.interpreted.compiles()
     }
@@ -96,7 +97,7 @@ pub struct AgentHosts {
 }
 
 impl AgentHosts {
-    /// As [`PolicyHosts::new`], for agents that have so many bytes of memory together.
+    /// Like [`PolicyHosts::new`]. All agents share a budget of `memory_bytes`.
     pub fn new(
         memory_bytes: usize,
         cache: Option<&Arc<CompileCache>>,
@@ -114,7 +115,7 @@ impl AgentHosts {
         Ok(Self { hot: host(Class::Hot)?, interpreted: host(Class::Interpreted)? })
     }
 
-    /// As [`AgentHost::admit`], in the class that the component is of.
+    /// Calls [`AgentHost::admit`] on the host for the component's class.
     pub fn admit(
         &self,
         component: &[u8],
@@ -126,7 +127,7 @@ impl AgentHosts {
         }
     }
 
-    /// Where the code of components came from so far.
+    /// Returns compile and cache hit counts over all classes.
     pub fn compiles(&self) -> CompileCounts {
         self.hot.compiles() + self.interpreted.compiles()
     }

@@ -1,5 +1,5 @@
-//! The code that a component runs by. What was compiled quickly is compiled well later: instances that
-//! begin after that have the better code, and those that live are told that there is some.
+//! Tiered compilation: a component may start with unoptimized code and get optimized code later.
+//! New instances use the latest code, and running ones can detect the change by its version.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,26 +9,26 @@ use wasmtime::component::Component;
 
 use crate::compiler::{Compiler, NotBetter, Shelf};
 
-/// A component's code, made fit for instances as `F`.
+/// A component's latest code, linked for instantiation as `F`.
 pub(crate) struct Code<F> {
     digest: Digest,
     shelf: Arc<Shelf>,
-    /// Whether it may get better yet.
+    /// Whether optimized code is still expected.
     may_improve: AtomicBool,
-    /// Grows when it gets better.
+    /// Incremented when the code is replaced.
     version: AtomicU32,
     fit: Mutex<F>,
 }
 
 impl<F: Clone> Code<F> {
-    /// What the compiler gave for this digest a moment ago.
+    /// Wraps the code that `compiler` has just returned for this digest.
     pub(crate) fn new(compiler: &Compiler, digest: Digest, fit: F) -> Self {
         let shelf = Arc::clone(compiler.shelf());
         let may_improve = AtomicBool::new(shelf.is_quick(digest));
         Self { digest, shelf, may_improve, version: AtomicU32::new(0), fit: Mutex::new(fit) }
     }
 
-    /// The number of the newest code; without a lock where it does not get better any more.
+    /// Returns the latest version. Lock-free once no optimized code is expected.
     pub(crate) fn version(&self, make_fit: impl FnOnce(&Component) -> wasmtime::Result<F>) -> u32 {
         if self.may_improve.load(Ordering::Acquire) {
             return self.newest(make_fit).1;
@@ -36,7 +36,7 @@ impl<F: Clone> Code<F> {
         self.version.load(Ordering::Relaxed)
     }
 
-    /// What an instance begins with now, and its number, which grows when the code gets better.
+    /// Returns the latest code and its version.
     pub(crate) fn newest(
         &self,
         make_fit: impl FnOnce(&Component) -> wasmtime::Result<F>,
@@ -51,10 +51,10 @@ impl<F: Clone> Code<F> {
                     self.version.fetch_add(1, Ordering::Relaxed);
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(digest = %self.digest.short(), %error, "better code does not fit");
+                    tracing::warn!(digest = %self.digest.short(), %error, "cannot link optimized code");
                 }
             }
-            // Last: whoever sees it reads the number without the lock.
+            // Store this last: a reader that sees it reads the version without locking.
             self.may_improve.store(false, Ordering::Release);
         }
         (fit.clone(), self.version.load(Ordering::Relaxed))

@@ -1,10 +1,10 @@
-//! Compiling, off the caller's thread and under a deadline.
+//! Compiles components on a background thread, with a timeout for the caller.
 //!
-//! One thread an engine has one component after the other compiled, and each once, however
-//! many ask for it meanwhile: by a process of its own where the host was given a program
-//! for that (`apart`), else on that thread, which then finishes what its caller gave up. What was
-//! compiled is kept in memory by digest, and sealed on disk. A large component first gets code that
-//! was made quickly, and better code later (`code`).
+//! Each engine has one thread that compiles components in turn and merges concurrent requests for
+//! the same digest. The thread uses a subprocess if one is configured (`subprocess`). Otherwise it
+//! compiles in-process and finishes even after the caller has timed out. Results are cached in
+//! memory and on disk (`cache`). Large components are compiled without optimization first and
+//! optimized later (`tiered_code`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,28 +24,28 @@ use crate::engine::Metering;
 use crate::limits::COMPILE_TIME_MAX;
 use crate::trap::reason;
 
-/// Components waiting for the thread. A node prepares one swap at a time and starts a handful of
-/// agents; more than this is a flood, and refused.
+/// Queue capacity. A node prepares one policy swap at a time and starts a handful of agents, so
+/// further requests are rejected as a flood.
 const WAITING_MAX: usize = 16;
 
-/// Compiled components kept in memory, the longest unused leaves first: every slot's
-/// active, soaking and shadowed version and every agent kind of a node, several times over.
+/// Capacity of the in-memory LRU cache: several times the active, canary and shadow versions of
+/// every slot plus every agent kind on a node.
 const KEPT_MAX: usize = 64;
-/// Their code together, bytes: a few of those that carry a language's engine. Others are read from disk
-/// when they are asked for again.
+/// Size limit of the in-memory cache: enough for a few components that embed an interpreter.
+/// Evicted components are reloaded from disk.
 const KEPT_BYTES_MAX: usize = 256 << 20;
 
-/// How much longer than its processor time a process of its own may take: it stands behind all other
-/// work, and in a cluster on one machine behind other nodes' compilers.
+/// Wall-clock timeout of the subprocess as a multiple of its CPU limit. The subprocess has low
+/// priority, and competes with other nodes' compilers in a single-machine cluster.
 const PATIENCE: u32 = 2;
-/// How much longer than that its caller waits for word of it.
+/// Extra time that the caller waits beyond the subprocess timeout.
 const WORD_WITHIN: Duration = Duration::from_secs(2);
 const _: () = assert!(
     COMPILE_TIME_MAX.as_secs() * PATIENCE as u64 + WORD_WITHIN.as_secs() < PREPARE_WITHIN.as_secs(),
-    "a node answers for it in time"
+    "compilation must end before the prepare timeout"
 );
 
-/// Components that may cost more than this are compiled quickly first, bytes²: some seconds' work.
+/// Compile cost in bytes² (a few seconds) above which unoptimized code is produced first.
 const QUICK_ABOVE: u64 = 1 << 32;
 
 type Answer = Result<Component, Botched>;
@@ -53,20 +53,20 @@ type Answer = Result<Component, Botched>;
 struct Job {
     digest: Digest,
     wasm: Vec<u8>,
-    /// Its code may be made quickly, and better later.
+    /// Whether to skip optimization for now.
     quick: bool,
 }
 
-/// Where the code of components that were asked for came from.
+/// Compile requests by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompileCounts {
-    /// Kept in memory.
+    /// Hits in the memory cache.
     pub from_memory: u64,
-    /// Sealed on disk by an earlier compile.
+    /// Hits in the disk cache.
     pub from_disk: u64,
-    /// Compiled.
+    /// Successful compilations.
     pub compiled: u64,
-    /// Not to be compiled, or not in time.
+    /// Failed or timed-out compilations.
     pub refused: u64,
 }
 
@@ -90,34 +90,33 @@ pub(crate) struct Compiler {
     jobs: Mutex<Option<SyncSender<Job>>>,
 }
 
-/// A compiled component.
 struct Kept {
     digest: Digest,
     component: Component,
 }
 
-/// Why there is no better code for a component.
+/// Why optimized code is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotBetter {
-    /// It is still to be made.
+    /// Optimization has not finished.
     Yet,
-    /// The component has left the shelf.
+    /// The component was evicted from the memory cache.
     Ever,
 }
 
-/// What the thread and those who ask it share.
+/// State shared between the compiler threads and their callers.
 pub(crate) struct Shelf {
     engine: Engine,
     metering: Metering,
     key: EngineKey,
-    /// Compiles in a process of its own.
+    /// When set, compilation runs in a subprocess.
     program: OnceLock<CompilerProgram>,
     time_max: Duration,
     disk: Option<Arc<CompileCache>>,
     kept: Mutex<VecDeque<Kept>>,
-    /// Those that have code which was made quickly, and will get better.
+    /// Components with unoptimized code that are awaiting optimization.
     quick: Mutex<BTreeSet<Digest>>,
-    /// Those who wait for each component that the thread has or will come to.
+    /// Callers waiting for each queued or running job.
     underway: Mutex<BTreeMap<Digest, Vec<SyncSender<Answer>>>>,
 }
 
@@ -141,15 +140,15 @@ impl Compiler {
         Self { shelf: Arc::new(shelf), counts: Mutex::default(), jobs: Mutex::default() }
     }
 
-    /// From now on this program compiles; the first one that is named.
+    /// Sets the subprocess command. Only the first call has an effect.
     pub(crate) fn set_program(&self, program: CompilerProgram) {
         if self.shelf.program.set(program).is_err() {
-            tracing::warn!("a host that has a compiler was given another");
+            tracing::warn!("compiler command is already set; ignoring the new one");
         }
     }
 
-    /// The compiled component of this digest, from memory, from disk, or made now.
-    /// `cost` is its outline's.
+    /// Returns the compiled component from memory or disk, or compiles it. `cost` comes from
+    /// `Outline::compile_cost`.
     pub(crate) fn compile(
         &self,
         (digest, wasm): (Digest, &[u8]),
@@ -175,7 +174,6 @@ impl Compiler {
         &self.shelf
     }
 
-    /// What was asked for so far.
     pub(crate) fn counts(&self) -> CompileCounts {
         *locked(&self.counts)
     }
@@ -192,12 +190,12 @@ impl Compiler {
         let within = if apart { time_max * PATIENCE + WORD_WITHIN } else { time_max };
         match answered.recv_timeout(within) {
             Ok(made) => made.map_err(AdmitError::from),
-            // The thread answers everybody: there is no other reason than time.
+            // The thread replies to every waiter, so the only possible error is a timeout.
             Err(_timeout) => Err(AdmitError::CompileTooSlow { limit_ms: within.as_millis() }),
         }
     }
 
-    /// Joins those who wait for this component, or hands it over to the thread.
+    /// Joins the waiters for this component, or queues a new job.
     fn submit(
         &self,
         digest: Digest,
@@ -210,7 +208,7 @@ impl Compiler {
             waiting.push(answer);
             return Ok(());
         }
-        // It may have come to an end since it was looked for.
+        // The job may have finished since the cache lookup.
         if let Some(component) = self.shelf.recall(digest) {
             answer.try_send(Ok(component)).ok();
             return Ok(());
@@ -226,7 +224,7 @@ impl Compiler {
         }
     }
 
-    /// The way to the thread, which is started with the first job.
+    /// Returns the job queue, starting the threads on first use.
     fn jobs(&self) -> Result<SyncSender<Job>, AdmitError> {
         let mut jobs = locked(&self.jobs);
         if let Some(jobs) = jobs.as_ref() {
@@ -238,7 +236,7 @@ impl Compiler {
             let thread = std::thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
             let begun = thread.spawn(move || shelf.fill(&receiver, next));
             begun.map(|_runs_on| sender).map_err(|error| AdmitError::DoesNotCompile {
-                reason: format!("no thread could be had for the compiler ({error})"),
+                reason: format!("cannot spawn the compiler thread ({error})"),
             })
         };
         let later = begin("quorate-polish", None)?;
@@ -247,29 +245,29 @@ impl Compiler {
 }
 
 impl Shelf {
-    /// Compiles until the compiler is dropped. What was made quickly is made well by `later`.
+    /// Runs jobs until the compiler is dropped. Unoptimized components are requeued on `later`.
     fn fill(&self, jobs: &Receiver<Job>, later: Option<SyncSender<Job>>) {
         while let Ok(Job { digest, wasm, quick }) = jobs.recv() {
             let quick = quick && self.program.get().is_some();
             let made = self.make(&wasm, quick);
             if let Ok(component) = &made {
                 self.keep(digest, component);
-                // What was made quickly would stay for good.
+                // Unoptimized code on disk would never be replaced.
                 if let Some(disk) = self.disk.as_ref().filter(|_disk| !quick) {
                     disk.store(&self.key, digest, component);
                 }
             }
-            // After it is kept: whoever is told that it got better finds it.
+            // Update the flag after caching, so that readers who see it find the new code.
             self.expect_better(digest, quick && made.is_ok());
             let waiting = locked(&self.underway).remove(&digest).unwrap_or_default();
             for answer in waiting {
-                // Whoever gave up finds it on the shelf.
+                // A caller that timed out finds the result in the cache on its next request.
                 answer.try_send(made.clone()).ok();
             }
             if let (true, Ok(_component), Some(later)) = (quick, &made, &later)
                 && later.try_send(Job { digest, wasm, quick: false }).is_err()
             {
-                tracing::debug!(%digest, "too much is compiled: this one keeps its quick code");
+                tracing::debug!(%digest, "optimizer queue is full; keeping unoptimized code");
                 self.expect_better(digest, false);
             }
         }
@@ -295,12 +293,12 @@ impl Shelf {
         Some(component)
     }
 
-    /// Whether it has code that was made quickly, and will get better.
+    /// Whether the component has unoptimized code and is awaiting optimization.
     pub(crate) fn is_quick(&self, digest: Digest) -> bool {
         locked(&self.quick).contains(&digest)
     }
 
-    /// Its code, where that was made well or will not be made better; else how it stands.
+    /// Returns the component's final code, or why it is unavailable.
     pub(crate) fn made_well(&self, digest: Digest) -> Result<Component, NotBetter> {
         if self.is_quick(digest) {
             return Err(NotBetter::Yet);
@@ -310,7 +308,7 @@ impl Shelf {
         found.map(|kept| kept.component.clone()).ok_or(NotBetter::Ever)
     }
 
-    /// Whether better code will follow.
+    /// Records whether optimized code will follow.
     pub(crate) fn expect_better(&self, digest: Digest, will_follow: bool) {
         let mut quick = locked(&self.quick);
         if will_follow {
@@ -343,7 +341,7 @@ fn code_bytes(component: &Component) -> usize {
     code.end.addr() - code.start.addr()
 }
 
-/// How many of the first must go so that the others are few and small enough. The last one stays.
+/// Returns how many of the oldest entries to evict to meet both limits. The newest always stays.
 fn surplus(sizes: &[usize]) -> usize {
     let (mut left, mut bytes) = (0, 0_usize);
     for size in sizes.iter().rev() {
@@ -373,10 +371,10 @@ mod tests {
         let at = |name: &str| folder.path().join(name);
         let metering = Metering { fuel: true, epoch: false, frames: false };
         let engine = engine::compiling(metering, false).expect("an engine");
-        let wasm = wat::parse_str("(component (core module (func)))").expect("it is one");
-        let code = engine.precompile_component(&wasm).expect("it compiles");
+        let wasm = wat::parse_str("(component (core module (func)))").expect("valid text");
+        let code = engine.precompile_component(&wasm).expect("compile");
         fs::write(at("answer"), [&[0], &code[..]].concat()).expect("written");
-        // It notes what it is asked for.
+        // A fake compiler that records each request.
         let script = "cd $0; echo $1 >> orders; cat > /dev/null; cat answer";
         let arguments = ["-c".into(), script.into(), folder.path().into()].to_vec();
         let disk = Arc::new(CompileCache::open(&at("cache")).expect("a cache"));
@@ -386,18 +384,18 @@ mod tests {
         let (shelf, digest) = (compiler.shelf(), Digest::of(&wasm));
         let kept = || on_disk.load(&engine, &shelf.key, digest).is_some();
 
-        // What the two threads do, one after the other.
+        // Run the work of both compiler threads in sequence.
         let (ask, asked) = sync_channel(1);
         let (later, polished) = sync_channel(1);
-        ask.send(Job { digest, wasm, quick: true }).expect("there is room");
+        ask.send(Job { digest, wasm, quick: true }).expect("queue has space");
         drop(ask);
         shelf.fill(&asked, Some(later));
-        assert!(shelf.recall(digest).is_some(), "there is code to begin with");
+        assert!(shelf.recall(digest).is_some(), "unoptimized code is available");
         assert_eq!(shelf.made_well(digest).err(), Some(NotBetter::Yet));
-        assert!(!kept(), "which would stay for good");
+        assert!(!kept(), "unoptimized code must not be persisted");
         shelf.fill(&polished, None);
         assert!(shelf.made_well(digest).is_ok() && kept());
-        let orders = fs::read_to_string(at("orders")).expect("it was asked");
+        let orders = fs::read_to_string(at("orders")).expect("read the requests");
         assert_eq!(orders, "1001-60\n1000-60\n");
     }
 

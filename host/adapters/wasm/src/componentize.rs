@@ -1,11 +1,11 @@
-//! From what a compiler gives to what a node takes, for the authors of components.
+//! Wraps the core module that a compiler produces into a component, for plugin authors.
 
-/// A module that makes no component.
+/// A module that cannot be wrapped as a component.
 #[derive(Debug, thiserror::Error)]
-#[error("the module does not make a component: {0}")]
+#[error("cannot wrap the module as a component: {0}")]
 pub struct ModuleError(String);
 
-/// Wraps a core module, whose world stands in a custom section that wit-bindgen left.
+/// Wraps a core module as a component, using the world that wit-bindgen embedded in it.
 pub fn componentize(module: &[u8]) -> Result<Vec<u8>, ModuleError> {
     wit_component::ComponentEncoder::default()
         .validate(true)

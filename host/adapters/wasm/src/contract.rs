@@ -1,14 +1,14 @@
-//! Versions of the contract in `wit/`.
+//! Version compatibility of the WIT packages in `wit/`.
 //!
-//! A published record, variant or function never changes. What is added has a name of its own and a
-//! higher last number, so that components of 0.1.x and hosts of 0.1.y fit whichever is newer;
-//! 0.2.0 may change anything, and a host has a generated module and an adapter for each
-//! generation that it knows ([`crate::speech`]).
+//! A published record, variant or function never changes. Additions get a new name and a higher
+//! patch version, so any 0.1.x component works with any 0.1.y host. Version 0.2.0 may change
+//! anything, so a host has bindings and an adapter for each ABI version that it supports
+//! (`policy::abi`).
 
 #[cfg(test)]
 mod frozen;
 
-/// An interface or world as components name it: `quorate:host/log@0.1.0`.
+/// A versioned interface or world name, such as `quorate:host/log@0.1.0`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Named<'a> {
     pub(crate) interface: &'a str,
@@ -25,7 +25,7 @@ impl<'a> Named<'a> {
         Self { interface, version: numbers.and_then(|numbers| numbers.try_into().ok()) }
     }
 
-    /// What must be equal for two versions to fit: the first number that is not 0 (semver.org, 4).
+    /// Returns the part that compatible versions share: the first non-zero number (semver.org, 4).
     const fn generation(self) -> Option<[u64; 3]> {
         match self.version {
             Some([0, 0, last]) => Some([0, 0, last]),
@@ -36,7 +36,7 @@ impl<'a> Named<'a> {
     }
 }
 
-/// Whether a component that names the one fits a host that names the other.
+/// Whether both names refer to compatible versions of the same interface.
 pub(crate) fn same_contract(one: &str, other: &str) -> bool {
     let (one, other) = (Named::of(one), Named::of(other));
     one.interface == other.interface

@@ -1,4 +1,4 @@
-//! The engines. Each has a pool of fixed size; nothing that is not needed is on.
+//! Configures wasmtime engines, each with a fixed-size instance pool and minimal features.
 
 use std::time::Duration;
 
@@ -14,32 +14,32 @@ use crate::outline::Needs;
 use crate::ticker::Ticker;
 use crate::trap::reason;
 
-/// A guest's stack, bytes. A deeper recursion traps.
+/// Guest stack size. Deeper recursion traps.
 const WASM_STACK_BYTES: usize = 512 << 10;
 
-/// An agent's fiber, bytes: the guest's stack and as much again for host functions under it.
+/// Agent fiber size: the guest stack, plus as much again for host functions.
 const FIBER_BYTES: usize = 1 << 20;
 
-/// Room for wasmtime's own records of one instance, bytes (its default).
+/// Space for wasmtime's per-instance metadata (its default).
 const INSTANCE_RECORD_BYTES: usize = 1 << 20;
 
-/// How often a policy engine ticks. A policy is cut by fuel; the tick only serves the net.
+/// Epoch period of policy engines. Fuel is the primary limit; ticks only drive the timeout.
 pub(crate) const POLICY_TICK: Duration = Duration::from_millis(10);
 
-/// What a guest's code is compiled with beside its own: code fits engines of equal metering.
+/// Instrumentation compiled into guest code. Code only runs on engines with equal metering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Metering {
-    /// It counts what it does.
+    /// Count executed instructions.
     pub(crate) fuel: bool,
-    /// It looks at the epoch in its loops.
+    /// Check the epoch in loops.
     pub(crate) epoch: bool,
-    /// Its frames can be told after a trap.
+    /// Capture backtraces on traps.
     pub(crate) frames: bool,
 }
 
 impl Metering {
     pub(crate) fn of_policy(limits: &PolicyLimits) -> Self {
-        // A failed policy is replaced, not debugged, within the step: no walk over its stack.
+        // A failed policy is replaced within the same step, so skip the cost of a backtrace.
         Self { fuel: true, epoch: limits.net.is_some(), frames: false }
     }
 
@@ -49,19 +49,19 @@ impl Metering {
     }
 }
 
-/// Makes the engine for policies.
+/// Creates the engine for policies.
 pub(crate) fn policy(limits: &PolicyLimits) -> Result<Engine, HostError> {
     make(base(Metering::of_policy(limits)), &limits.shape)
 }
 
-/// Makes the engine for agents.
+/// Creates the engine for agents.
 pub(crate) fn agent(limits: &AgentLimits) -> Result<Engine, HostError> {
     let mut config = base(Metering::of_agent(limits));
     config.async_stack_size(FIBER_BYTES);
     make(config, &limits.shape)
 }
 
-/// An engine that runs nothing and only compiles, `quick` for code that is slower and sooner there.
+/// Creates a compile-only engine. `quick` trades code speed for compile time.
 pub(crate) fn compiling(metering: Metering, quick: bool) -> wasmtime::Result<Engine> {
     let mut config = base(metering);
     if quick {
@@ -72,7 +72,7 @@ pub(crate) fn compiling(metering: Metering, quick: bool) -> wasmtime::Result<Eng
     Engine::new(&config)
 }
 
-/// The ticker of an engine whose guests are cut or sliced by wall time.
+/// Creates an epoch ticker if guests are limited or sliced by wall-clock time.
 pub(crate) fn ticker(engine: &Engine, period: Option<Duration>) -> Option<Ticker> {
     period.map(|period| Ticker::new(engine, period))
 }
@@ -92,10 +92,10 @@ fn base(metering: Metering) -> Config {
         config.wasm_backtrace_max_frames(None);
     }
     config
-        // A call costs 120 ns without the component model's own tasks and 370 ns with them;
-        // our worlds have plain functions only, which host futures suspend on a fiber.
+        // A call costs 120 ns without component-model concurrency and 370 ns with it. Our worlds
+        // only have plain functions, which host futures suspend on a fiber.
         .concurrency_support(false)
-        // One compile takes one core, so that consensus keeps the other.
+        // Compile on one core, leaving the others to consensus.
         .parallel_compilation(false)
         .max_wasm_stack(WASM_STACK_BYTES)
         .wasm_features(
@@ -131,13 +131,12 @@ fn pool(shape: &ShapeLimits) -> PoolingAllocationConfig {
         .total_stacks(shape.instances_max)
         .max_memory_size(shape.memory_bytes_max)
         .table_elements(usize::try_from(shape.table_elements_max).unwrap_or(usize::MAX))
-        // No slot stays warm for one component while another could see what it left.
+        // Keep no warm slots, so that no component can see data left by another.
         .max_unused_warm_slots(0);
     pool
 }
 
-/// Compares what a component needs, now that its instances are counted, with what
-/// each instance of the pool is given.
+/// Checks a compiled component's resource needs against the pool's per-instance limits.
 pub(crate) fn check_needs(component: &Component, shape: &ShapeLimits) -> Result<(), AdmitError> {
     let required = component.resources_required().ok_or(AdmitError::NeedsUnknown)?;
     let needs = Needs {

@@ -1,18 +1,18 @@
-//! How far an instance's linear memories have grown, and how far they may together.
+//! Tracks and limits the total size of an instance's linear memories.
 
 use wasmtime::ResourceLimiter;
 
 use crate::budget::Portion;
 
-/// What an instance's store keeps of it.
+/// Per-store memory accounting.
 #[derive(Debug)]
 pub(crate) struct Grown {
     memory_bytes: usize,
-    /// All of them together, bytes. Each alone has as much room in the pool.
+    /// Limit on all memories together. The pool allows each single memory the same size.
     memory_bytes_max: usize,
-    /// Where the memory of others counts as well.
+    /// Set when the instance also draws on a shared budget.
     pub(crate) portion: Option<Portion>,
-    /// How long its thread had computed when its present call met the net, nanoseconds.
+    /// The thread's CPU time, in nanoseconds, when the current call passed its timeout.
     pub(crate) late_since: Option<u64>,
 }
 
@@ -21,24 +21,23 @@ impl Grown {
         Self { memory_bytes: 0, memory_bytes_max, portion: None, late_since: None }
     }
 
-    /// Counts what it has as part of what many have.
+    /// Also charges this instance's memory to a shared budget.
     pub(crate) fn sharing(self, portion: Portion) -> Self {
         Self { portion: Some(portion), ..self }
     }
 
-    /// Whether it wanted memory that others have.
+    /// Whether the shared budget has denied an allocation.
     pub(crate) fn was_refused(&self) -> bool {
         self.portion.as_ref().is_some_and(|portion| portion.was_refused)
     }
 
-    /// All its memories together, bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
 }
 
 impl ResourceLimiter for Grown {
-    /// Refuses what the pool would refuse next, so that only memory that came to be is counted.
+    /// Also rejects growth that the pool would reject, so that only real allocations are counted.
     fn memory_growing(
         &mut self,
         current: usize,

@@ -1,14 +1,13 @@
-//! A policy that always answers.
+//! A balancer that falls back to native code when its component fails.
 //!
-//! The component answers while it is well. When it traps, overruns its budget,
-//! gives an illegal answer or refuses a table, the decision in hand is answered by
-//! the native reference of the same name, and a fresh instance is made with the
-//! table that the pool has now. What the dead instance had learnt is gone; what
-//! the host measured is in the columns and is not.
+//! When the component traps, exceeds its budget, returns an illegal pick or rejects a table, the
+//! native policy of the same name makes the current decision, and a new instance is created with
+//! the current table. The failed instance's learned state is lost. The host's measurements survive,
+//! because they are in the table.
 //!
-//! A policy has no clock, so patience is counted in decisions: the first failure is
-//! answered by a fresh instance at once, and each further one waits four times as
-//! long, until a long run of good answers forgives.
+//! Policies have no clock, so backoff is counted in decisions. The first failure restarts the
+//! component immediately, and each further failure waits four times as long. A long run of
+//! successes resets the backoff.
 
 mod counters;
 mod native;
@@ -27,27 +26,27 @@ use patience::Patience;
 
 pub use counters::{GuardCounters, GuardCounts};
 
-/// A component with its native stand-in.
+/// A balancer component with a native fallback.
 pub struct GuardedBalancer {
     component: Arc<PolicyComponent>,
     config: Vec<u8>,
     seed: u64,
     live: Option<ComponentBalancer>,
-    /// The number of the code that it runs by.
+    /// Version of the compiled code in use.
     code: u32,
     native: Native,
     table: Table,
     patience: Patience,
     counters: Arc<GuardCounters>,
     last_was_fallback: bool,
-    /// An instance was lost since the last decision, and with it what that had learnt.
+    /// Whether an instance has failed, losing its state, since the last decision.
     has_lost_one: bool,
-    /// The same, before the last decision.
+    /// The value of the previous field at the last decision.
     had_lost_one: bool,
 }
 
 impl GuardedBalancer {
-    /// As [`PolicyComponent::open`]; an instance that does not open at all is the caller's to judge.
+    /// Like [`PolicyComponent::open`]. A failure to open is returned and has no fallback.
     pub fn open(
         component: Arc<PolicyComponent>,
         config: &[u8],
@@ -57,7 +56,7 @@ impl GuardedBalancer {
         Ok(Self::new(component, config, seed, live))
     }
 
-    /// As [`PolicyComponent::restore`].
+    /// Like [`PolicyComponent::restore`].
     pub fn restore(
         component: Arc<PolicyComponent>,
         config: &[u8],
@@ -90,33 +89,33 @@ impl GuardedBalancer {
         }
     }
 
-    /// Counts into these from now on, which other guards may share.
+    /// Uses these counters, which other balancers may share.
     pub fn counting(mut self, counters: Arc<GuardCounters>) -> Self {
         self.counters = counters;
         self
     }
 
-    /// The counters, to be read from anywhere.
+    /// Returns a shared handle to the counters.
     pub fn counters(&self) -> Arc<GuardCounters> {
         Arc::clone(&self.counters)
     }
 
-    /// Whether the native reference gave the last answer.
+    /// Whether the native fallback made the last decision.
     pub fn last_was_fallback(&self) -> bool {
         self.last_was_fallback
     }
 
-    /// Whether the component failed at the last decision, or between the one before and that.
+    /// Whether the component failed during the last decision or since the one before it.
     pub fn last_had_failed(&self) -> bool {
         self.last_was_fallback || self.had_lost_one
     }
 
-    /// The component instance, while there is one that is well.
+    /// Returns the component instance, if a healthy one exists.
     pub fn live(&self) -> Option<&ComponentBalancer> {
         self.live.as_ref()
     }
 
-    /// Lets the component decide, else the native reference: one decision.
+    /// Makes a decision with the component, or with the native fallback if that fails.
     #[inline]
     fn decide<R>(
         &mut self,
@@ -146,7 +145,7 @@ impl GuardedBalancer {
         mut ask: impl FnMut(&mut dyn Balancer) -> Result<R, Fault>,
     ) -> Result<R, Fault> {
         self.last_was_fallback = true;
-        // It is told with this decision.
+        // This decision already reports the failure.
         self.has_lost_one = false;
         self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
         let name = &self.component.descriptor().name;
@@ -160,7 +159,7 @@ impl GuardedBalancer {
         ask(native)
     }
 
-    /// The live instance failed: counted, dropped, and, the first time, replaced.
+    /// Counts a failure and drops the instance. After a first failure, restarts it immediately.
     #[cold]
     fn bury(&mut self, fault: &Fault) {
         self.has_lost_one = true;
@@ -175,20 +174,20 @@ impl GuardedBalancer {
             ?failure,
             failures = self.patience.failures,
             native_decisions = self.patience.wait,
-            "a policy component failed; its native reference answers"
+            "policy component failed; using the native fallback"
         );
         if self.patience.wait == 0 {
             self.revive();
         }
     }
 
-    /// The number of the code that it runs by.
+    /// Returns the version of the compiled code in use.
     #[cfg(test)]
     pub(crate) const fn code(&self) -> u32 {
         self.code
     }
 
-    /// Goes on by better code, from where it is and with the table of now, once there is some.
+    /// Switches to optimized code once it is ready, preserving the state and the table.
     #[inline]
     fn improve(&mut self) {
         let code = self.component.code_version();
@@ -211,17 +210,17 @@ impl GuardedBalancer {
         let policy = &self.component.descriptor().name;
         match better {
             Ok(better) => {
-                tracing::debug!(policy, "a policy goes on by better code");
+                tracing::debug!(policy, "policy switched to optimized code");
                 self.live = Some(better);
             }
-            Err(reason) => tracing::warn!(policy, reason, "a policy keeps its quick code"),
+            Err(reason) => tracing::warn!(policy, reason, "policy cannot switch to optimized code"),
         }
     }
 
-    /// A fresh instance with the table of now; when it fails, the wait grows.
+    /// Creates a new instance with the current table. A failure increases the backoff.
     #[cold]
     fn revive(&mut self) {
-        // Another seed, or a random policy would walk the same path to the same trap.
+        // Change the seed, or a randomized policy would repeat the path that led to the trap.
         self.seed = self.seed.wrapping_add(1);
         self.counters.restarts.fetch_add(1, Ordering::Relaxed);
         let opened = self.component.open(&self.config, self.seed);
@@ -244,7 +243,7 @@ impl GuardedBalancer {
                     policy = self.component.descriptor().name,
                     reason,
                     native_decisions = self.patience.wait,
-                    "a policy component did not come back"
+                    "policy component failed to restart"
                 );
             }
         }
@@ -291,7 +290,7 @@ impl Balancer for GuardedBalancer {
     }
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        // A pool may stay as it is for days.
+        // Check here too, because `replace` may not be called for days.
         self.improve();
         match &mut self.live {
             Some(live) => {

@@ -1,5 +1,5 @@
-//! Failure policies as components: judged, compiled and cut like any policy. Their contract is not
-//! settled yet (0.0.x), so that a component and a host must name the very same version of it.
+//! Runs failure policies as components, with the same admission and limits as balancers. Their WIT
+//! package is unstable (0.0.x), so component and host must use exactly the same version.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::trap::{Cut, reason};
 pub(crate) const WORLD: &str = "quorate:failure/failure-policy@0.0.1";
 pub(crate) const EXPORT: &str = "quorate:failure/judging@0.0.1";
 
-/// Most actions of one plan.
+/// Maximum number of actions in one plan.
 const ACTIONS_MAX: usize = 8;
 
 /// An admitted failure policy.
@@ -29,7 +29,7 @@ pub struct FailureComponent {
     name: String,
 }
 
-/// One instance of it. After a trap or an overrun it is not asked again.
+/// An instance of a failure policy. Never called again after a trap or an exceeded budget.
 pub struct ComponentJudge {
     life: Life,
     judge: ResourceAny,
@@ -42,7 +42,7 @@ struct Life {
 }
 
 impl PolicyHost {
-    /// As [`PolicyHost::admit`], for a failure policy.
+    /// Like [`PolicyHost::admit`], for a failure policy.
     pub fn admit_failure(&self, bytes: &[u8]) -> Result<Arc<FailureComponent>, AdmitError> {
         let (_digest, _only, pre) = self.compiled(bytes, WORLD, &[EXPORT])?;
         let differs = |error| AdmitError::WorldDiffers { world: WORLD, reason: reason(&error) };
@@ -54,7 +54,7 @@ impl PolicyHost {
     }
 }
 
-/// A fresh instance, and what it calls itself: `describe` is its first call.
+/// Creates an instance and returns it with the name from `describe`, which must be called first.
 fn begin(shared: &Shared, pre: &GuestPre<Grown>) -> Result<(Life, String), (&'static str, Cut)> {
     let failed = |step| move |error: wasmtime::Error| (step, Cut::of(&error));
     let mut instance = shared.instance().map_err(failed("instantiate"))?;
@@ -65,12 +65,12 @@ fn begin(shared: &Shared, pre: &GuestPre<Grown>) -> Result<(Life, String), (&'st
 }
 
 impl FailureComponent {
-    /// What it calls itself.
+    /// Returns the name from the policy's descriptor.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// An instance, in a predecessor's state where one is given. `config` is UTF-8 JSON, empty for none.
+    /// Opens an instance, restoring `prior` if given. `config` is UTF-8 JSON or empty.
     pub fn open(
         &self,
         config: &[u8],
@@ -78,7 +78,7 @@ impl FailureComponent {
         prior: Option<&Snapshot>,
     ) -> Result<ComponentJudge, OpenError> {
         let (mut life, _name) = begin(&self.shared, &self.pre).map_err(|(step, cut)| {
-            OpenError::Instantiate(format!("it failed in `{step}`: {cut}"))
+            OpenError::Instantiate(format!("`{step}` failed: {cut}"))
         })?;
         let judging = life.policy.quorate_failure_judging().judge();
         let store = &mut life.instance.store;
@@ -129,7 +129,7 @@ impl FailurePolicy for ComponentJudge {
         if said.len() != heard.len() {
             self.failed = true;
             let (got, nodes) = (said.len(), heard.len());
-            return Err(Fault::Internal(format!("it judged {got} of {nodes} nodes")));
+            return Err(Fault::Internal(format!("the policy assessed {got} of {nodes} nodes")));
         }
         Ok(said.into_iter().map(|ppm| ppm.min(1_000_000)).collect())
     }
@@ -152,7 +152,7 @@ impl FailurePolicy for ComponentJudge {
         let plan = self.enter(1, |guest, store, judge| guest.call_plan(store, judge, told))?;
         if plan.is_empty() || plan.len() > ACTIONS_MAX {
             self.failed = true;
-            return Err(Fault::Internal(format!("it plans {} actions", plan.len())));
+            return Err(Fault::Internal(format!("the policy planned {} actions", plan.len())));
         }
         Ok(plan.into_iter().map(action).collect())
     }

@@ -1,23 +1,18 @@
-//! Components: policies that answer within a step and agents that do the work.
-//! The only room that names wasmtime.
+//! Runs WebAssembly components: policies and agents. The only crate that uses wasmtime.
 //!
-//! Two kinds of guest, two hosts. A [`PolicyHost`] runs policies synchronously,
-//! with fuel as the only cut that the answers depend on; a policy imports
-//! nothing but types, so that equal calls give equal answers everywhere. An
-//! [`AgentHost`] runs agents on fibers, one store an agent; whatever an agent
-//! waits for suspends the fiber, and to cancel it is to drop its store.
+//! A [`PolicyHost`] runs policies synchronously. Policies import only types and are limited by
+//! fuel, so equal calls give equal results on every machine. An [`AgentHost`] runs each agent on a
+//! fiber in its own store. Waiting suspends the fiber, and cancelling drops the store.
 //!
-//! A component passes, in this order, size caps and a reading of its outline
-//! (`outline`), the compiler (`compiler`, in a process of its own: `apart`) behind a sealed
-//! cache (`cache`), a check of what it needs against the fixed pool, a check of its
-//! world, and a first life in which it describes itself. What fails there is an
-//! [`AdmitError`] that says what, why, and what to try; nothing unknown is left
-//! to trap later. A guest's trap is the world, never our panic: [`GuardedBalancer`]
-//! answers natively and starts the component anew, [`AgentInstance`] reports a typed
-//! fault and starts anew with the next work.
+//! Admission has these steps: size limits and static inspection (`inspect`), compilation behind an
+//! authenticated cache (`compile`), a check of resource needs against the instance pool, a type
+//! check against the world, and a trial instantiation that calls `describe`. Any failure is an
+//! [`AdmitError`], so an unresolved import cannot trap later. A guest trap never panics the host:
+//! [`GuardedBalancer`] falls back to native code and restarts the component, and [`AgentInstance`]
+//! returns a typed fault and restarts with the next work item.
 //!
-//! For the authors of components, [`check`] tells whether one keeps its contract and what it
-//! costs, and [`componentize`] wraps what their compilers give.
+//! For plugin authors, [`conformance`] checks a component against its contract and measures its
+//! cost, and [`componentize`] wraps a core module as a component.
 
 #![deny(unsafe_code)]
 

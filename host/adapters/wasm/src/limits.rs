@@ -1,23 +1,21 @@
-//! Budgets, as values. Each number says what it was derived from.
+//! Resource limits for components, each with its derivation.
 //!
-//! Figures in fuel are instructions as wasmtime counts them; measured for a
-//! compiled Rust policy: a pick by power of two choices 138, a scan of 100
-//! endpoints 5,257, the same at every optimisation level.
+//! Fuel is wasmtime's instruction count. For a Rust policy, a power-of-two-choices pick measured
+//! 138 and a scan of 100 endpoints 5,257, at every optimization level.
 
 use std::time::Duration;
 
-/// What a component may be, and what its instances may hold. A pool is fixed when
-/// its engine is made, so that each class of limits is an engine of its own.
+/// Limits on a component's size and on its instances. An instance pool is fixed when its engine is
+/// created, so each limit class has its own engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShapeLimits {
-    /// The whole component, bytes.
+    /// Size of the whole component.
     pub component_bytes_max: usize,
-    /// One function body, bytes. The compiler's time grows faster than the body.
+    /// Size of one function body. Compile time is superlinear in this size.
     pub function_bytes_max: usize,
-    /// Sum of the squares of all function bodies' sizes, bytes²: what the compiler's time
-    /// is bounded by.
+    /// Sum of the squared function body sizes, in bytes², which bounds compile time.
     pub compile_cost_max: u64,
-    /// One linear memory, bytes; growth beyond answers −1.
+    /// Size of linear memory. Beyond this, `memory.grow` returns −1.
     pub memory_bytes_max: usize,
     /// Elements of one table.
     pub table_elements_max: u32,
@@ -25,35 +23,35 @@ pub struct ShapeLimits {
     pub memories_max: u32,
     /// Tables in one component.
     pub tables_max: u32,
-    /// Core instances in one component. wit-component makes three where there are imports.
+    /// Core instances in one component. wit-component creates three if there are imports.
     pub core_instances_max: u32,
-    /// Instances alive at once in the process, per engine.
+    /// Concurrent instances per engine.
     pub instances_max: u32,
-    /// How long the compiler may take, of processor time where it is a process of its own.
+    /// Compile timeout. Measured in CPU time when compiling in a subprocess.
     pub compile_time_max: Duration,
 }
 
-/// Compiling what has a language's engine in it: fifteen seconds on a quiet machine, and above forty on a
-/// slow one that had other work.
+/// Compile timeout for components that embed an interpreter. They take 15 s on an idle machine and
+/// over 40 s on a slow, busy one.
 pub(crate) const COMPILE_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// Compiling anything else: [`COMPILE_COST_MAX`] asks for some thirteen seconds of a quiet machine, and a
-/// loaded one has been seen to want thrice what it wants when quiet.
+/// Compile timeout for other components. [`COMPILE_COST_MAX`] allows about 13 s on an idle machine,
+/// and a loaded machine has been measured to take three times as long.
 const COMPILE_TIME_HOT_MAX: Duration = Duration::from_secs(60);
 
-/// Which limits a component is run under. Each class has engines and pools of its own.
+/// A component's limit class. Each class has its own engines and instance pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
     /// Rust, C, and JavaScript that leaves loops to its engine.
     Hot,
-    /// A component that carries a language's engine and libraries, such as Python's: some hundred
-    /// times slower to answer, and up to half a minute to compile.
+    /// A component that embeds an interpreter and its libraries, such as Python. Calls are a few
+    /// hundred times slower, and compiling takes up to half a minute.
     Interpreted,
 }
 
 impl ShapeLimits {
-    /// What the class `interpreted` has beyond the class `hot`: room for CPython as componentize-py
-    /// builds it (18 MB, a function of 426,843 bytes, 2.4e11 bytes² for the compiler), half as much again.
+    /// Raises the limits to about 1.5 times what CPython needs as built by componentize-py: 18 MB,
+    /// a function of 426,843 bytes, and a compile cost of 2.4e11 bytes².
     const fn interpreted(mut self, memory_bytes_max: usize) -> Self {
         self.component_bytes_max = 32 << 20;
         self.function_bytes_max = 640 << 10;
@@ -67,8 +65,8 @@ impl ShapeLimits {
         self
     }
 
-    /// Room for the engines of JavaScript (11 modules, 3 memories) and Python (18 MiB, 38
-    /// modules, a function of 427 kB), each once or twice.
+    /// Fits one or two copies of a JavaScript engine (11 modules, 3 memories) or Python (18 MiB, 38
+    /// modules, a function of 427 kB).
     const fn trial() -> Self {
         Self {
             component_bytes_max: 64 << 20,
@@ -85,43 +83,43 @@ impl ShapeLimits {
     }
 }
 
-/// Largest function body, bytes, in any component. The largest of our own guests has
-/// 12,844 (the code indexer); a test holds every one below a quarter of the cap.
+/// Size limit for a function body. The largest in a built-in plugin has 12,844 bytes (the code
+/// indexer), and a test keeps all of them below a quarter of the limit.
 pub const FUNCTION_BYTES_MAX: usize = 64 << 10;
 
-/// What the compiler may be asked for, bytes². The worst bodies known (chains of loops) take it 1.2–2 ns for each byte² in a development build: 2.3 s for 43 kB, 8.9 s for
-/// 86 kB. So this is about 13 s of one core, two bodies at the cap, and thirty times what the
-/// code indexer needs; a compile that its caller gave up ends soon after.
+/// Compile cost limit in bytes². The worst known bodies (chains of loops) take 1.2–2 ns per byte²
+/// in a development build: 2.3 s for 43 kB and 8.9 s for 86 kB. The limit thus equals about 13 s on
+/// one core, two maximum-size bodies, or 30 times the code indexer, so abandoned compiles end soon.
 const COMPILE_COST_MAX: u64 = 1 << 33;
 
-/// Linear memories in one component. QuickJS has one and two that stay empty.
+/// Linear memories per component. QuickJS uses one and declares two more that stay empty.
 const MEMORIES_MAX: u32 = 3;
 
-/// Core instances in one component. QuickJS brings 11 modules, and wit-component joins them.
+/// Core instances per component. QuickJS has 11 modules, and wit-component adds glue modules.
 const CORE_INSTANCES_MAX: u32 = 32;
 
-/// A policy's budgets.
+/// Limits for a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyLimits {
-    /// Shape and pool.
+    /// Size and instance pool limits.
     pub shape: ShapeLimits,
-    /// Fuel for one pick, before the pool's size is counted.
+    /// Base fuel for one pick.
     pub pick_fuel: u64,
-    /// Further fuel for one pick, for each slot of the pool: ten times what a scan takes.
+    /// Additional fuel per pick for each slot in the pool: ten times the cost of a scan.
     pub slot_fuel: u64,
-    /// Fuel for one call that is not a pick, before its items are counted.
+    /// Base fuel for a call other than a pick.
     pub bulk_fuel: u64,
-    /// Further fuel for such a call, for each item given.
+    /// Additional fuel for each item passed to such a call.
     pub item_fuel: u64,
     /// Fuel to instantiate, describe, open or restore.
     pub open_fuel: u64,
-    /// What `save` may give and `restore` may be given, bytes.
+    /// Size limit for snapshots in `save` and `restore`.
     pub snapshot_bytes_max: usize,
-    /// How long a call may take whatever its fuel says: a safety net. Beyond it a call is cut once it has
-    /// computed for some milliseconds more, and not because others have the processor.
-    /// `None` where nothing may depend on wall time, as in simulation.
+    /// Wall-clock timeout per call, as a backstop for fuel. A late call is interrupted only after a
+    /// few more milliseconds of CPU time, so being descheduled does not count against it. `None`
+    /// when nothing may depend on wall-clock time, as in simulation.
     pub net: Option<Duration>,
-    /// Whether others need the thread, so that all its instances together may not take most of that.
+    /// Whether the thread is shared, in which case a policy's instances may not use most of it.
     pub shares_thread: bool,
 }
 
@@ -138,21 +136,22 @@ impl PolicyLimits {
                 memories_max: MEMORIES_MAX,
                 tables_max: 4,
                 core_instances_max: CORE_INSTANCES_MAX,
-                // 24 pools of calls and 24 of tasks, each with the version in the slot and one beside it,
-                // and some to try components out; of 16 MiB at most, and of some hundred kB in practice.
+                // 24 call pools and 24 task pools, each with an active and a candidate version,
+                // plus spares for admission. Each uses at most 16 MiB, and typically a few hundred
+                // kB.
                 instances_max: 128,
                 compile_time_max: COMPILE_TIME_HOT_MAX,
             },
             pick_fuel: 50_000,
             slot_fuel: 500,
             bulk_fuel: 500_000,
-            // An observation costs JavaScript some 17,000, most of them to bring it to the guest.
+            // An observation costs JavaScript about 17,000, mostly to copy it into the guest.
             item_fuel: 30_000,
             // 50 ms at about one instruction a nanosecond.
             open_fuel: 50_000_000,
             snapshot_bytes_max: 1 << 20,
-            // With what it computes until the next two ticks a call ends within 40 ms: a follower waits for
-            // its leader's heartbeat for 60 at least. A scan of 1,000 endpoints takes 0.05.
+            // With two more ticks, a call ends within 40 ms. Followers wait at least 60 ms for a
+            // heartbeat, and a scan of 1,000 endpoints takes 0.05 ms.
             net: Some(Duration::from_millis(20)),
             shares_thread: false,
         }
@@ -169,13 +168,13 @@ impl PolicyLimits {
             item_fuel: 300_000,
             open_fuel: 500_000_000,
             snapshot_bytes_max: hot.snapshot_bytes_max,
-            // It may cost its node a leadership, which is what `--allow-slow` says.
+            // Long enough to cost the node its leadership, as `--allow-slow` warns.
             net: Some(Duration::from_secs(2)),
             shares_thread: false,
         }
     }
 
-    /// The limits of a class.
+    /// Returns the limits of a class.
     pub const fn of(class: Class) -> Self {
         match class {
             Class::Hot => Self::hot(),
@@ -183,20 +182,19 @@ impl PolicyLimits {
         }
     }
 
-    /// The class `hot` in simulation: fuel alone cuts.
+    /// The `hot` class for simulation, limited by fuel only.
     pub const fn simulated() -> Self {
         let mut limits = Self::hot();
         limits.net = None;
         limits
     }
 
-    /// No class of a node: what the conformance kit tries a component under, so that an
-    /// author learns by how much it is too large or too slow. A component that carries a
-    /// language's engine fits.
+    /// Relaxed limits for conformance checks, so that authors learn by how much a component is too
+    /// large or too slow. Components that embed an interpreter fit. Not used to serve requests.
     pub const fn trial() -> Self {
         Self {
             shape: ShapeLimits::trial(),
-            // A loop without an end is cut by the net below.
+            // The wall-clock timeout below stops an infinite loop.
             pick_fuel: 2_000_000_000,
             slot_fuel: 0,
             bulk_fuel: 4_000_000_000,
@@ -208,14 +206,14 @@ impl PolicyLimits {
         }
     }
 
-    /// Fuel for so many picks at once from a pool of `slots`.
+    /// Returns the fuel for a batch of `picks` from a pool of `slots`.
     #[inline]
     pub fn fuel_for_picks(&self, picks: usize, slots: usize) -> u64 {
         let scan = self.slot_fuel.saturating_mul(count(slots));
         self.pick_fuel.saturating_add(scan).saturating_mul(count(picks.max(1)))
     }
 
-    /// Fuel for one call that is not a pick and is given so many items.
+    /// Returns the fuel for a call other than a pick with this many items.
     pub fn fuel_for_items(&self, items: usize) -> u64 {
         self.bulk_fuel.saturating_add(self.item_fuel.saturating_mul(count(items)))
     }
@@ -225,31 +223,31 @@ fn count(items: usize) -> u64 {
     u64::try_from(items).unwrap_or(u64::MAX)
 }
 
-/// When a running agent lets others run.
+/// How often a running agent yields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slice {
     /// After this much wall time.
     Time(Duration),
-    /// After this much fuel: the same on every run, for simulation.
+    /// After this much fuel. Deterministic, for simulation.
     Fuel(u64),
 }
 
-/// An agent's budgets.
+/// Limits for an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentLimits {
-    /// Shape and pool.
+    /// Size and instance pool limits.
     pub shape: ShapeLimits,
-    /// How long it runs before it yields.
+    /// How long the agent runs before yielding.
     pub slice: Slice,
     /// Readers and writers open at once.
     pub resources_max: usize,
-    /// Bytes in all its open readers and writers together: one of each at full size.
+    /// Total bytes in open readers and writers: enough for one of each at full size.
     pub held_bytes_max: u64,
-    /// Bytes that one call from the guest may hand to the host.
+    /// Bytes that the guest may pass in one host call.
     pub call_bytes_max: usize,
-    /// Lines it may log in a second.
+    /// Log lines per second.
     pub log_lines_max: u32,
-    /// Bytes of one line; the rest is cut off.
+    /// Length at which log lines are truncated.
     pub log_line_bytes_max: usize,
 }
 
@@ -266,15 +264,15 @@ impl AgentLimits {
                 memories_max: MEMORIES_MAX,
                 tables_max: 8,
                 core_instances_max: CORE_INSTANCES_MAX,
-                // A thousand that wait, and those that are tried out. 3,300 reservations of 4 GiB are
-                // 13 TiB of the 128 TiB of address space.
+                // A thousand agents, plus spares for admission. 3,300 reservations of 4 GiB use 13
+                // TiB of the 128 TiB address space.
                 instances_max: 1_100,
                 compile_time_max: COMPILE_TIME_HOT_MAX,
             },
             slice: Slice::Time(Duration::from_millis(1)),
             resources_max: 64,
             held_bytes_max: 2 * quorate_types::limits::BLOB_BYTES_MAX,
-            // Lifted lists and strings cost their bytes; a result of 1 MiB fits many times.
+            // Lifted lists and strings are charged by size. A 1 MiB result fits easily.
             call_bytes_max: 8 << 20,
             log_lines_max: 100,
             log_line_bytes_max: 8 << 10,
@@ -288,7 +286,7 @@ impl AgentLimits {
         limits
     }
 
-    /// The limits of a class.
+    /// Returns the limits of a class.
     pub const fn of(class: Class) -> Self {
         match class {
             Class::Hot => Self::hot(),
@@ -296,19 +294,19 @@ impl AgentLimits {
         }
     }
 
-    /// How many instances may have work in hand at once.
+    /// Returns the maximum number of instances that can run work concurrently.
     pub const fn slots_max(&self) -> u32 {
         self.shape.instances_max.saturating_sub(TRIALS_MAX)
     }
 
-    /// The class `hot` in simulation: slices by fuel.
+    /// The `hot` class for simulation, sliced by fuel.
     pub const fn simulated() -> Self {
         let mut limits = Self::hot();
         limits.slice = Slice::Fuel(1_000_000);
         limits
     }
 
-    /// As [`PolicyLimits::trial`], for agents.
+    /// Like [`PolicyLimits::trial`], for agents.
     pub const fn trial() -> Self {
         let mut limits = Self::hot();
         limits.shape = ShapeLimits::trial();
@@ -316,12 +314,12 @@ impl AgentLimits {
     }
 }
 
-/// Instances that are kept free for versions that are tried out: a node compiles one at a time, and
-/// each is tried for whoever asked for it.
+/// Instances reserved for admission. A node compiles one component at a time, but every caller that
+/// waited for it runs its own trial instantiation.
 const TRIALS_MAX: u32 = 8;
 
-/// Bytes that one `read` of a blob gives at most.
+/// Maximum number of bytes returned by one blob `read`.
 pub const READ_BYTES_MAX: usize = 1 << 20;
 
-/// Longest sleep an agent may ask for, milliseconds; longer is cut to it.
+/// Longer sleeps requested by an agent are clamped to this.
 pub const SLEEP_MS_MAX: u64 = 60_000;

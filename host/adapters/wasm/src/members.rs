@@ -1,9 +1,9 @@
-//! Which slots are in a pool: a bit each where slots are small numbers, as the
-//! host gives them, and a search where they are not.
+//! The set of slots in a pool. Uses a bitmap for the small slot numbers that the host normally
+//! assigns, and binary search otherwise.
 
 use quorate_policy::Slot;
 
-/// Slots below this have a bit; 2^20 bits are 128 KiB.
+/// The bitmap covers slots below this value. 2^20 bits are 128 KiB.
 const DENSE_MAX: Slot = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -13,7 +13,7 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// The slots from now on; `ascending` must be so, strictly.
+    /// Replaces the set. The input must be strictly ascending.
     pub(crate) fn replace(&mut self, ascending: &[Slot]) {
         self.ascending.clear();
         self.ascending.extend_from_slice(ascending);

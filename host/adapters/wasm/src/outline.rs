@@ -1,8 +1,7 @@
-//! What can be read off a component without compiling it: its imports, its
-//! exports, and how large its functions are.
+//! Static inspection: reads a component's imports, exports and sizes without compiling it.
 //!
-//! Linear in the component's size and without recursion; nothing here trusts a
-//! length that the reader has not checked.
+//! Parsing takes linear time, does not recurse, and only uses lengths that the parser has
+//! validated.
 
 use wasmparser::{Encoding, Parser, Payload};
 
@@ -10,29 +9,29 @@ use crate::admit::AdmitError;
 use crate::contract::{Named, same_contract};
 use crate::limits::ShapeLimits;
 
-/// Size of a WebAssembly page, bytes.
+/// Size of a WebAssembly page.
 const PAGE_BYTES: u64 = 64 << 10;
 
-/// A component's outline.
+/// The imports, exports and sizes of a component.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outline {
-    /// Names that the component itself imports, in order.
+    /// Top-level import names, in order.
     pub imports: Vec<String>,
-    /// Names that the component itself exports, in order.
+    /// Top-level export names, in order.
     pub exports: Vec<String>,
-    /// Size of each core function body in it and in all it contains, bytes.
+    /// Size in bytes of each function body, including those in nested modules.
     pub bodies: Vec<usize>,
-    /// First size of each linear memory that it or what it contains defines, pages.
+    /// Initial size in pages of each linear memory, including nested ones.
     pub memories: Vec<u64>,
-    /// First size of each table that it or what it contains defines, elements.
+    /// Initial size in elements of each table, including nested ones.
     pub tables: Vec<u64>,
 }
 
 impl Outline {
-    /// Reads `bytes`.
+    /// Parses a component.
     pub fn read(bytes: &[u8]) -> Result<Self, AdmitError> {
         if !bytes.starts_with(b"\0asm") {
-            let reason = "it does not begin as one".to_owned();
+            let reason = "bad magic number".to_owned();
             return Err(AdmitError::NotComponent { reason });
         }
         let mut outline = Self::default();
@@ -82,20 +81,20 @@ impl Outline {
         Ok(outline)
     }
 
-    /// The size of the largest function body, bytes.
+    /// Returns the size of the largest function body in bytes.
     pub fn largest_body(&self) -> usize {
         self.bodies.iter().copied().max().unwrap_or(0)
     }
 
-    /// The sum of the squares of all function bodies' sizes, bytes²: in the worst case the
-    /// compiler's time grows with it.
+    /// Returns the sum of the squared function body sizes, in bytes². Worst-case compile time is
+    /// proportional to it.
     pub fn compile_cost(&self) -> u64 {
         let square =
             |size: &usize| u64::try_from(*size).map_or(u64::MAX, |size| size.saturating_mul(size));
         self.bodies.iter().map(square).fold(0, u64::saturating_add)
     }
 
-    /// Reads `bytes` if they are within `limits`.
+    /// Parses a component and checks it against `limits`.
     pub(crate) fn read_within(bytes: &[u8], limits: &ShapeLimits) -> Result<Self, AdmitError> {
         if bytes.len() > limits.component_bytes_max {
             let (got, limit) = (bytes.len(), limits.component_bytes_max);
@@ -117,7 +116,7 @@ impl Outline {
         Ok(outline)
     }
 
-    /// What it needs if each module in it is instantiated once.
+    /// Returns the resources needed if each module is instantiated once.
     pub(crate) fn needs(&self) -> Needs {
         let largest = |sizes: &[u64]| sizes.iter().copied().max().unwrap_or(0);
         let number = |sizes: &[u64]| u64::try_from(sizes.len()).unwrap_or(u64::MAX);
@@ -129,7 +128,7 @@ impl Outline {
         }
     }
 
-    /// Which of the known versions of a world it is of, by what it exports; `may` judges each import.
+    /// Returns the index of the `known` export that the component has. `may` validates each import.
     pub(crate) fn check_world(
         &self,
         world: &'static str,
@@ -163,34 +162,34 @@ impl Outline {
     }
 }
 
-/// What one instance takes from its pool.
+/// The pool resources that one instance needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Needs {
     pub(crate) memories: u64,
-    /// The largest memory's first size.
+    /// Initial size of the largest memory.
     pub(crate) memory_pages: u64,
     pub(crate) tables: u64,
-    /// The largest table's first size.
+    /// Initial size of the largest table.
     pub(crate) table_elements: u64,
 }
 
 impl Needs {
-    /// Of what, how much it needs, how much each instance of the pool is given.
+    /// Returns the name, required amount and per-instance limit of each resource.
     pub(crate) fn figures(self, limits: &ShapeLimits) -> [(&'static str, u64, u64); 4] {
         let memory_pages = u64::try_from(limits.memory_bytes_max).unwrap_or(u64::MAX) / PAGE_BYTES;
         [
             ("linear memories", self.memories, u64::from(limits.memories_max)),
-            ("pages of 64 KiB to begin with", self.memory_pages, memory_pages),
+            ("pages of 64 KiB at startup", self.memory_pages, memory_pages),
             ("tables", self.tables, u64::from(limits.tables_max)),
             (
-                "table elements to begin with",
+                "table elements at startup",
                 self.table_elements,
                 u64::from(limits.table_elements_max),
             ),
         ]
     }
 
-    /// Compares with what each instance of the pool is given.
+    /// Checks the needs against the per-instance limits.
     pub(crate) fn check(self, limits: &ShapeLimits) -> Result<(), AdmitError> {
         match self.figures(limits).into_iter().find(|(_what, needs, has)| needs > has) {
             Some((what, needs, has)) => Err(AdmitError::NeedsTooMuch { what, needs, has }),

@@ -1,7 +1,7 @@
-//! How long a component takes, beside what ships with the node and what runs without a sandbox.
+//! Benchmarks a component against the built-in plugins and their native implementations.
 //!
-//! Each figure is the median of rounds that all who are compared take in turns, so that whatever
-//! else the machine does meets all of them.
+//! Each result is the median of interleaved rounds, so that background load affects all candidates
+//! equally.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -25,39 +25,39 @@ use crate::trap::reason;
 const SEED: u64 = 7;
 const ROUNDS: usize = 9;
 const ROUND: Duration = Duration::from_millis(4);
-/// Picks at a time where a router leases them.
+/// The batch size that a router uses when it prefetches picks.
 const BATCH: u32 = 64;
 const WORKS: usize = 200;
 const WORK_MS_MAX: u64 = 10_000;
 
-/// What one pick of a policy takes.
+/// Pick latency of one policy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PolicyPace {
-    /// Its name.
+    /// The policy's name.
     pub policy: String,
-    /// Nanoseconds, where it is asked for one.
+    /// Nanoseconds per single pick.
     pub pick_ns: f64,
-    /// The same in calls of a [`BareCall`]: whether the machine is a slow one takes no part in that.
+    /// The same latency in multiples of a [`BareCall`], which factors out machine speed.
     pub pick_calls: f64,
-    /// Nanoseconds, where it is asked for 64 at a time.
+    /// Nanoseconds per pick in batches of 64.
     pub batched_ns: f64,
-    /// The same without a sandbox, where there is a native reference of that name.
+    /// Nanoseconds per single pick of the native policy of the same name, if there is one.
     pub native_ns: Option<f64>,
 }
 
-/// What the work of an agent takes, microseconds.
+/// Work latency of an agent, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct AgentPace {
-    /// The first piece of work, for which the instance is made.
+    /// The first work item, including instantiation.
     pub first_us: f64,
-    /// Half of all others take no longer.
+    /// Median of the remaining work items.
     pub p50_us: f64,
-    /// 99 of 100 others take no longer.
+    /// 99th percentile of the remaining work items.
     pub p99_us: f64,
 }
 
-/// A function that adds two numbers, in a module without the component model around it: the least that
-/// entering a sandbox costs on this machine at this time.
+/// A core-module function that adds two numbers. Measures the minimum cost of entering the sandbox
+/// on this machine under its current load.
 pub struct BareCall {
     store: Store<()>,
     add: TypedFunc<(i32, i32), i32>,
@@ -71,10 +71,10 @@ const BARE: &[u8] = b"\0asm\x01\0\0\0\
     \x0a\x09\x01\x07\0\x20\0\x20\x01\x6a\x0b";
 
 impl BareCall {
-    /// Compiles and instantiates it.
+    /// Compiles and instantiates the module.
     ///
     /// # Errors
-    /// The engine refuses it, for people.
+    /// Returns the engine's error message.
     pub fn new() -> Result<Self, String> {
         let made = || {
             let engine = Engine::default();
@@ -86,10 +86,10 @@ impl BareCall {
         made().map_err(|error: wasmtime::Error| reason(&error))
     }
 
-    /// Nanoseconds of one call, over a round of some milliseconds.
+    /// Returns the nanoseconds per call, averaged over a few milliseconds.
     ///
     /// # Errors
-    /// It trapped, for people.
+    /// Returns the trap message.
     pub fn time(&mut self) -> Result<f64, String> {
         time(1, |call| {
             let sum = self.add.call(&mut self.store, (1, i32::from(call % 2 == 0)));
@@ -108,10 +108,10 @@ struct Runner {
     rounds: Vec<[f64; 4]>,
 }
 
-/// Times a balancer beside all that ship with the node, each with as many endpoints.
+/// Benchmarks a balancer and all built-in balancers with the same number of endpoints.
 ///
 /// # Errors
-/// Why the component cannot be run, for people.
+/// Returns a human-readable message if the component cannot run.
 pub fn pace_balancer(component: &[u8], slots: usize) -> Result<Vec<PolicyPace>, String> {
     let host = |limits| PolicyHost::new(limits, None).map_err(|error| told(&error));
     let (trial, hot) = (host(PolicyLimits::trial())?, host(PolicyLimits::hot())?);
@@ -149,7 +149,7 @@ pub fn pace_balancer(component: &[u8], slots: usize) -> Result<Vec<PolicyPace>, 
     Ok(runners.into_iter().map(pace).collect())
 }
 
-/// Nanoseconds of one pick, over a round.
+/// Returns the nanoseconds per pick over one round.
 fn time_picks(policy: &mut dyn Balancer, at_once: u32) -> Result<f64, String> {
     let mut picked = Vec::new();
     time(at_once, |picks| {
@@ -162,11 +162,11 @@ fn time_picks(policy: &mut dyn Balancer, at_once: u32) -> Result<f64, String> {
     })
 }
 
-/// Nanoseconds of one of what is asked for so many at once, over a round.
+/// Returns the nanoseconds per operation over one round. Each call performs `at_once` operations.
 fn time(at_once: u32, mut ask: impl FnMut(u32) -> Result<(), String>) -> Result<f64, String> {
     let (begun, mut done) = (Instant::now(), 0_u32);
     while begun.elapsed() < ROUND {
-        // The clock is read once in 64, however they are asked for.
+        // Read the clock once per 64 operations, whatever the batch size.
         for _ask in 0..BATCH / at_once {
             ask(done)?;
             done += at_once;
@@ -180,11 +180,11 @@ fn median(mut figures: Vec<f64>) -> f64 {
     figures.get(figures.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Times an agent that is given `input` under the first of its capabilities. Runs on a tokio runtime
-/// with time.
+/// Benchmarks an agent by sending `input` to its first capability. Requires a tokio runtime with
+/// timers enabled.
 ///
 /// # Errors
-/// Why it cannot be run, or did not do it, for people.
+/// Returns a human-readable message if the agent cannot run or the work fails.
 pub async fn pace_agent(component: &[u8], input: Bytes) -> Result<AgentPace, String> {
     let host = |error: HostError| told(&error);
     let host = AgentHost::new(AgentLimits::trial(), None).map_err(host)?;
@@ -194,7 +194,7 @@ pub async fn pace_agent(component: &[u8], input: Bytes) -> Result<AgentPace, Str
         kind: WorkKind::Call,
         id: "1".to_owned(),
         attempt: 1,
-        capability: capability.ok_or("it describes no capability")?,
+        capability: capability.ok_or("the agent declares no capability")?,
         content_type: "text/plain".to_owned(),
         input: Payload::Inline(input),
         trace: TraceId(1),

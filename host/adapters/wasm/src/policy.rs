@@ -1,4 +1,4 @@
-//! Policies: admitted once, opened once for each worker.
+//! Admits policy components and creates their instances, one for each worker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,13 +27,13 @@ use crate::trap::{Cut, reason};
 const WORLD: &str = "quorate:balancer/policy@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
 
-/// Longest name a policy may have, bytes.
+/// Maximum length of a policy name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Most picks in one batch that a host asks for.
+/// Largest batch that the host requests.
 const BATCH_MAX: u32 = 4096;
 
-/// Runs policies of one class of limits.
+/// Runs policies of one limit class.
 pub struct PolicyHost {
     shared: Arc<Shared>,
     compiler: Compiler,
@@ -52,14 +52,14 @@ pub struct PolicyComponent {
     digest: Digest,
     descriptor: Arc<Descriptor>,
     code: Code<Arc<dyn Fitting>>,
-    /// Which of the `GENERATIONS` it is of.
+    /// Index into `ABI_VERSIONS`.
     generation: usize,
-    /// What its instances take of their thread, where others need that.
+    /// CPU use of all its instances. Set when they share a thread with the event loop.
     share: Option<Arc<Share>>,
 }
 
 impl PolicyHost {
-    /// A host with a pool of its own; `cache` keeps compiled code across restarts.
+    /// Creates a host with its own instance pool. `cache` persists compiled code across restarts.
     pub fn new(limits: PolicyLimits, cache: Option<Arc<CompileCache>>) -> Result<Self, HostError> {
         let engine = engine::policy(&limits)?;
         let ticker = engine::ticker(&engine, limits.net.map(|_net| engine::POLICY_TICK));
@@ -69,25 +69,25 @@ impl PolicyHost {
                 limits.shape.compile_time_max,
                 cache,
             ),
-            // Nothing is ever put in: a policy imports types, and types need no definition.
+            // The linker stays empty: policies import only types, which need no definition.
             linker: Linker::new(&engine),
             shared: Arc::new(Shared { engine, limits, ticker }),
         })
     }
 
-    /// The same, which has components compiled by this program, in a process of their own.
+    /// Compiles components in a subprocess that runs `program`.
     pub fn compiling_apart(self, program: CompilerProgram) -> Self {
         self.compiler.set_program(program);
         self
     }
 
-    /// Where the code of components came from so far.
+    /// Returns compile and cache hit counts.
     pub fn compiles(&self) -> CompileCounts {
         self.compiler.counts()
     }
 
-    /// Checks, compiles and tries the component. Blocks for as long as that takes, at
-    /// most the class's compile time and a moment; the compiler has a thread of its own.
+    /// Validates, compiles and trial-instantiates a component. Blocks for up to about the class's
+    /// compile timeout while another thread compiles.
     pub fn admit(&self, bytes: &[u8]) -> Result<Arc<PolicyComponent>, AdmitError> {
         let known: Vec<&str> = GENERATIONS.iter().map(|generation| generation.export).collect();
         let (digest, generation, pre) = self.compiled(bytes, WORLD, &known)?;
@@ -109,8 +109,8 @@ impl PolicyHost {
         &self.shared
     }
 
-    /// Checks that it is of the world, in one of the known versions, and imports types alone; and
-    /// compiles it.
+    /// Checks that the component implements a known version of the world and imports only types,
+    /// then compiles it.
     pub(crate) fn compiled(
         &self,
         bytes: &[u8],
@@ -137,22 +137,22 @@ impl PolicyHost {
 }
 
 impl PolicyComponent {
-    /// What it says of itself.
+    /// Returns the policy's self-description.
     pub fn descriptor(&self) -> &Descriptor {
         &self.descriptor
     }
 
-    /// The SHA-256 of the component.
+    /// Returns the component's SHA-256 digest.
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Whether its instances fit a pool of this shape.
+    /// Checks that instances fit a pool with these limits.
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
         engine::check_needs(self.newest().0.component(), shape)
     }
 
-    /// The number of its code, which grows when that was made better.
+    /// Returns the version of the compiled code, which increases when it is optimized.
     pub(crate) fn code_version(&self) -> u32 {
         self.code.version(|component| self.fit(component))
     }
@@ -166,14 +166,14 @@ impl PolicyComponent {
         Ok((GENERATIONS[self.generation].fit)(pre)?.into())
     }
 
-    /// An instance with an empty pool. `config` is UTF-8 JSON, empty for none.
+    /// Opens an instance with an empty pool. `config` is UTF-8 JSON or empty.
     pub fn open(&self, config: &[u8], seed: u64) -> Result<ComponentBalancer, OpenError> {
         let mut life = self.begin()?;
         let opened = life.speech.open(&mut life.store, config, seed, None);
         self.opened(life, opened)
     }
 
-    /// As `open`, going on from the state of a predecessor.
+    /// Like [`Self::open`], but restores a predecessor's state.
     pub fn restore(
         &self,
         config: &[u8],
@@ -192,7 +192,7 @@ impl PolicyComponent {
     fn begin(&self) -> Result<Life, OpenError> {
         let (fitting, _version) = self.newest();
         let (life, _said) = self.shared.begin(fitting.as_ref()).map_err(|(step, cut)| {
-            OpenError::Instantiate(format!("it failed in `{step}`: {cut}"))
+            OpenError::Instantiate(format!("`{step}` failed: {cut}"))
         })?;
         Ok(life)
     }
@@ -216,17 +216,17 @@ impl PolicyComponent {
     }
 }
 
-/// A store for one instance, with what it may use to begin.
+/// A store for one instance, with enough fuel to instantiate and open it.
 pub(crate) struct Instance {
     pub(crate) store: Store<Grown>,
     limits: PolicyLimits,
     net_ticks: Option<u64>,
-    /// Keeps the safety net's clock going for as long as the instance lives.
+    /// Keeps the epoch ticker running as long as the instance exists.
     _hold: Option<Hold>,
 }
 
 impl Instance {
-    /// Gives the next call its fuel, by how many items it is given.
+    /// Sets the fuel and timeout for a call with this many items.
     pub(crate) fn refuel(&mut self, items: usize) -> wasmtime::Result<()> {
         if let Some(ticks) = self.net_ticks {
             self.store.data_mut().late_since = None;
@@ -236,17 +236,17 @@ impl Instance {
     }
 }
 
-/// A store with one instance in it, described and not yet opened.
+/// A store and its instance, after `describe` and before `open`.
 pub(crate) struct Life {
     pub(crate) store: Store<Grown>,
     pub(crate) speech: Box<dyn Speech>,
     pub(crate) net_ticks: Option<u64>,
-    /// Keeps the safety net's clock going for as long as the instance lives.
+    /// Keeps the epoch ticker running as long as the instance exists.
     pub(crate) hold: Option<Hold>,
 }
 
 impl Shared {
-    /// A store of its own, whose guest may begin.
+    /// Creates a store that is ready for instantiation.
     pub(crate) fn instance(&self) -> wasmtime::Result<Instance> {
         let _hold = self.ticker.as_ref().map(Ticker::hold);
         let net_ticks = self.limits.net.map(ticks);
@@ -262,7 +262,7 @@ impl Shared {
         Ok(Instance { store, limits: self.limits.clone(), net_ticks, _hold })
     }
 
-    /// A fresh instance, and what it said of itself: `describe` is its first call.
+    /// Creates an instance and returns it with the result of `describe`, which must come first.
     fn begin(&self, fitting: &dyn Fitting) -> Result<(Life, Said), (&'static str, Cut)> {
         let failed = |step| move |error: wasmtime::Error| (step, Cut::of(&error));
         let Instance { mut store, net_ticks, _hold: hold, limits: _ } =
@@ -273,7 +273,7 @@ impl Shared {
     }
 }
 
-/// The net in ticks of the epoch, one more than fit, since the first may come at once.
+/// Converts a timeout to epoch ticks, adding one because the first tick may come immediately.
 fn ticks(net: Duration) -> u64 {
     u64::try_from(net.as_millis() / engine::POLICY_TICK.as_millis()).unwrap_or(u64::MAX - 1) + 1
 }
@@ -321,14 +321,14 @@ mod tests {
 
     #[test]
     fn a_policy_goes_on_by_better_code_from_where_it_is() {
-        let bytes = builtin::find("round-robin").expect("it ships").bytes;
+        let bytes = builtin::find("round-robin").expect("built in").bytes;
         let host = PolicyHost::new(PolicyLimits::simulated(), None).expect("a host");
-        let admit = || host.admit(bytes).expect("it is sound");
+        let admit = || host.admit(bytes).expect("admit");
         let (digest, shelf) = (admit().digest(), host.compiler.shelf());
         shelf.expect_better(digest, true);
         let quick = admit();
         let mut policies = [Arc::clone(&quick), admit()]
-            .map(|component| GuardedBalancer::open(component, b"", 1).expect("it opens"));
+            .map(|component| GuardedBalancer::open(component, b"", 1).expect("open"));
         let mut picks = |revision, better: &[usize]| {
             let slots = [3, 5, 7, 9];
             for at in better {
@@ -340,10 +340,10 @@ mod tests {
         assert_eq!(one, other);
         shelf.expect_better(digest, false);
         let [better, quick_still] = picks(2, &[0]);
-        assert_eq!(better, quick_still, "it has not begun anew");
+        assert_eq!(better, quick_still, "the state is preserved");
         assert_ne!(better, one);
-        assert_eq!((quick.code_version(), quick.code_version()), (1, 1), "it gets better once");
-        // The other's pool does not change: it learns of it from how its picks end.
+        assert_eq!((quick.code_version(), quick.code_version()), (1, 1), "upgraded only once");
+        // The second pool is unchanged, so that policy switches code in `observe`.
         policies[1].observe(&[]).expect("nothing ended");
         assert_eq!(policies[1].code(), 1);
         let picks = policies.each_mut().map(|policy| [0, 0, 0].map(|key| policy.pick(key, 1)));

@@ -1,9 +1,9 @@
-//! How much of its thread a policy takes.
+//! Limits the share of its thread that a policy may use.
 //!
-//! Policies answer on the thread of their node's log, and fuel is no time: a load that misses every cache
-//! costs as much of it as an addition. So a call that lasts is cut by the time that it computes, and calls
-//! that are each short are counted together: whoever is at work at nearly every tick of the engine's clock
-//! leaves the thread to nobody else. A call that waits for a processor which others have has done no wrong.
+//! Policies run on the node's event loop, and fuel does not measure time: a cache-missing load
+//! costs as much fuel as an addition. A long call is therefore interrupted based on its CPU time.
+//! Short calls are sampled together: a policy that is running at nearly every epoch tick is
+//! starving the event loop. Time spent descheduled does not count against a call.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -12,27 +12,27 @@ use wasmtime::{StoreContextMut, Trap, UpdateDeadline};
 use crate::engine::POLICY_TICK;
 use crate::grown::Grown;
 
-/// Ticks that are looked at together: less than a follower waits for its leader.
+/// Length of the sampling window, which is shorter than an election timeout.
 const WINDOW_TICKS: u64 = 10;
-/// At so many of them others may find it at work.
+/// Maximum number of ticks per window at which the policy may be running.
 const MET_MAX: u64 = 7;
-/// One call counts for so many at most: beyond that it has waited, or is cut by itself.
+/// Cap on the ticks charged to one call. A longer call was descheduled or hits its own timeout.
 const CALL_TICKS_MAX: u64 = 2;
 
-/// What all instances of a component have taken of late.
+/// Recent CPU use of all instances of one component.
 #[derive(Debug, Default)]
 pub(crate) struct Share(Mutex<Window>);
 
 #[derive(Debug, Default)]
 struct Window {
-    /// The tick with which it began.
+    /// The window's first tick.
     begun: u64,
-    /// How many ticks have met it at work since.
+    /// Ticks in this window at which the policy was running.
     met: u64,
 }
 
 impl Share {
-    /// A call was at work from one tick to a later one. Whether that is too much by now.
+    /// Records a call that ran from tick `from` to `to`. Returns whether the limit is now exceeded.
     #[cold]
     pub(crate) fn is_too_much(&self, from: u64, to: u64) -> bool {
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -48,7 +48,7 @@ impl Share {
     }
 }
 
-/// Called when a call has met its net, and at each tick from then on: cuts it where it computes.
+/// Runs when a call times out and on each later tick. Interrupts the call if it is using the CPU.
 pub(crate) fn judge(mut store: StoreContextMut<'_, Grown>) -> wasmtime::Result<UpdateDeadline> {
     let Some(now) = computed_ns() else { return Err(Trap::Interrupt.into()) };
     let late_since = *store.data_mut().late_since.get_or_insert(now);
@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(times(&busy), 1);
         let half: Vec<_> = (200..300).step_by(2).map(|tick| (tick, tick + 1)).collect();
         assert_eq!(times(&half), 0, "half of the thread is left");
-        assert_eq!(times(&[(400, 490), (500, 590), (600, 690)]), 0, "it has waited, not computed");
+        assert_eq!(times(&[(400, 490), (500, 590), (600, 690)]), 0, "descheduled, not busy");
     }
 
     #[test]

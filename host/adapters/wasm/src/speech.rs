@@ -1,5 +1,5 @@
-//! What a host says to a policy, in each generation of the contract that it knows: one generated
-//! module each, and an adapter that gives it the words of [`quorate_policy`].
+//! Abstracts over versions of the balancer ABI. Each supported version has generated bindings and
+//! an adapter that converts to the types of [`quorate_policy`].
 
 mod first;
 #[cfg(test)]
@@ -11,7 +11,7 @@ use wasmtime::component::{Component, InstancePre, ResourceAny};
 
 use crate::grown::Grown;
 
-/// What a policy says of itself, before anybody has judged it.
+/// A policy's descriptor before validation.
 pub(crate) struct Said {
     pub(crate) name: String,
     pub(crate) state_schema: u32,
@@ -20,16 +20,16 @@ pub(crate) struct Said {
     pub(crate) max_batch: u32,
 }
 
-/// The outer result is the sandbox's, the inner one the policy's.
+/// The outer error is a trap, and the inner one is a fault that the policy returned.
 pub(crate) type Answer<T> = wasmtime::Result<Result<T, Fault>>;
 
-/// Slots and values of one feature.
+/// A feature index, with slots and their new values.
 pub(crate) type Patch<'a> = (u32, &'a [Slot], &'a [i64]);
 
-/// One instance, whatever generation it is of.
+/// A policy instance of any ABI version.
 pub(crate) trait Speech: Send {
     fn describe(&mut self, store: &mut Store<Grown>) -> wasmtime::Result<Said>;
-    /// Opens a pool, in a predecessor's state where one is given.
+    /// Opens a pool, restoring `prior` if given.
     fn open(
         &mut self,
         store: &mut Store<Grown>,
@@ -74,20 +74,20 @@ pub(crate) trait Speech: Send {
     fn save(&mut self, store: &mut Store<Grown>, pool: ResourceAny) -> Answer<Snapshot>;
 }
 
-/// A component whose types are those of its generation.
+/// A component that was type-checked against its ABI version and can be instantiated.
 pub(crate) trait Fitting: Send + Sync {
     fn begin(&self, store: &mut Store<Grown>) -> wasmtime::Result<Box<dyn Speech>>;
     fn component(&self) -> &Component;
 }
 
-/// A generation of the contract.
+/// One version of the balancer ABI.
 pub(crate) struct Generation {
-    /// What its policies export.
+    /// The interface that its policies export.
     pub(crate) export: &'static str,
     pub(crate) fit: fn(InstancePre<Grown>) -> wasmtime::Result<Box<dyn Fitting>>,
 }
 
-/// Those that this host knows, the oldest first.
+/// The supported versions, oldest first.
 pub(crate) const GENERATIONS: &[Generation] = &[
     Generation { export: "quorate:balancer/balancing@0.1.0", fit: first::fit },
     #[cfg(test)]

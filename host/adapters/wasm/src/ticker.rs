@@ -1,5 +1,5 @@
-//! The clock of an engine's epochs: one thread an engine, started with the first
-//! [`Hold`], asleep while there is none, ended when the ticker is dropped.
+//! Advances an engine's epoch from a background thread. The thread starts with the first
+//! [`TickGuard`], sleeps while there is none, and stops when the ticker is dropped.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use wasmtime::{Engine, EngineWeak};
 
-/// Ticks an engine while something holds it.
+/// Advances an engine's epoch while any guard exists.
 pub(crate) struct Ticker {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -45,8 +45,8 @@ impl Ticker {
         }
     }
 
-    /// Ticks until the hold is dropped. Where no thread can be had the epoch stands
-    /// still and fuel alone cuts; that is logged.
+    /// Ticks until the guard is dropped. If the thread cannot be spawned, logs an error; the epoch
+    /// then stands still and only fuel limits guests.
     pub(crate) fn hold(&self) -> Hold {
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         if thread.is_none() {
@@ -56,7 +56,7 @@ impl Ticker {
                 .spawn(move || shared.run())
             {
                 Ok(handle) => *thread = Some(handle),
-                Err(error) => tracing::error!(%error, "no thread to tick a wasm engine's epoch"),
+                Err(error) => tracing::error!(%error, "cannot spawn the wasm epoch thread"),
             }
         }
         self.shared.lock().holds += 1;
@@ -71,13 +71,13 @@ impl Drop for Ticker {
         self.shared.changed.notify_all();
         let thread = self.thread.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(Err(_panic)) = thread.map(JoinHandle::join) {
-            tracing::error!("the thread that ticks a wasm engine's epoch panicked");
+            tracing::error!("the wasm epoch thread panicked");
         }
     }
 }
 
 impl Hold {
-    /// Ticks so far.
+    /// Returns the number of ticks so far.
     #[inline]
     pub(crate) fn ticks(&self) -> u64 {
         self.0.ticks.load(Ordering::Relaxed)
@@ -102,7 +102,7 @@ impl Shared {
                 state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             }
-            // A new hold or the end wakes the wait early; a tick too many harms nobody.
+            // A new guard or shutdown ends the wait early. An extra tick is harmless.
             let (guard, _timeout) = self
                 .changed
                 .wait_timeout(state, self.period)

@@ -1,17 +1,17 @@
-//! How a guest's run ended badly, in words.
+//! Classifies and formats wasmtime errors from guest calls.
 
 use quorate_types::text::clipped;
 use wasmtime::{Trap, WasmBacktrace};
 
-/// Longest reason that is kept, bytes; a guest chooses part of the text.
+/// Length limit for error text, part of which the guest controls.
 const REASON_BYTES_MAX: usize = 512;
 
-/// What cut a guest off.
+/// Why a guest call was aborted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cut {
     /// Fuel or wall time ran out.
     OverBudget,
-    /// Anything else.
+    /// Any other trap.
     Trap(String),
 }
 
@@ -20,7 +20,7 @@ impl Cut {
         match error.downcast_ref::<Trap>() {
             Some(&(Trap::OutOfFuel | Trap::Interrupt)) => Self::OverBudget,
             Some(trap) => Self::Trap(trap.to_string()),
-            // The error came out of a host function: the guest's frames are context, not cause.
+            // A host function failed. The guest backtrace is only context, so use the root cause.
             None if error.downcast_ref::<WasmBacktrace>().is_some() => {
                 Self::Trap(clipped(error.root_cause().to_string(), REASON_BYTES_MAX))
             }
@@ -32,13 +32,13 @@ impl Cut {
 impl std::fmt::Display for Cut {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::OverBudget => f.write_str("it ran over its budget of fuel or time"),
+            Self::OverBudget => f.write_str("the component ran over its budget of fuel or time"),
             Self::Trap(reason) => f.write_str(reason),
         }
     }
 }
 
-/// The whole chain of causes on one line, cut to a bound.
+/// Formats the chain of causes as one line of bounded length.
 pub(crate) fn reason(error: &wasmtime::Error) -> String {
     clipped(format!("{error:#}").replace('\n', " "), REASON_BYTES_MAX)
 }

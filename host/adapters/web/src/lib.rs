@@ -1,10 +1,10 @@
-//! The web, as far as a node's owner has opened it to an agent: requests to hosts that the
-//! node file names, and to no other. The only room that speaks TLS.
+//! Outbound HTTP for agents, restricted to the allowlist in the node's config file. The only crate
+//! that uses TLS.
 //!
-//! A host is named as it stands in a URL, with its port where that is not the scheme's own;
-//! `*.example.org` names every host under that one. What a name resolves to is the owner's
-//! word: a host that is named may be anywhere. Redirects are not followed, since they would
-//! lead to hosts that nobody named, and proxies of the environment are not used.
+//! An allowlist entry is a host as written in a URL, with the port unless it is the scheme's
+//! default. `*.example.org` matches every subdomain. An allowed name is trusted whatever it
+//! resolves to. Redirects are not followed, since they could leave the allowlist, and proxy
+//! environment variables are ignored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,7 @@ use quorate_types::Refusal;
 use quorate_types::text::told;
 use quorate_types::web::{WEB_BYTES_MAX, WebRequest, WebResponse};
 
-/// Headers by which a request would reach another host than it names, or end where it does not: they
-/// are ours to set.
+/// Headers that agents may not set, because they could reroute a request or change its framing.
 const OWN_HEADERS: [&str; 8] = [
     "connection",
     "content-length",
@@ -38,11 +37,11 @@ const OWN_HEADERS: [&str; 8] = [
 type Body = Full<Bytes>;
 type Connector = HttpsConnector<HttpConnector>;
 
-/// Connections that all agents of a node share.
+/// An HTTP client whose connection pool is shared by all agents of a node.
 #[derive(Clone, Debug)]
 pub struct Web {
     client: Client<Connector, Body>,
-    /// Whether this machine has certificates to judge others by.
+    /// Whether this machine has root certificates.
     judges: bool,
 }
 
@@ -68,17 +67,17 @@ impl Default for Web {
 fn trusting_nobody() -> rustls::ClientConfig {
     let builder = rustls::ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let Ok(builder) = builder.with_safe_default_protocol_versions() else {
-        unreachable!("ring has the protocol versions that are safe")
+        unreachable!("ring supports the default protocol versions")
     };
     builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth()
 }
 
 impl Web {
-    /// Sends a request to one of the `hosts`.
+    /// Sends a request if its host is in the `hosts` allowlist.
     ///
     /// # Errors
-    /// `Invalid` where it is no request, `Denied` where its host is not named, `TooLarge`, `Timeout`, and
-    /// `Unavailable` where the host was not reached.
+    /// `Invalid` for a malformed request, `Denied` for a host that is not allowed, `TooLarge`,
+    /// `Timeout`, or `Unavailable` if the host is unreachable.
     pub async fn send(
         &self,
         hosts: &[String],
@@ -97,13 +96,13 @@ impl Web {
     ) -> Result<WebResponse, Refusal> {
         let WebRequest { method, url, headers, body, within_ms: _ } = request;
         let invalid = |what: &str| Refusal::Invalid(format!("`{url}`: {what}"));
-        let uri: Uri = url.parse().map_err(|_bad| invalid("this is no URL"))?;
+        let uri: Uri = url.parse().map_err(|_bad| invalid("invalid URL"))?;
         let authority =
-            uri.authority().ok_or_else(|| invalid("a URL begins with http:// or https://"))?;
+            uri.authority().ok_or_else(|| invalid("the URL must start with http:// or https://"))?;
         if !hosts.iter().any(|host| names(host, authority.as_str())) {
             return Err(Refusal::Denied(format!(
-                "the node lets this agent speak to {}, and not to `{authority}`; its owner names hosts under \
-                 `http` of the [[agent]]",
+                "host `{authority}` is not allowed (this agent may reach {}); add it to `http` \
+         under [[agent]] in the config file",
                 if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
             )));
         }
@@ -112,14 +111,14 @@ impl Web {
             return Err(Refusal::Unavailable(why.to_owned()));
         }
         let method =
-            Method::from_bytes(method.as_bytes()).map_err(|_bad| invalid("no such method"))?;
+            Method::from_bytes(method.as_bytes()).map_err(|_bad| invalid("invalid method"))?;
         let mut sent = Request::new(Full::new(body));
         (*sent.method_mut(), *sent.uri_mut()) = (method, uri);
         for (name, value) in headers {
-            let bad = || invalid(&format!("`{name}` is no header, or its value is none"));
+            let bad = || invalid(&format!("invalid name or value for header `{name}`"));
             let named = HeaderName::try_from(&name).map_err(|_bad| bad())?;
             if OWN_HEADERS.contains(&named.as_str()) {
-                return Err(invalid(&format!("the header `{named}` is the node's to set")));
+                return Err(invalid(&format!("the header `{named}` is reserved for the node")));
             }
             let value = HeaderValue::try_from(value).map_err(|_bad| bad())?;
             sent.headers_mut().append(named, value);
@@ -129,11 +128,11 @@ impl Web {
         let response = self.client.request(sent).await.map_err(|error| lost(&error))?;
         let (head, body) = response.into_parts();
         let limit = u64::try_from(WEB_BYTES_MAX).unwrap_or(u64::MAX);
-        // What is known of it before it comes, or that it went on beyond the limit.
+        // Report the announced length, or one byte over the limit if that is larger.
         let announced = body.size_hint().lower();
         let large = || {
             let got = announced.max(limit.saturating_add(1));
-            Refusal::TooLarge { what: format!("what {url} answers"), got, limit }
+            Refusal::TooLarge { what: format!("the response from {url}"), got, limit }
         };
         if announced > limit {
             return Err(large());
@@ -150,7 +149,7 @@ impl Web {
     }
 }
 
-/// Whether a rule names the host, and the port, of a URL. A user name in it is never named.
+/// Whether an allowlist rule matches a URL's host and port. URLs with a user name never match.
 fn names(rule: &str, authority: &str) -> bool {
     let (rule, authority) = (rule.to_ascii_lowercase(), authority.to_ascii_lowercase());
     match rule.strip_prefix('*') {
@@ -182,7 +181,7 @@ mod tests {
         }
     }
 
-    /// Answers one request with these bytes; gives what it was asked.
+    /// Serves one request with a fixed response. The task returns the request that it received.
     async fn served(answer: &'static str) -> (String, tokio::task::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string();
@@ -190,7 +189,7 @@ mod tests {
             let (mut stream, _peer) = listener.accept().await.expect("a client");
             let mut head = vec![0; 4096];
             let read = stream.read(&mut head).await.expect("a request");
-            stream.write_all(answer.as_bytes()).await.expect("it listens");
+            stream.write_all(answer.as_bytes()).await.expect("write the response");
             String::from_utf8_lossy(&head[..read]).into_owned()
         });
         (address, serving)
@@ -207,7 +206,7 @@ mod tests {
         assert!(
             response.headers.contains(&("location".to_owned(), "http://elsewhere/".to_owned()))
         );
-        let asked = serving.await.expect("it served");
+        let asked = serving.await.expect("server task");
         assert!(
             asked.starts_with("GET /page?q=1 HTTP/1.1") && asked.contains("text/plain"),
             "{asked}"
@@ -223,7 +222,7 @@ mod tests {
             matches!(refused, Err(Refusal::TooLarge { got: 8_388_609, limit: 8_388_608, .. })),
             "{refused:?}"
         );
-        serving.await.expect("it served");
+        serving.await.expect("server task");
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! Blobs as an agent sees them: readers and writers, which are its only files.
+//! The `quorate:host/blobs` interface: blob readers and writers, an agent's only file-like I/O.
 
 use bytes::Bytes;
 use quorate_types::limits::BLOB_BYTES_MAX;
@@ -11,7 +11,7 @@ use crate::bindings::agent::quorate::common::types::Fault;
 use crate::bindings::agent::quorate::host::blobs;
 use crate::limits::READ_BYTES_MAX;
 
-/// A blob being read. Held whole: it was verified whole.
+/// An open blob. The whole content is in memory, because its digest was verified.
 #[expect(unreachable_pub, reason = "the generated bindings re-export it")]
 #[derive(Debug)]
 pub struct Reader {
@@ -27,7 +27,7 @@ pub struct Writer {
 }
 
 impl AgentState {
-    /// Accounts for `more` bytes in open readers and writers, or says why not.
+    /// Reserves `more` bytes for open readers and writers, or fails if a limit would be exceeded.
     pub(super) fn hold_bytes(&mut self, more: u64) -> Result<(), Fault> {
         let held = self.held_bytes.saturating_add(more);
         let limit = self.limits.held_bytes_max;
@@ -44,7 +44,7 @@ impl AgentState {
         Ok(())
     }
 
-    /// A blob that is accounted for before it is in memory.
+    /// Reads a blob, reserving its memory before fetching it.
     async fn read_held(&mut self, digest: Digest) -> Result<Reader, Fault> {
         let said = self.env.blob_bytes(digest).await.map_err(fault_of_blob)?;
         self.hold_bytes(said)?;
@@ -53,7 +53,7 @@ impl AgentState {
             read.inspect_err(|_refusal| self.release_bytes(said)).map_err(fault_of_blob)?;
         let size = length(content.len());
         if size != said {
-            // Whoever said it has not shown it.
+            // The reported size was unverified and turned out to be wrong.
             self.release_bytes(said);
             self.hold_bytes(size)?;
         }
@@ -142,7 +142,7 @@ impl blobs::HostWriter for AgentState {
     }
 }
 
-/// Content that no node has may come yet; the rest is as with keys.
+/// Like `fault`, but a missing blob is retryable because it may still arrive.
 fn fault_of_blob(refusal: Refusal) -> Fault {
     if matches!(refusal, Refusal::NotFound(_)) {
         return Fault::Internal(refusal.to_string());

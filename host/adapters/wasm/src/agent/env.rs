@@ -1,5 +1,5 @@
-//! What an agent's node does for it. Drivers implement it: a real node with files and a
-//! clock, a simulated one without.
+//! The services that a node provides to an agent. Production nodes implement them with real I/O and
+//! time, and tests with fakes.
 
 use bytes::Bytes;
 use quorate_types::door::Pending;
@@ -7,52 +7,52 @@ use quorate_types::kv::{Expect, Revision};
 use quorate_types::web::{WebRequest, WebResponse};
 use quorate_types::{Digest, Refusal, TraceId};
 
-/// How much a line matters.
+/// Severity of an agent's log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// For whoever debugs the agent.
+    /// Debugging detail.
     Debug,
-    /// Of note.
+    /// Normal operation.
     Info,
-    /// Something went not as it should.
+    /// An unexpected condition.
     Warn,
-    /// Something failed.
+    /// A failure.
     Error,
 }
 
-/// Work that an agent has for another.
+/// A call from one agent to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentCall {
-    /// What the other must be able to do.
+    /// The capability that the callee must have.
     pub capability: String,
     /// Media type of the body.
     pub content_type: String,
-    /// The body.
+    /// Request body.
     pub body: Bytes,
-    /// Within this span there is a reply or a refusal, milliseconds.
+    /// Timeout in milliseconds.
     pub deadline_ms: u64,
-    /// Whether it may run twice.
+    /// Whether the call may safely run twice.
     pub idempotent: bool,
-    /// That of the work which makes it.
+    /// Trace ID of the calling work item.
     pub trace: TraceId,
 }
 
 fn nobody<T: Send + 'static>(what: &str) -> Pending<Result<T, Refusal>> {
-    let why = format!("there is no {what} here");
+    let why = format!("{what} is not available in this environment");
     Box::pin(std::future::ready(Err(Refusal::Invalid(why))))
 }
 
-/// The node, as an agent needs it. What a driver leaves out is refused.
+/// Node services available to an agent. Storage and network methods fail unless overridden.
 pub trait AgentEnv: Send + Sync + 'static {
     /// Milliseconds since 1970-01-01 UTC; virtual in simulation.
     fn now_ms(&self) -> u64;
 
-    /// Waits. Deadlines of work wait on this too, so that in simulation they are virtual.
+    /// Sleeps. Work deadlines also use this method, so they follow virtual time in simulation.
     fn sleep(&self, ms: u64) -> Pending<()> {
         Box::pin(tokio::time::sleep(std::time::Duration::from_millis(ms)))
     }
 
-    /// A line of the agent's, already cut and counted. Called inside the work's tracing span.
+    /// Logs a line that is already truncated and rate limited. Runs inside the work's span.
     fn log(&self, level: Level, text: &str) {
         match level {
             Level::Debug => tracing::debug!(target: "quorate::agent", "{text}"),
@@ -62,61 +62,60 @@ pub trait AgentEnv: Send + Sync + 'static {
         }
     }
 
-    /// How long a blob is, bytes, as whoever has it says: so that room is made before it comes. It is
-    /// read for that where a driver does not know better.
+    /// Returns a blob's unverified size in bytes, so that memory can be reserved before the fetch.
+    /// The default implementation reads the whole blob.
     fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>> {
         let content = self.read_blob(digest);
         Box::pin(async move { Ok(u64::try_from(content.await?.len()).unwrap_or(u64::MAX)) })
     }
 
-    /// A blob, whole and verified, fetched from a peer where it is not here.
+    /// Returns a whole, verified blob, fetching it from a peer if necessary.
     fn read_blob(&self, _digest: Digest) -> Pending<Result<Bytes, Refusal>> {
-        nobody("store of blobs")
+        nobody("blob storage")
     }
 
-    /// Stores a blob durably and gives its digest.
+    /// Stores a blob durably and returns its digest.
     fn write_blob(&self, _content: Bytes) -> Pending<Result<Digest, Refusal>> {
-        nobody("store of blobs")
+        nobody("blob storage")
     }
 
-    /// A key of the agent's own: its value, and when it was put last.
+    /// Returns the value and modification revision of one of the agent's keys.
     fn get_key(&self, _key: String) -> Pending<Result<Option<(Bytes, Revision)>, Refusal>> {
-        nobody("store of keys")
+        nobody("key-value storage")
     }
 
-    /// Puts a value, or takes the key away where there is none; none comes back where the key is not as
-    /// expected.
+    /// Sets a key, or deletes it if the value is `None`. Returns `None` if the precondition fails.
     fn change_key(
         &self,
         _key: String,
         _value: Option<Bytes>,
         _expect: Option<Expect>,
     ) -> Pending<Result<Option<Revision>, Refusal>> {
-        nobody("store of keys")
+        nobody("key-value storage")
     }
 
-    /// Keys of the agent's own that begin so, after this one, as many at most.
+    /// Lists up to `limit` of the agent's keys with this prefix, starting after `after`.
     fn find_keys(
         &self,
         _prefix: String,
         _after: Option<String>,
         _limit: u32,
     ) -> Pending<Result<Vec<String>, Refusal>> {
-        nobody("store of keys")
+        nobody("key-value storage")
     }
 
-    /// Has another agent do something, and gives its whole reply.
+    /// Calls another agent and returns its complete reply.
     fn call(&self, _call: AgentCall) -> Pending<Result<Bytes, Refusal>> {
-        nobody("other agent")
+        nobody("calling other agents")
     }
 
-    /// Sends a request to the web.
+    /// Sends an outbound HTTP request.
     fn send_http(&self, _request: WebRequest) -> Pending<Result<WebResponse, Refusal>> {
-        nobody("way into the web")
+        nobody("outbound HTTP")
     }
 }
 
-/// The environment of an agent's first life: it has only to say who it is.
+/// An empty environment for the trial instantiation, which only calls `describe`.
 pub(crate) struct NoEnv;
 
 impl AgentEnv for NoEnv {

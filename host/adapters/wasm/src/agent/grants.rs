@@ -1,4 +1,4 @@
-//! What an agent may import: each interface by itself.
+//! Grants: per-interface permissions that control what an agent may import.
 
 use std::str::FromStr;
 
@@ -15,26 +15,26 @@ const TYPES: &str = "quorate:common/types@0.1.0";
 /// An interface of `quorate:host`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grant {
-    /// Lines in the node's log.
+    /// Write to the node's log.
     Log,
-    /// The time, and waiting.
+    /// Read the time and sleep.
     Clock,
-    /// Seeded chance.
+    /// Seeded random numbers.
     Random,
-    /// Content by its digest.
+    /// Read and write content-addressed blobs.
     Blobs,
-    /// Keys of its own.
+    /// Read and write the agent's own keys.
     Keys,
-    /// Other agents.
+    /// Call other agents.
     Calls,
-    /// Words before the end.
+    /// Stream partial replies and report progress.
     Output,
-    /// The hosts of the web that the node's owner names.
+    /// Send HTTP requests to hosts on the node's allowlist.
     Http,
 }
 
 impl Grant {
-    /// All of them.
+    /// Every grant.
     pub const ALL: [Self; 8] = [
         Self::Log,
         Self::Clock,
@@ -46,7 +46,7 @@ impl Grant {
         Self::Http,
     ];
 
-    /// Its name, as in manifests and node files.
+    /// Returns the name used in manifests and config files.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Log => "log",
@@ -78,9 +78,9 @@ impl Grant {
     }
 }
 
-/// Why a text names no grant.
+/// An unrecognized grant name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no grant; there are log, clock, random, blobs, keys, calls, output and http")]
+#[error("unknown grant `{0}`; use log, clock, random, blobs, keys, calls, output or http")]
 pub struct UnknownGrant(String);
 
 impl FromStr for Grant {
@@ -92,18 +92,18 @@ impl FromStr for Grant {
     }
 }
 
-/// Which interfaces of `quorate:host` an agent may import.
+/// The set of `quorate:host` interfaces that an agent may import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Grants(u8);
 
 impl Grants {
-    /// Nothing: pure computation.
+    /// No grants: the agent can only compute.
     pub const NONE: Self = Self(0);
 
-    /// Everything that there is.
+    /// Every grant.
     pub const ALL: Self = Self(u8::MAX);
 
-    /// Those that both have.
+    /// Returns the intersection of both sets.
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
@@ -112,7 +112,7 @@ impl Grants {
         self.0 & grant.bit() != 0
     }
 
-    /// Refuses an import that is unknown or not granted.
+    /// Rejects an import that is unknown or not granted.
     pub(crate) fn check(self, import: &str) -> Result<(), AdmitError> {
         if same_contract(import, TYPES) {
             return Ok(());
@@ -138,7 +138,7 @@ impl Grants {
         }
     }
 
-    /// Puts into the linker what is granted and nothing else.
+    /// Adds only the granted interfaces to the linker.
     pub(crate) fn link(self, linker: &mut Linker<AgentState>) -> wasmtime::Result<()> {
         type Own = HasSelf<AgentState>;
         Grant::ALL.into_iter().filter(|grant| self.has(*grant)).try_for_each(|grant| match grant {
@@ -169,7 +169,7 @@ mod tests {
         let grants: Grants =
             ["log", "keys"].map(|name| name.parse().unwrap()).into_iter().collect();
         assert!(grants.check("quorate:host/keys@0.1.0").is_ok());
-        assert!(grants.check("quorate:host/log@0.1.7").is_ok(), "a later one adds");
+        assert!(grants.check("quorate:host/log@0.1.7").is_ok(), "patch versions are compatible");
         assert!(grants.check("quorate:common/types@0.1.0").is_ok());
         let said = |import| grants.check(import).unwrap_err().to_string();
         assert!(said("quorate:host/http@0.1.0").contains("grant `http`"));

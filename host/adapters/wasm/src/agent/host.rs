@@ -1,4 +1,4 @@
-//! Admission of agents, and the small host functions: log, clock, random.
+//! Agent admission, per-store state, and the `log`, `clock` and `random` host interfaces.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -31,19 +31,18 @@ use crate::trap::{Cut, reason};
 
 pub(crate) const EXPORT: &str = "quorate:agent/working@0.1.0";
 
-/// Parts of replies and words about progress in a second: each is an input of the node's one thread.
+/// Limit on reply parts and progress reports per second. Each is an input to the event loop.
 const WORDS_MAX: u32 = 1_000;
 
-/// Longest name of an agent or a capability, bytes.
+/// Maximum length of an agent or capability name.
 const NAME_BYTES_MAX: usize = 128;
 
-/// Most capabilities of one agent.
 const CAPABILITIES_MAX: usize = 64;
 
-/// Slices that a first life may take: a second, and as much fuel as a second burns.
+/// Slices allowed for the trial instantiation: one second, or the equivalent in fuel.
 const FIRST_LIFE_SLICES: u64 = 1_000;
 
-/// Runs agents of one class of limits.
+/// Runs agents of one limit class.
 pub struct AgentHost {
     shared: Arc<Shared>,
     compiler: Compiler,
@@ -65,16 +64,16 @@ pub struct AgentComponent {
     descriptor: AgentDescriptor,
 }
 
-/// What an agent says of itself.
+/// An agent's self-description.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentDescriptor {
-    /// Its name.
+    /// The agent's name.
     pub name: String,
-    /// What it can do.
+    /// The capabilities that the agent serves.
     pub capabilities: CapabilitySet,
 }
 
-/// What a store holds beside the guest.
+/// Host-side state of one agent store.
 pub(crate) struct AgentState {
     pub(crate) env: Arc<dyn AgentEnv>,
     pub(crate) limits: AgentLimits,
@@ -84,22 +83,20 @@ pub(crate) struct AgentState {
     pub(crate) grown: Grown,
     rng: Rng,
     log: LogLimit,
-    /// Who is told of the work in hand before it ends.
+    /// Receives reply parts and progress for the current work item.
     pub(crate) listener: Option<Listener>,
-    /// Whether that work is a call.
     pub(crate) is_call: bool,
-    /// Its trace.
     pub(crate) trace: TraceId,
-    /// Bytes of its reply that were said already.
+    /// Reply bytes already streamed.
     pub(crate) said_bytes: u64,
     words: Lines,
 }
 
-/// What all instances of one agent may log together, across their lives. Clones share it.
+/// A log rate limit shared by all instances of one agent, across restarts. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct LogLimit(Arc<Mutex<Lines>>);
 
-/// Counts lines by the second.
+/// A fixed-window rate limiter with one-second windows.
 #[derive(Debug, Default)]
 struct Lines {
     second: u64,
@@ -108,12 +105,12 @@ struct Lines {
 }
 
 impl AgentHost {
-    /// A host with a pool of its own; `cache` keeps compiled code across restarts.
+    /// Creates a host with its own instance pool. `cache` persists compiled code across restarts.
     pub fn new(limits: AgentLimits, cache: Option<Arc<CompileCache>>) -> Result<Self, HostError> {
         Self::within(MemoryBudget::new(usize::MAX), limits, cache)
     }
 
-    /// The same, whose agents have no more memory together than others leave them.
+    /// Like [`Self::new`], but agents draw their memory from a shared budget.
     pub(crate) fn within(
         memory: Arc<MemoryBudget>,
         limits: AgentLimits,
@@ -135,19 +132,19 @@ impl AgentHost {
         })
     }
 
-    /// As [`PolicyHost::compiling_apart`](crate::PolicyHost::compiling_apart).
+    /// Compiles components in a subprocess that runs `program`.
     pub fn compiling_apart(self, program: CompilerProgram) -> Self {
         self.compiler.set_program(program);
         self
     }
 
-    /// Where the code of components came from so far.
+    /// Returns compile and cache hit counts.
     pub fn compiles(&self) -> CompileCounts {
         self.compiler.counts()
     }
 
-    /// Checks, compiles and tries the component. Blocks for as long as that takes, at
-    /// most the class's compile time and a moment; the compiler has a thread of its own.
+    /// Validates, compiles and trial-instantiates a component. Blocks for up to about the class's
+    /// compile timeout while another thread compiles.
     pub fn admit(&self, bytes: &[u8], grants: Grants) -> Result<Arc<AgentComponent>, AdmitError> {
         let shape = &self.shared.limits.shape;
         let outline = Outline::read_within(bytes, shape)?;
@@ -167,42 +164,42 @@ impl AgentHost {
 }
 
 impl AgentComponent {
-    /// What it says of itself.
+    /// Returns the agent's self-description.
     pub fn descriptor(&self) -> &AgentDescriptor {
         &self.descriptor
     }
 
-    /// The SHA-256 of the component.
+    /// Returns the component's SHA-256 digest.
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// How many pieces of work all agents of its class can have in hand at once on this node.
+    /// Returns the node's concurrency limit for all agents of this class together.
     pub fn slots_max(&self) -> u32 {
         self.shared.limits.slots_max()
     }
 
-    /// Whether its instances take the places of the other's, as those of one class do.
+    /// Whether both components use the same instance pool, as components of one class do.
     pub fn shares_places(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
-    /// Whether an instance may stay while it has no work: not where those at work are short of memory.
+    /// Whether idle instances may be retained. False when busy instances need the memory.
     pub fn may_wait(&self) -> bool {
         self.shared.memory.is_half_free()
     }
 
-    /// Whether its instances fit a pool of this shape.
+    /// Checks that instances fit a pool with these limits.
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
         engine::check_needs(self.newest().0.instance_pre().component(), shape)
     }
 
-    /// What its instances begin with now, and its number, which grows when its code was made better.
+    /// Returns the code for new instances and its version, which increases when it is optimized.
     pub(crate) fn newest(&self) -> (AgentPre<AgentState>, u32) {
         self.code.newest(|component| self.shared.link(self.grants, component))
     }
 
-    /// An agent of this kind. Its instance is made with its first work.
+    /// Creates an agent. Instantiation is deferred until its first work item.
     pub fn start(self: &Arc<Self>, env: Arc<dyn AgentEnv>, seed: u64) -> AgentInstance {
         AgentInstance::new(Arc::clone(self), env, seed)
     }
@@ -219,7 +216,7 @@ impl Shared {
         AgentPre::new(linker.instantiate_pre(component)?)
     }
 
-    /// Keeps the clock of slices going while an agent runs.
+    /// Keeps the epoch ticker running while an agent executes.
     pub(crate) fn hold(&self) -> Option<Hold> {
         self.ticker.as_ref().map(Ticker::hold)
     }
@@ -232,8 +229,8 @@ impl Shared {
         store
     }
 
-    /// Asks a fresh instance who it is. Nothing that it is given waits, so that the
-    /// fiber ends within one poll or is cut.
+    /// Calls `describe` on a new instance. `NoEnv` never blocks, so the fiber either finishes
+    /// within one poll or is interrupted.
     fn first_life(&self, pre: &AgentPre<AgentState>) -> Result<working::Descriptor, AdmitError> {
         let failed = |step| {
             move |error: wasmtime::Error| AdmitError::FirstLife {
@@ -257,7 +254,7 @@ impl Shared {
             working.call_describe(&mut store).await.map_err(failed("describe"))
         };
         life.now_or_never().unwrap_or_else(|| {
-            let reason = "it waited for something".to_owned();
+            let reason = "the call blocked on a host function".to_owned();
             Err(AdmitError::FirstLife { step: "describe", reason })
         })
     }
@@ -286,26 +283,26 @@ impl AgentState {
         }
     }
 
-    /// Whether it may say one word more in this second; if not, after how many milliseconds.
+    /// Applies the output rate limit. The error is the delay until the next window, in ms.
     pub(crate) fn may_speak(&mut self) -> Result<(), u64> {
         let now_ms = self.env.now_ms();
         let (may, _untold) = self.words.admit(now_ms, WORDS_MAX);
         if may { Ok(()) } else { Err(1_000 - now_ms % 1_000) }
     }
 
-    /// Takes up another piece of work.
+    /// Resets the per-work state.
     pub(crate) fn begin(&mut self, is_call: bool, trace: TraceId, listener: Option<Listener>) {
         (self.is_call, self.trace, self.listener, self.said_bytes) = (is_call, trace, listener, 0);
         if let Some(portion) = &mut self.grown.portion {
-            // Once it has done without, its next trap is its own.
+            // The instance survived the denied allocation, so a later trap is its own fault.
             portion.was_refused = false;
         }
     }
 }
 
 impl Lines {
-    /// Whether one more line may be written now, and how many were dropped in an
-    /// earlier second that nobody was told of.
+    /// Returns whether another line is allowed now, and the number of lines dropped in an earlier
+    /// window that have not been reported yet.
     fn admit(&mut self, now_ms: u64, lines_max: u32) -> (bool, u64) {
         let second = now_ms / 1000;
         let untold = if second == self.second {
@@ -332,7 +329,7 @@ impl log::Host for AgentState {
             lines.admit(self.env.now_ms(), self.limits.log_lines_max)
         };
         if untold > 0 {
-            self.env.log(Level::Warn, &format!("{untold} lines were dropped: over the rate"));
+            self.env.log(Level::Warn, &format!("{untold} log lines dropped: rate limit exceeded"));
         }
         if may {
             let text = clipped(text, self.limits.log_line_bytes_max);
@@ -368,7 +365,7 @@ impl random::Host for AgentState {
 fn descriptor(said: working::Descriptor) -> Result<AgentDescriptor, AdmitError> {
     let too_many = said.capabilities.len() > CAPABILITIES_MAX;
     let fits = |name: &String| !name.is_empty() && name.len() <= NAME_BYTES_MAX;
-    // Its keys are kept under its name.
+    // The name is part of the agent's key prefix, so it must not contain `/`.
     if too_many
         || !fits(&said.name)
         || said.name.contains('/')

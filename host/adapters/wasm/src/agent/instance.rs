@@ -1,4 +1,4 @@
-//! An agent at work.
+//! A running agent: instantiates it on demand, executes work under a deadline, validates results.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::bindings::agent::exports::quorate::agent::working;
 use crate::limits::Slice;
 use crate::trap::{Cut, reason};
 
-/// What kind of work it is; results are bounded by it.
+/// The kind of a work item, which determines its result size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkKind {
     /// A durable task.
@@ -29,61 +29,61 @@ pub enum WorkKind {
     Call,
 }
 
-/// One piece of work.
+/// One task attempt or call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Work {
     /// Task or call.
     pub kind: WorkKind,
-    /// Its id; the same when the same attempt is delivered again.
+    /// Work ID, unchanged when the same attempt is redelivered.
     pub id: String,
-    /// Its attempt, from 1.
+    /// Attempt number, starting at 1.
     pub attempt: u32,
-    /// What is wanted of the agent.
+    /// The requested capability.
     pub capability: String,
     /// Media type of the input.
     pub content_type: String,
     /// The input.
     pub input: Payload,
-    /// The trace it belongs to.
+    /// Trace ID.
     pub trace: TraceId,
-    /// Cut after this span, milliseconds.
+    /// Timeout in milliseconds.
     pub deadline_ms: u64,
 }
 
-/// Why work was not done.
+/// Why a work item failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AgentFault {
-    /// The agent says that the input is wrong. Not retried.
+    /// The agent rejected the input. Not retried.
     #[error("the agent refused its input: {0}")]
     Invalid(String),
-    /// The agent cannot do it now.
+    /// The agent is temporarily unavailable. Holds the retry delay in milliseconds.
     #[error("the agent is unavailable; try again in {0} ms")]
     Unavailable(u64),
-    /// The agent failed and says so.
+    /// The agent reported an error.
     #[error("the agent failed: {0}")]
     Failed(String),
-    /// The agent trapped; its instance is gone.
+    /// The agent trapped, and its instance was dropped.
     #[error(
-        "the agent trapped and was ended: {0}; its node's log has where: what the node writes to standard \
-         error, and `log.jsonl` in the node's folder under `quorate dev`"
+        "the agent trapped and was stopped: {0}; see the backtrace in its node's log (standard \
+         error, or `log.jsonl` in the node's directory under `quorate dev`)"
     )]
     Trapped(String),
-    /// The deadline passed; the instance is gone.
-    #[error("the agent was ended after {0} ms without an answer")]
+    /// The deadline passed, and the instance was dropped.
+    #[error("the agent timed out after {0} ms and was stopped")]
     Deadline(u64),
-    /// Its answer is not one that can be taken.
-    #[error("the agent's answer cannot be taken: {0}")]
+    /// The result is malformed or too large.
+    #[error("the agent returned an invalid result: {0}")]
     BadAnswer(String),
-    /// No instance could be made.
+    /// Instantiation failed.
     #[error("the agent could not be started: {0}")]
     Start(String),
-    /// Every place for an instance is taken, or all memory; nothing was begun.
-    #[error("all places for instances are taken on this node; try again in a moment")]
+    /// The instance pool or the memory budget is exhausted. The work did not start.
+    #[error("this node has no capacity for another agent instance; try again in a moment")]
     Full,
-    /// Others had the memory that it wanted; the instance is gone.
+    /// The shared memory budget ran out during the work, and the instance was dropped.
     #[error(
-        "the agent was ended for want of memory, which other agents of its node have; try again, or give \
-         them more: `memory_mib` under [plugins] in the node file"
+        "out of memory: the node's agents have used up their shared budget; try again, or raise \
+         `memory_mib` under [plugins] in the config file"
     )]
     OutOfMemory,
 }
@@ -104,13 +104,13 @@ impl AgentFault {
         }
     }
 
-    /// Whether the agent itself broke, and did not only fail at this piece of work.
+    /// Whether the agent crashed, as opposed to failing this one work item.
     pub const fn is_crash(&self) -> bool {
         matches!(self, Self::Trapped(_) | Self::Start(_))
     }
 }
 
-/// An agent, with an instance while it is well.
+/// An agent whose instance is created on demand and replaced after a crash.
 pub struct AgentInstance {
     component: Arc<AgentComponent>,
     env: Arc<dyn AgentEnv>,
@@ -120,11 +120,11 @@ pub struct AgentInstance {
     lives: u64,
 }
 
-/// One store and the instance in it.
+/// A store and its instance.
 struct Life {
     store: Store<AgentState>,
     agent: Agent,
-    /// The number of the code that it runs by.
+    /// Version of the compiled code that this instance runs.
     code: u32,
 }
 
@@ -134,24 +134,24 @@ impl AgentInstance {
         Self { component, env, seeds, log, life: None, lives: 0 }
     }
 
-    /// The same, which shares with all instances that were given this one what they may log together.
+    /// Shares a log rate limit with all other instances that use `log`.
     #[must_use]
     pub fn logging_within(self, log: LogLimit) -> Self {
         Self { log, ..self }
     }
 
-    /// The component it is an instance of.
+    /// Returns the agent's component.
     pub fn component(&self) -> &Arc<AgentComponent> {
         &self.component
     }
 
-    /// Instances begun so far; one more than the first means that some were lost.
+    /// Returns the number of instantiations so far. More than one means that it was restarted.
     pub fn lives(&self) -> u64 {
         self.lives
     }
 
-    /// Makes its instance now, where it has none, so that the next work begins at once. `within_ms` is
-    /// how long that may take.
+    /// Instantiates the agent ahead of time, if necessary, so that the next work item starts
+    /// immediately. Fails after `timeout_ms`.
     pub async fn ready(&mut self, within_ms: u64) -> Result<(), AgentFault> {
         self.life = self.take_life();
         if self.life.is_none() {
@@ -160,7 +160,7 @@ impl AgentInstance {
             let begun = match select(pin!(self.begin()), late).await {
                 Either::Left((begun, _late)) => begun?,
                 Either::Right(((), _begins)) => {
-                    return Err(AgentFault::Start(format!("it took longer than {within_ms} ms")));
+                    return Err(AgentFault::Start(format!("timed out after {within_ms} ms")));
                 }
             };
             self.life = Some(begun);
@@ -168,12 +168,12 @@ impl AgentInstance {
         Ok(())
     }
 
-    /// Does the work. Dropping the future cancels it and ends the instance.
+    /// Executes a work item. Dropping the future cancels the work and drops the instance.
     pub async fn handle(&mut self, work: Work) -> Result<Payload, AgentFault> {
         self.handle_telling(work, None).await
     }
 
-    /// The same, and tells the listener what the agent says before the end.
+    /// Like [`Self::handle`], but sends reply parts and progress to `listener`.
     pub async fn handle_telling(
         &mut self,
         work: Work,
@@ -207,7 +207,7 @@ impl AgentInstance {
         let _hold = self.component.shared.hold();
         let (kind, deadline_ms) = (work.kind, work.deadline_ms);
         let deadline = self.env.sleep(deadline_ms);
-        // Out of `self` while it works: whoever drops this future drops the store.
+        // Move the instance into the future, so that cancellation drops the store.
         let life = self.take_life();
         let answer = match select(pin!(self.work(life, work, listener)), deadline).await {
             Either::Left((answer, _deadline)) => answer?,
@@ -216,7 +216,7 @@ impl AgentInstance {
         payload(kind, answer)
     }
 
-    /// Lets the instance work and keeps it if it comes back well.
+    /// Runs the work item, and retains the instance unless it traps.
     async fn work(
         &mut self,
         life: Option<Life>,
@@ -232,7 +232,7 @@ impl AgentInstance {
         let working = life.agent.quorate_agent_working();
         match working.call_handle(&mut life.store, &work).await {
             Ok(answer) => {
-                // Whoever waits for its end is not kept waiting by who may still speak.
+                // Drop the listener so that its receiver sees the end of the stream.
                 life.store.data_mut().listener = None;
                 self.life = Some(life);
                 answer.map_err(fault)
@@ -241,14 +241,14 @@ impl AgentInstance {
             Err(error) => {
                 tracing::warn!(
                     reason = reason(&error),
-                    "an agent trapped and its instance is gone"
+                    "agent trapped; dropping its instance"
                 );
                 Err(AgentFault::Trapped(Cut::of(&error).to_string()))
             }
         }
     }
 
-    /// Its instance, unless there is better code by now: what one remembers is only a cache.
+    /// Takes the instance, or drops it if optimized code is ready. Its memory is only a cache.
     fn take_life(&mut self) -> Option<Life> {
         self.life.take().filter(|life| life.code == self.component.newest().1)
     }
@@ -273,7 +273,7 @@ impl AgentInstance {
         let (pre, code) = self.component.newest();
         let begun = async {
             let agent = pre.instantiate_async(&mut store).await?;
-            // Called once before anything else, as the world says; admission has judged the answer.
+            // The world requires `describe` to be called first. Admission validated its result.
             agent.quorate_agent_working().call_describe(&mut store).await?;
             Ok::<_, wasmtime::Error>(agent)
         };
@@ -307,7 +307,7 @@ fn to_guest(work: Work) -> working::Work {
     }
 }
 
-/// The guest's answer, if a task's record or a call's reply can hold it.
+/// Converts the guest's result, checking the size limit for a task result or call reply.
 fn payload(kind: WorkKind, answer: working::Payload) -> Result<Payload, AgentFault> {
     let inline_max = match kind {
         WorkKind::Task => INLINE_BYTES_MAX,
@@ -337,9 +337,9 @@ fn fault(said: working::Fault) -> AgentFault {
     match said {
         working::Fault::Invalid(reason) => AgentFault::Invalid(clipped(reason, REASON_BYTES_MAX)),
         working::Fault::UnsupportedSchema(schema) => {
-            AgentFault::Failed(format!("it does not read schema {schema}"))
+            AgentFault::Failed(format!("unsupported snapshot schema {schema}"))
         }
-        working::Fault::OverBudget => AgentFault::Failed("it gave up: over its budget".to_owned()),
+        working::Fault::OverBudget => AgentFault::Failed("budget exceeded".to_owned()),
         working::Fault::Unavailable(ms) => AgentFault::Unavailable(ms),
         working::Fault::Internal(reason) => AgentFault::Failed(clipped(reason, REASON_BYTES_MAX)),
     }

@@ -1,5 +1,5 @@
-//! What an agent reaches beyond its instance: keys of its own, other agents, the web, and
-//! whoever waits for its work.
+//! The `keys`, `calls`, `output` and `http` host interfaces. Validates arguments and forwards them
+//! to the agent's environment or listener.
 
 use std::sync::Arc;
 
@@ -17,18 +17,18 @@ use super::host::AgentState;
 use crate::bindings::agent::quorate::common::types::Fault;
 use crate::bindings::agent::quorate::host::{calls, http, keys, output};
 
-/// Longest key, bytes: what the store takes, less its segment for the agent.
+/// The store's key size limit, minus space for the agent's prefix.
 const KEY_BYTES_MAX: usize = 512;
-/// Most keys told at once.
+/// Maximum number of keys per listing.
 const KEYS_MAX: u32 = 1_000;
-/// Longest word about progress, bytes.
+/// Maximum length of a progress note.
 const NOTE_BYTES_MAX: usize = 256;
 const CALL_MS_MAX: u32 = 300_000;
 const WEB_MS_MAX: u32 = 60_000;
 
 type Answer<T> = wasmtime::Result<Result<T, Fault>>;
 
-/// A refusal as a guest reads it: what it can change, what it can wait for, and the rest.
+/// Maps an error to a guest fault: invalid input, temporarily unavailable, or internal.
 pub(super) fn fault(refusal: Refusal) -> Fault {
     match refusal {
         Refusal::Busy { retry_after_ms, .. } => Fault::Unavailable(retry_after_ms),
@@ -68,7 +68,7 @@ fn expect(expected: keys::Expected) -> Result<Option<Expect>, Fault> {
 type Changed = Pending<Result<Option<Revision>, Refusal>>;
 
 impl AgentState {
-    /// Begins the change of a key, which goes on by itself: the state is not the future's to hold.
+    /// Starts a key update. The returned future does not borrow `self`.
     fn change(
         &self,
         key: String,
@@ -126,7 +126,8 @@ impl keys::Host for AgentState {
 }
 
 impl AgentState {
-    /// An answer of up to `WEB_BYTES_MAX`, which is in the node's memory before it is in the agent's own.
+    /// Awaits a response while reserving `WEB_BYTES_MAX`, because the node buffers it for the
+    /// guest.
     async fn held<T>(&mut self, answer: Pending<Result<T, Refusal>>) -> Result<T, Fault> {
         let bytes = u64::try_from(WEB_BYTES_MAX).unwrap_or(u64::MAX);
         self.hold_bytes(bytes)?;
@@ -168,7 +169,7 @@ impl output::Host for AgentState {
             let why = format!("a reply has at most {BLOB_BYTES_MAX} bytes; give a blob's digest");
             return Ok(Err(Fault::Invalid(why)));
         }
-        // An empty part is no part: it would look like the end to who reads by chunks.
+        // Skip empty parts, which a chunked reader would take for the end of the stream.
         if bytes.is_empty() {
             return Ok(Ok(()));
         }
@@ -189,7 +190,7 @@ impl output::Host for AgentState {
         if let Some(listener) = listener
             && self.may_speak().is_ok()
         {
-            // The next word says more.
+            // A lost report is superseded by the next one.
             listener(Word::Progress(Progress { done_ppm, note })).ok();
         }
         Ok(())

@@ -22,7 +22,7 @@ impl Scene {
         self.directory.path().join(name)
     }
 
-    /// A cache in this folder that holds one component, and that component's file.
+    /// Creates a cache with one component, and returns it with that component's path.
     fn filled(&self, name: &str) -> (CompileCache, PathBuf) {
         let cache = CompileCache::open(&self.path(name)).unwrap();
         let component =
@@ -64,7 +64,7 @@ fn a_flipped_byte_anywhere_is_refused_and_the_file_removed() {
         assert!(!scene.loads(&cache), "{length} bytes of it");
     }
     std::fs::write(&file, &whole).unwrap();
-    assert!(scene.loads(&cache), "the harm was in the bytes alone");
+    assert!(scene.loads(&cache), "the intact file loads");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_file_under_another_key_or_another_name_is_refused() {
     let (ours, ours_file) = scene.filled("ours");
     let (_theirs, theirs_file) = scene.filled("theirs");
     std::fs::copy(&theirs_file, &ours_file).unwrap();
-    assert!(!scene.loads(&ours), "sealed by a foreign key");
+    assert!(!scene.loads(&ours), "authenticated with another key");
 
     let (ours, ours_file) = scene.filled("ours");
     let other = Digest([8; 32]);
@@ -129,7 +129,7 @@ fn the_oldest_files_leave_above_the_bound() {
 fn what_is_old_leaves_where_all_together_are_too_large_and_so_does_what_was_never_finished() {
     let scene = Scene::new();
     let (cache, file) = scene.filled("a");
-    // Without a block on the disk.
+    // A sparse file uses no disk space.
     let sparse = scene.path("a").join(format!("large.{SUFFIX}"));
     File::create(&sparse).unwrap().set_len(BYTES_MAX).unwrap();
     let long_ago = SystemTime::UNIX_EPOCH;

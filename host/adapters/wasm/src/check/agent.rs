@@ -1,4 +1,4 @@
-//! What an agent is asked: who it is, and one piece of work.
+//! Conformance checks for agents, and an in-memory environment to run them in.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,13 +18,13 @@ use crate::classes::{agent_shapes, classed};
 use crate::limits::{AgentLimits, Class};
 use crate::outline::Outline;
 
-/// How long one piece of work may take, milliseconds.
+/// Timeout for one work item.
 const WORK_MS_MAX: u64 = 10_000;
-/// As much of a reply as a line can show, bytes.
+/// Replies are truncated to this length in the report.
 const SHOWN_BYTES_MAX: usize = 60;
 
-/// Checks an agent, which is given `input` under the first of its capabilities.
-/// Runs on a tokio runtime with time.
+/// Checks an agent by sending `input` to its first capability. Requires a tokio runtime with timers
+/// enabled.
 pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, HostError> {
     let agent = match AgentHost::new(AgentLimits::trial(), None)?.admit(component, Grants::ALL) {
         Ok(agent) => agent,
@@ -38,7 +38,7 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
     let said = agent.descriptor();
     let world = Check::of("world", Ok(describes(said, component)));
     let Some(capability) = said.capabilities.names().first() else {
-        let nothing = "it describes no capability, so that no work ever finds it";
+        let nothing = "the agent declares no capability, so no work can be routed to it";
         return Ok(vec![world, size, Check::of("work", Err(nothing.to_owned()))]);
     };
     let desk = Arc::new(Desk::default());
@@ -66,7 +66,7 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
     ])
 }
 
-/// What an agent calls itself; why it cannot say so, for people.
+/// Returns the name from an agent's descriptor, or a human-readable error.
 pub fn agent_name(component: &[u8]) -> Result<String, String> {
     let host = AgentHost::new(AgentLimits::trial(), None).map_err(|error| told(&error))?;
     let agent = host.admit(component, Grants::ALL).map_err(|error| told(&error))?;
@@ -81,12 +81,12 @@ fn describes(said: &AgentDescriptor, component: &[u8]) -> String {
     format!("an agent, `{}`, that can {capabilities} and imports {granted}", said.name)
 }
 
-/// `log` of `quorate:host/log@…`.
+/// Extracts `log` from `quorate:host/log@…`.
 fn grant_of(import: &str) -> Option<&str> {
     import.strip_prefix("quorate:host/")?.split('@').next()
 }
 
-/// To refuse an input is in the contract, and only the author knows what input would do.
+/// Rejecting the input passes the check, because only the author knows which input is valid.
 fn answered(answer: Result<Payload, AgentFault>) -> Result<String, String> {
     match answer {
         Ok(Payload::Inline(bytes)) => {
@@ -101,7 +101,7 @@ fn answered(answer: Result<Payload, AgentFault>) -> Result<String, String> {
     }
 }
 
-/// A node for one agent: blobs in memory, lines in a list, a clock that stands still.
+/// An agent environment with in-memory blobs, keys and log, and a frozen clock.
 #[derive(Default)]
 pub(crate) struct Desk {
     blobs: Mutex<BTreeMap<Digest, Bytes>>,

@@ -1,4 +1,4 @@
-//! What a balancer is asked: the contract's promises, one by one, and the price of a pick.
+//! Conformance checks for balancers: each guarantee of the contract, and the fuel cost of calls.
 
 use std::sync::Arc;
 
@@ -15,17 +15,17 @@ use crate::limits::{Class, PolicyLimits};
 use crate::policy::{PolicyComponent, PolicyHost};
 
 const SEED: u64 = 7;
-/// A usual pool; budgets are set for it.
+/// The typical pool size, for which the fuel budgets are set.
 const SLOTS: usize = 100;
-/// The largest pool that a node is measured with.
+/// The largest pool size in the node's benchmarks.
 const SLOTS_MOST: usize = 10_000;
 const PICKS: u64 = 200;
 /// Picks in flight at once.
 const FLYING: usize = 10;
-/// Not JSON, an unknown key, not even text.
+/// Invalid JSON, an unknown key, and invalid UTF-8.
 const STRANGE_CONFIGS: [&[u8]; 3] = [b"{", b"{\"no-such-key\": 1}", b"\xff"];
 
-/// Checks a balancer that is opened with `config`: UTF-8 JSON, empty for none.
+/// Checks a balancer opened with `config`, which is UTF-8 JSON or empty.
 pub fn check_balancer(component: &[u8], config: &[u8]) -> Result<Vec<Check>, HostError> {
     let classed = classed(component, &policy_shapes());
     let class = classed.as_ref().map_or(Class::Interpreted, |(class, _why)| *class);
@@ -60,12 +60,11 @@ pub fn check_balancer(component: &[u8], config: &[u8]) -> Result<Vec<Check>, Hos
     ])
 }
 
-/// What a node asks of a policy before it may come into a slot, under the limits of its class: that it opens,
-/// goes on from what the one there has learnt or says that it does not read it, and picks from pools that
-/// change.
+/// Smoke-tests a policy under the limits of its class before a node activates it. The policy must
+/// open, either restore or cleanly reject the active policy's state, and pick from changing pools.
 ///
 /// # Errors
-/// What it does instead, for people.
+/// Returns a human-readable description of the failure.
 pub fn rehearse(
     component: &PolicyComponent,
     config: &[u8],
@@ -74,12 +73,12 @@ pub fn rehearse(
     let reads = &component.descriptor().reads_schemas;
     let learnt = learnt.filter(|learnt| reads.contains(&learnt.schema));
     let restored = match learnt.map(|learnt| component.restore(config, SEED, learnt)) {
-        // It begins anew, as on a node.
+        // Start from empty state, as a node would.
         None | Some(Err(OpenError::Open(Fault::Invalid(_) | Fault::UnsupportedSchema(_)))) => None,
         Some(Ok(restored)) => Some(restored),
         Some(Err(error)) => {
             let why = told(&error);
-            let why = format!("it fails over what the policy in the slot has learnt: {why}");
+            let why = format!("failed to restore the active policy's state: {why}");
             return Err(Unrehearsed::Conduct(why));
         }
     };
@@ -101,13 +100,13 @@ pub fn rehearse(
     policy.save().map(drop).map_err(|fault| told(&fault).into())
 }
 
-/// Why a policy may not come into a slot, for people.
+/// Why a policy failed its smoke test.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unrehearsed {
-    /// It refuses its configuration.
+    /// The policy rejected its configuration.
     #[error("{0}")]
     Configuration(String),
-    /// It breaks its contract.
+    /// The policy violated its contract.
     #[error("{0}")]
     Conduct(String),
 }
@@ -118,10 +117,10 @@ impl From<String> for Unrehearsed {
     }
 }
 
-/// What the dearest of some picks from a usual pool costs: the same for equal components.
+/// Returns the highest fuel cost among sample picks from a typical pool. Deterministic.
 ///
 /// # Errors
-/// Why it cannot be run, for people.
+/// Returns a human-readable message if the component cannot run.
 pub fn pick_fuel(component: &[u8]) -> Result<u64, String> {
     let host = PolicyHost::new(PolicyLimits::trial(), None).map_err(|error| told(&error))?;
     let admitted = host.admit(component).map_err(|error| told(&error))?;
@@ -130,7 +129,7 @@ pub fn pick_fuel(component: &[u8]) -> Result<u64, String> {
     Ok(play(&mut policy, 0)?.fuel_most)
 }
 
-/// Some picks from a usual pool and what they cost, as a digest.
+/// Returns a digest of sample picks from a typical pool and their fuel cost.
 pub(super) fn answers(
     component: &[u8],
     config: &[u8],
@@ -157,7 +156,7 @@ impl Trial<'_> {
     fn describes(&self) -> String {
         let said = self.component.descriptor();
         let wants: Vec<&str> = said.features.iter().map(|feature| feature.name()).collect();
-        let wants = if wants.is_empty() { "no figures".to_owned() } else { wants.join(", ") };
+        let wants = if wants.is_empty() { "no features".to_owned() } else { wants.join(", ") };
         format!("a balancer that imports types alone; `{}`, which wants {wants}", said.name)
     }
 
@@ -165,7 +164,7 @@ impl Trial<'_> {
         self.component.open(self.config, SEED).map_err(|error| told(&error))
     }
 
-    /// An instance with a pool of this many slots.
+    /// Opens an instance with a pool of this many slots.
     fn filled(&self, slots: usize) -> Result<ComponentBalancer, String> {
         let mut policy = self.open()?;
         fill(&mut policy, &slots_of(slots))?;
@@ -177,7 +176,7 @@ impl Trial<'_> {
         within("slow to open", used, self.limits.open_fuel)
     }
 
-    /// A configuration that it does not know is refused or ignored; it never ends the instance.
+    /// An invalid configuration may be rejected or ignored, but must not crash the instance.
     fn survives_strange_configs(&self) -> Answer {
         let mut refusals = Vec::new();
         for config in STRANGE_CONFIGS {
@@ -197,12 +196,12 @@ impl Trial<'_> {
         })
     }
 
-    /// The host itself refuses a pick that is not in the pool.
+    /// `ComponentBalancer` already rejects picks outside the pool.
     fn picks_from(&self, slots: usize) -> Answer {
         let mut policy = self.filled(slots)?;
         let used = policy.fuel_used();
         let values = slots.saturating_mul(policy.describe().features.len() + 1);
-        within("too slow in taking them", used, self.limits.fuel_for_items(values))?;
+        within("`replace` is too slow", used, self.limits.fuel_for_items(values))?;
         let played = play(&mut policy, 0)?;
         within(self.too_slow(), played.fuel_most, self.limits.fuel_for_picks(1, slots))?;
         Ok(format!("{} picks, each from the pool", played.picked.len()))
@@ -244,7 +243,7 @@ impl Trial<'_> {
         Ok(format!("{count} at once are the same as one by one"))
     }
 
-    /// An instance restored from another's state picks as that other does.
+    /// A restored instance must make the same picks as the instance that saved the state.
     fn goes_on(&self) -> Answer {
         let mut old = self.filled(SLOTS)?;
         play(&mut old, 0)?;
@@ -252,7 +251,7 @@ impl Trial<'_> {
         let said = self.component.descriptor();
         if saved.schema != said.state_schema || !said.reads_schemas.contains(&saved.schema) {
             return Err(format!(
-                "it saves schema {}, describes {} and reads {:?}",
+                "the policy saves schema {}, declares {} and reads {:?}",
                 saved.schema, said.state_schema, said.reads_schemas
             ));
         }
@@ -274,7 +273,7 @@ impl Trial<'_> {
         })
     }
 
-    /// What a node asks besides picks has budgets as well: the part of its own that the dearest takes.
+    /// Checks the budgets of calls other than `pick`, and reports the one closest to its limit.
     fn other_costs(&self) -> Answer {
         let slots = slots_of(SLOTS);
         let mut policy = self.filled(SLOTS)?;
@@ -298,7 +297,7 @@ impl Trial<'_> {
         let per_cent =
             |(call, used, allowed): (&'static str, u64, u64)| (100 * used / allowed.max(1), call);
         let (dearest, call) = costs.into_iter().map(per_cent).max().unwrap_or_default();
-        Ok(format!("`{call}` takes {dearest} % of what it may"))
+        Ok(format!("`{call}` takes {dearest} % of its budget"))
     }
 
     const fn too_slow(&self) -> &'static str {
@@ -317,23 +316,23 @@ impl Trial<'_> {
     }
 }
 
-/// Picks one by one, none of which ends.
+/// Makes single picks without reporting their outcomes.
 fn picked(policy: &mut ComponentBalancer) -> Result<Vec<Slot>, String> {
     let pick = |key| policy.pick(key, 1).map_err(|fault| told(&fault));
     let picked: Result<Vec<Option<Slot>>, String> = (0..PICKS).map(pick).collect();
     Ok(picked?.into_iter().flatten().collect())
 }
 
-/// What a run of picks gave.
+/// The result of a sequence of picks.
 struct Played {
     picked: Vec<Slot>,
-    /// Of all picks.
+    /// Total over all picks.
     fuel: u64,
-    /// Of the dearest pick.
+    /// Cost of the most expensive pick.
     fuel_most: u64,
 }
 
-/// Picks, some of them in flight at once, and tells how each ended.
+/// Makes picks with several in flight at a time, and reports each outcome to the policy.
 fn play(policy: &mut ComponentBalancer, first_key: u64) -> Result<Played, String> {
     let mut played = Played { picked: Vec::new(), fuel: 0, fuel_most: 0 };
     let mut flying = Vec::new();
@@ -355,7 +354,7 @@ fn ended(slots: &[Slot], key: u64) -> Vec<Observation> {
     slots.iter().map(end).collect()
 }
 
-/// Ascending with gaps, since a slot is not its place.
+/// Returns ascending slots with gaps, to catch policies that confuse a slot with its index.
 pub(crate) fn slots_of(count: usize) -> Vec<Slot> {
     (0..).step_by(3).take(count).collect()
 }
@@ -368,7 +367,7 @@ pub(crate) fn fill(policy: &mut dyn Balancer, slots: &[Slot]) -> Result<(), Stri
     policy.replace(1, slots, &columns).map_err(|fault| told(&fault))
 }
 
-/// A plausible figure of a slot, not the same for all.
+/// Returns a plausible feature value that varies between slots.
 fn value(feature: Feature, slot: Slot) -> i64 {
     let spread = i64::from(slot % 7);
     match feature {

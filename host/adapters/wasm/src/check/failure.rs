@@ -1,5 +1,5 @@
-//! What a failure policy is asked: whether it judges every node, always plans something, and goes on
-//! from its own state.
+//! Conformance checks for failure policies: monotonic suspicion, deterministic non-empty plans, and
+//! state that survives `save` and `restore`.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ const CAUSES: [Cause; 5] =
     [Cause::Error, Cause::Timeout, Cause::Refused, Cause::Crashed, Cause::Lost];
 const FAILURES: u32 = 200;
 
-/// Checks a failure policy that is opened with `config`: UTF-8 JSON, empty for none.
+/// Checks a failure policy opened with `config`, which is UTF-8 JSON or empty.
 pub fn check_failure(component: &[u8], config: &[u8]) -> Result<Vec<Check>, HostError> {
     let admitted = match PolicyHost::new(PolicyLimits::hot(), None)?.admit_failure(component) {
         Ok(admitted) => admitted,
@@ -35,7 +35,7 @@ pub fn check_failure(component: &[u8], config: &[u8]) -> Result<Vec<Check>, Host
     ])
 }
 
-/// What it plans, as a digest.
+/// Returns a digest of the policy's plans for a fixed sequence of failures.
 pub(super) fn answers(
     component: &[u8],
     config: &[u8],
@@ -58,12 +58,12 @@ fn nodes(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, Str
     let mut judge = open(component, config)?;
     let judged = judge.assess(&silences).map_err(|fault| told(&fault))?;
     if !judged.is_sorted() {
-        return Err(format!("it is less sure of a longer silence: {judged:?}"));
+        return Err(format!("suspicion decreases as the silence grows: {judged:?}"));
     }
     Ok(format!("{judged:?} millionths for silences of 0, 90, 150, 1,000 ms and for ever"))
 }
 
-/// What it plans after many failures.
+/// Returns the policy's plans for a fixed sequence of failures.
 fn plans(judge: &mut ComponentJudge) -> Result<Vec<Vec<Action>>, Fault> {
     let mut plans = Vec::new();
     for number in 0..FAILURES {
@@ -100,7 +100,7 @@ fn goes_on(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, S
     let mut new = new.map_err(|error| told(&error))?;
     let (before, since) = (plans(&mut old), plans(&mut new));
     if before != since {
-        return Err("it plans otherwise than who saved the state".to_owned());
+        return Err("the restored policy plans differently from the original".to_owned());
     }
     Ok(format!("{} bytes of state, and {FAILURES} equal plans since", saved.body.len()))
 }

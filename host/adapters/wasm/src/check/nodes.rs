@@ -1,5 +1,5 @@
-//! Whether nodes that share nothing answer alike: a policy is asked the same in several
-//! processes, each of which has it compiled as a node does.
+//! Checks that a policy is deterministic across nodes, by running the same inputs in several
+//! processes that each compile it as a node would.
 
 use std::io::{self, Read, Write as _};
 use std::process::{Command, Stdio};
@@ -11,16 +11,16 @@ use super::{Check, balancer, failure, world_of};
 use crate::apart::CompilerProgram;
 use crate::builtin::World;
 
-/// As many as the smallest cluster has.
+/// The size of the smallest fault-tolerant cluster.
 const NODES: usize = 3;
-/// Most that is read of what one answers, bytes.
+/// Limit on the output read from each process.
 const ANSWER_BYTES_MAX: u64 = 4096;
 
-/// What a policy answers to questions that are always the same, and for how much fuel, as a digest.
-/// An agent, whose work may depend on anything, is asked nothing.
+/// Returns a digest of a policy's outputs and fuel use for fixed inputs. Agents need not be
+/// deterministic, so they are rejected.
 ///
 /// # Errors
-/// Why it cannot be asked, for people.
+/// Returns a human-readable message if the component cannot run.
 pub fn answers(
     component: &[u8],
     config: &[u8],
@@ -29,16 +29,16 @@ pub fn answers(
     match world_of(component).map_err(|error| told(&error))? {
         World::Balancer => balancer::answers(component, config, compiler),
         World::Failure => failure::answers(component, config, compiler),
-        World::Agent => Err("an agent may answer what it likes".to_owned()),
+        World::Agent => Err("agents need not be deterministic".to_owned()),
     }
 }
 
-/// Has this component asked by processes that `node` starts: each reads it from standard input, and
-/// writes what [`answers`] gives.
+/// Compares the output of several processes created by `node`. Each must read the component from
+/// stdin and print the result of [`answers`].
 pub fn check_nodes(component: &[u8], node: impl Fn() -> io::Result<Command> + Sync) -> Check {
     let asked = std::thread::scope(|scope| {
         let asked = [(); NODES].map(|()| scope.spawn(|| ask(node(), component)));
-        asked.map(|one| one.join().unwrap_or_else(|_panic| Err("nobody asked it".to_owned())))
+        asked.map(|one| one.join().unwrap_or_else(|_panic| Err("thread panicked".to_owned())))
     });
     Check::of("equal on 3 nodes", agreed(asked))
 }
@@ -46,11 +46,11 @@ pub fn check_nodes(component: &[u8], node: impl Fn() -> io::Result<Command> + Sy
 fn agreed(asked: [Result<String, String>; NODES]) -> Result<String, String> {
     let mut answers = Vec::new();
     for (nth, answer) in asked.into_iter().enumerate() {
-        answers.push(answer.map_err(|why| format!("node {} cannot say: {why}", nth + 1))?);
+        answers.push(answer.map_err(|why| format!("node {} failed: {why}", nth + 1))?);
     }
     match answers.iter().position(|answer| *answer != answers[0]) {
-        Some(other) => Err(format!("node {} answers otherwise than node 1", other + 1)),
-        None => Ok(format!("{NODES} processes that share nothing answer alike")),
+        Some(other) => Err(format!("node {} disagrees with node 1", other + 1)),
+        None => Ok(format!("{NODES} independent processes gave identical results")),
     }
 }
 
@@ -60,7 +60,7 @@ fn ask(node: io::Result<Command>, component: &[u8]) -> Result<String, String> {
     node.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut node = node.spawn().map_err(broken)?;
     if let Some(mut stdin) = node.stdin.take() {
-        // One that has ended says why.
+        // If the process has already exited, its stderr explains why.
         stdin.write_all(component).ok();
     }
     let said = |from: Option<&mut dyn Read>| {
@@ -81,7 +81,7 @@ mod tests {
 
     use super::*;
 
-    /// Nodes of which the third does something else.
+    /// Runs the check with a different script for the third process.
     fn checked(usual: &str, third: &str) -> Check {
         let begun = AtomicUsize::new(0);
         check_nodes(b"a component", || {
@@ -96,8 +96,8 @@ mod tests {
     fn one_that_answers_otherwise_or_not_at_all_is_told() {
         assert!(checked("sha256sum", "sha256sum").passed);
         let other = checked("sha256sum", "echo 7");
-        assert!(!other.passed && other.found.contains("answers otherwise"), "{other:?}");
+        assert!(!other.passed && other.found.contains("disagrees"), "{other:?}");
         let silent = checked("sha256sum", "cat > /dev/null; echo no engine >&2; exit 3");
-        assert!(!silent.passed && silent.found.contains("cannot say: no engine"), "{silent:?}");
+        assert!(!silent.passed && silent.found.contains("failed: no engine"), "{silent:?}");
     }
 }

@@ -1,6 +1,6 @@
-//! What is published stays as it is: each version's packages are kept in `tests/wit`, and compared
-//! with those of today by what they mean. New interfaces may come, and new functions into what a
-//! host offers; what a component exports is asked of old components too, so nothing is added there.
+//! Checks that published WIT packages stay compatible. Each release is kept in `tests/wit` and
+//! compared structurally with `wit/`. New interfaces and host functions are allowed. Exported
+//! interfaces must not grow, because old components would lack the additions.
 
 #![allow(clippy::unwrap_used, reason = "packages that cannot be read are a failed test")]
 
@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
-/// As they depend on each other.
+/// In dependency order.
 const PACKAGES: [&str; 5] = ["common", "host", "balancer", "agent", "failure"];
 
-/// What a package says, by name: types and functions as text.
+/// The definitions of types and functions as text, by name.
 type Said = BTreeMap<String, String>;
 
 fn own() -> &'static Path {
@@ -68,7 +68,7 @@ fn signature(resolve: &Resolve, function: &Function) -> String {
     format!("({}) -> {result}", parameters.join(", "))
 }
 
-/// A type by its name, where it has one.
+/// Formats a type by name, or by definition if it is anonymous.
 fn text(resolve: &Resolve, of: &Type) -> String {
     let Type::Id(id) = of else { return format!("{of:?}") };
     match &resolve.types[*id].name {
@@ -118,7 +118,7 @@ fn definition(resolve: &Resolve, id: TypeId) -> String {
     }
 }
 
-/// How what is said now breaks what was published, if it does.
+/// Lists the incompatible changes between the published and current definitions.
 fn breaches(published: &Said, now: &Said) -> Vec<String> {
     let mut breaches = Vec::new();
     for (name, was) in published {

@@ -1,10 +1,10 @@
-//! What happened to a guarded policy, in numbers.
+//! Failure and fallback counters for guarded policies.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::balancer::Failure;
 
-/// What happened so far; shared, so that metrics read it while a worker picks.
+/// Atomic counters that metrics can read while a worker is picking.
 #[derive(Debug, Default)]
 pub struct GuardCounters {
     traps: AtomicU64,
@@ -15,25 +15,25 @@ pub struct GuardCounters {
     pub(super) restarts: AtomicU64,
 }
 
-/// The counters at one moment.
+/// A snapshot of [`GuardCounters`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GuardCounts {
     /// Calls that trapped.
     pub traps: u64,
     /// Calls that ran out of fuel or wall time.
     pub over_budget: u64,
-    /// Answers that were no slot of the pool.
+    /// Picks that were not in the pool.
     pub illegal: u64,
-    /// Tables that the component refused.
+    /// Tables that the component rejected.
     pub refused: u64,
-    /// Calls answered by the native reference.
+    /// Calls served by the native fallback.
     pub fallbacks: u64,
-    /// Fresh instances made after a failure.
+    /// Instances created after a failure.
     pub restarts: u64,
 }
 
 impl GuardCounters {
-    /// Reads them; each is exact, together they may be a moment apart.
+    /// Reads the counters. Each is exact, but they are not read atomically as a group.
     pub fn read(&self) -> GuardCounts {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         GuardCounts {

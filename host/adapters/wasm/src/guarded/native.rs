@@ -1,21 +1,21 @@
-//! The native reference that stands in for a component, and the table it is given.
+//! The native policy that replaces a failed component, and the host's copy of the endpoint table.
 
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot};
 
 use crate::members::Members;
 
-/// The native policy that stands in for a component of a name that is not built in.
+/// The fallback for components that have no native policy of the same name.
 const LAST_RESORT: &str = "round-robin";
 
-/// The stand-in; made when it is first needed.
+/// The native fallback, created on first use.
 #[derive(Default)]
 pub(super) struct Native {
     balancer: Option<Box<dyn Balancer>>,
-    /// Whether it has the table of now.
+    /// Whether the fallback has the current table.
     pub(super) current: bool,
 }
 
-/// The pool as the host last gave it.
+/// The latest endpoint table.
 #[derive(Default)]
 pub(super) struct Table {
     pub(super) revision: u64,
@@ -24,7 +24,7 @@ pub(super) struct Table {
 }
 
 impl Native {
-    /// The stand-in with the table of now.
+    /// Returns the fallback, creating it and updating its table if necessary.
     pub(super) fn ready(
         &mut self,
         name: &str,
@@ -61,8 +61,8 @@ impl Native {
     }
 }
 
-/// The native reference of this name; round-robin where there is none or it refuses
-/// the configuration that the component took.
+/// Opens the native policy of this name. Uses round-robin if there is none, or if it rejects the
+/// configuration that the component accepted.
 fn native(name: &str, config: &[u8], seed: u64) -> Result<Box<dyn Balancer>, Fault> {
     quorate_policy::by_name(name, config, seed)
         .or_else(|| quorate_policy::by_name(LAST_RESORT, &[], seed))
@@ -91,7 +91,7 @@ impl Table {
         }
     }
 
-    /// The columns in another order; a feature that the table lacks has its neutral value.
+    /// Returns the columns in the `wanted` order, with neutral values for missing features.
     pub(super) fn columns_for(&self, wanted: &[Feature], had: &[Feature]) -> Vec<i64> {
         let length = self.members.len();
         let mut columns = Vec::with_capacity(wanted.len() * length);

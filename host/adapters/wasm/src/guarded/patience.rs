@@ -1,27 +1,26 @@
-//! When to try a component again. A policy has no clock, so patience is counted in
-//! decisions.
+//! Exponential backoff for restarting a failed component, counted in decisions because policies
+//! have no clock.
 
-/// Decisions answered natively after the second failure in a row; a fresh instance costs about
-/// as much as 150 picks, so that a policy that always fails costs a tenth at most from here on.
+/// Decisions served natively after the second consecutive failure. A new instance costs about 150
+/// picks, so a policy that always fails adds roughly a tenth at most from then on.
 const WAIT_FIRST: u64 = 1 << 10;
 
-/// The longest wait, decisions.
+/// The longest backoff, in decisions.
 const WAIT_MAX: u64 = 1 << 20;
 
-/// Good answers in a row that forgive earlier failures.
+/// Consecutive successes that reset the failure count.
 const FORGIVEN_AFTER: u64 = 1 << 14;
 
-/// When to try the component again.
 #[derive(Default)]
 pub(super) struct Patience {
     pub(super) failures: u32,
     good: u64,
-    /// Decisions to be answered natively before the component has its turn again.
+    /// Native decisions remaining until the next restart.
     pub(super) wait: u64,
 }
 
 impl Patience {
-    /// Counts native decisions; true when the component has its turn again.
+    /// Counts native decisions. Returns true when the component should be restarted.
     pub(super) fn spend(&mut self, decisions: u64) -> bool {
         let over = self.wait <= decisions;
         self.wait = self.wait.saturating_sub(decisions);
@@ -63,6 +62,6 @@ mod tests {
         assert!(patience.spend(1));
         patience.praise(FORGIVEN_AFTER);
         patience.blame();
-        assert_eq!(patience.wait, 0, "a long run of good answers forgives");
+        assert_eq!(patience.wait, 0, "a long run of successes resets the backoff");
     }
 }

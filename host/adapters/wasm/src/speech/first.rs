@@ -1,4 +1,4 @@
-//! The first generation, 0.1.
+//! Adapter for version 0.1 of the balancer ABI.
 
 use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
 use wasmtime::Store;
@@ -28,7 +28,7 @@ impl Fitting for Checked {
 
 struct First {
     policy: Policy,
-    /// Columns of one `observe`, kept between calls.
+    /// Column buffers for `observe`, reused between calls.
     ended: Ended,
 }
 

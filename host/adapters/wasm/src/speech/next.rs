@@ -1,4 +1,4 @@
-//! The second generation, 0.2, which only tests have: that it takes no more than this file.
+//! Adapter for a test-only version 0.2, which shows that a new ABI version needs just one file.
 
 use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
 use wasmtime::Store;
@@ -91,7 +91,7 @@ impl Speech for Next {
         key: u64,
         cost: u32,
     ) -> wasmtime::Result<Option<Slot>> {
-        // What the host of today does not know it leaves open.
+        // The host has no value for the new parameter, so it passes the maximum.
         self.pool().call_pick(store, pool, key, cost, u64::MAX)
     }
 
@@ -141,7 +141,7 @@ fn fault(said: balancing::Fault) -> Fault {
     Fault::Internal(format!("{said:?}"))
 }
 
-/// Guests of both generations and of one that nobody knows yet, side by side on one host.
+/// Loads guests of both supported versions and of an unknown version on one host.
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a failed step is a failed test")]
 

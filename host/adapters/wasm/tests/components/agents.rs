@@ -1,4 +1,4 @@
-//! Agents at work: what they are given, what they may do, and how they end.
+//! Tests of agent execution: host interfaces, limits, cancellation and crashes.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -22,7 +22,7 @@ use crate::guests::{self, agent};
 
 const ECHO: &str = "(call $inline (local.get 9) (local.get 10))";
 
-/// A node for one agent: blobs in memory, lines in a list, a clock that stands still.
+/// An agent environment with in-memory blobs and log, and a manual clock.
 #[derive(Default)]
 struct Node {
     blobs: Mutex<BTreeMap<Digest, Bytes>>,
@@ -36,7 +36,7 @@ impl AgentEnv for Node {
         self.now_ms.load(Ordering::Relaxed)
     }
 
-    /// Work's own sleeps are over at once; only deadlines are real.
+    /// Guest sleeps finish immediately. Only deadlines use real time.
     fn sleep(&self, ms: u64) -> Pending<()> {
         if ms < DEADLINE_MS {
             self.slept_ms.fetch_add(ms, Ordering::Relaxed);
@@ -81,7 +81,7 @@ impl Future for YieldOnce {
     }
 }
 
-/// Longer than any honest work of these tests takes, shorter than patience.
+/// Longer than any well-behaved work in these tests, but short enough to wait for.
 const DEADLINE_MS: u64 = 100;
 
 fn start(limits: AgentLimits, component: &[u8]) -> (AgentInstance, Arc<Node>) {
@@ -179,7 +179,7 @@ async fn ends_at_its_deadline(component: &[u8]) {
 
 #[tokio::test]
 async fn slices_by_fuel_are_the_same_on_every_run() {
-    /// Polls until ready, and says how often.
+    /// Polls the work to completion and returns the number of polls.
     async fn polls(agent: &mut AgentInstance, input: Bytes) -> u64 {
         let mut polls = 0;
         let mut handling = pin!(agent.handle(work(input)));
@@ -209,7 +209,7 @@ async fn cancelled_work_takes_the_instance_with_it() {
     let sleepy = format!("(call $sleep (i64.const 50)) {ECHO}");
     let (mut agent, node) = start(AgentLimits::hot(), &agent(&["sleep"], &sleepy));
     {
-        // On a slow machine it yields before it comes to that.
+        // On a slow machine the guest may yield before it reaches the sleep.
         let mut handling = pin!(agent.handle(work("x")));
         while node.slept_ms.load(Ordering::Relaxed) == 0 {
             assert_eq!(handling.as_mut().now_or_never(), None, "it sleeps");
@@ -222,7 +222,7 @@ async fn cancelled_work_takes_the_instance_with_it() {
 
 #[tokio::test]
 async fn blobs_are_read_and_written_through_the_node() {
-    // Opens the blob of the input, reads up to 1 MiB of it, writes that twice, answers with the digest.
+    // Reads up to 1 MiB of the input blob, writes it twice, and returns the new digest.
     let copy = "(call $open (local.get 9) (local.get 10) (i32.const 304))
         (if (i32.load8_u (i32.const 304)) (then (return (call $internal))))
         (call $read (i32.load offset=8 (i32.const 304)) (i32.const 4194304) (i32.const 320))
@@ -273,7 +273,7 @@ async fn handles_are_bounded_and_forged_ones_trap() {
 
 #[tokio::test]
 async fn a_blob_and_all_blobs_together_are_bounded() {
-    // Writes its memory's first MiB until it is refused, and answers with how often that was taken.
+    // Writes 1 MiB chunks until a write fails, and returns the number of successful writes.
     let fill = "(drop (memory.grow (i32.const 20)))
         (call $create (i32.const 344))
         (loop $more
@@ -316,7 +316,7 @@ async fn lines_are_cut_counted_and_dropped_above_the_rate() {
     node.now_ms.store(1_000, Ordering::Relaxed);
     agent.handle(work("x")).await.unwrap();
     let (level, told) = node.lines.lock().unwrap()[0].clone();
-    assert_eq!((level, told.as_str()), (Level::Warn, "50 lines were dropped: over the rate"));
+    assert_eq!((level, told.as_str()), (Level::Warn, "50 log lines dropped: rate limit exceeded"));
 }
 
 #[tokio::test]
@@ -347,7 +347,7 @@ async fn chance_is_seeded_and_a_new_life_has_its_own() {
         let second = agent.handle(work("x")).await.unwrap();
         agent.handle(work("!")).await.unwrap_err();
         let reborn = agent.handle(work("x")).await.unwrap();
-        assert!(first != second && first != reborn, "a new life does not repeat the old one");
+        assert!(first != second && first != reborn, "a restart changes the seed");
         drawn.push([first, second, reborn]);
     }
     assert_eq!(drawn[0], drawn[1]);
@@ -363,7 +363,7 @@ async fn an_answer_that_no_record_can_hold_is_refused_with_the_limit() {
     );
     let refused = agent.handle(Work { kind: WorkKind::Task, ..work("x") }).await.unwrap_err();
     assert!(refused.to_string().contains("65536"), "{refused}");
-    assert_eq!(agent.lives(), 1, "the instance is well");
+    assert_eq!(agent.lives(), 1, "the instance survives");
 }
 
 #[tokio::test]
@@ -379,7 +379,7 @@ async fn memory_grows_to_the_limit_and_no_further() {
 #[tokio::test]
 async fn agents_have_their_nodes_memory_together() {
     let hosts = AgentHosts::new(96 << 20, None, None).unwrap();
-    // Wants 64 MiB, or traps.
+    // Grows to 64 MiB, or traps.
     let grow = "(if (i32.eq (memory.grow (i32.sub (i32.const 1024) (memory.size))) (i32.const -1))
             (then (unreachable)))
         (call $inline (i32.const 400) (i32.const 0))";
@@ -388,10 +388,10 @@ async fn agents_have_their_nodes_memory_together() {
         [1, 2].map(|seed| component.start(Arc::new(Node::default()), seed));
     assert!(component.may_wait());
     assert_eq!(first.handle(work("x")).await, inline(""));
-    assert!(!component.may_wait(), "who has no work leaves its memory to who has");
+    assert!(!component.may_wait(), "idle instances must release memory");
     let short = second.handle(work("x")).await.unwrap_err();
     assert_eq!(short, AgentFault::OutOfMemory);
-    assert!(short.is_retryable() && !short.is_crash(), "others have its memory");
+    assert!(short.is_retryable() && !short.is_crash(), "the budget ran out");
     drop(first);
     assert_eq!(second.handle(work("x")).await, inline(""));
 }
@@ -430,7 +430,7 @@ async fn agents_beyond_the_pool_are_told_and_the_others_go_on() {
     assert_eq!(first.handle(work("a")).await, inline("a"));
     let refused = second.handle(work("b")).await.unwrap_err();
     assert_eq!(refused, AgentFault::Full);
-    assert!(refused.is_retryable() && !refused.is_crash(), "it has done nothing wrong");
+    assert!(refused.is_retryable() && !refused.is_crash(), "a full pool is no crash");
     assert_eq!(first.handle(work("c")).await, inline("c"));
     drop(first);
     assert_eq!(second.handle(work("d")).await, inline("d"));
@@ -445,7 +445,7 @@ async fn an_agent_from_before_later_additions_works_on() {
 
 #[tokio::test]
 async fn what_is_said_before_the_end_reaches_the_listener_and_a_task_has_one_result() {
-    // Says its input, then how far it is, and answers with what the first came to.
+    // Streams its input, reports progress, and returns the status of the streaming write.
     let speak = "(call $say (local.get 9) (local.get 10) (i32.const 304))
         (call $progress (i32.const 700000) (i32.const 64) (i32.const 6))
         (i32.store8 (i32.const 400) (i32.add (i32.load8_u (i32.const 304)) (i32.const 48)))

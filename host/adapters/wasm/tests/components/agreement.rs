@@ -1,6 +1,6 @@
-//! Every built-in balancer exists twice, as a component and as a native reference answer
-//! that shares no source with it. Whatever a host may do to a pool, both do the same:
-//! every pick, every refusal and every saved byte.
+//! Differential tests. Each built-in policy exists as a component and as an independent native
+//! implementation. For any sequence of operations, both must produce the same picks, errors and
+//! snapshots.
 
 use std::sync::{Arc, LazyLock};
 
@@ -11,13 +11,13 @@ use quorate_policy::failure::{self, Cause, Failure, FailurePolicy as _, Heard};
 use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot, Snapshot};
 use quorate_wasm::{OpenError, PolicyComponent, PolicyHost, PolicyLimits, builtin};
 
-/// Sequences tried for each policy.
+/// Random sequences per policy.
 const CASES: u32 = 256;
 
 static HOST: LazyLock<PolicyHost> =
     LazyLock::new(|| PolicyHost::new(PolicyLimits::simulated(), None).unwrap());
 
-/// One thing that a host does.
+/// One host operation.
 #[derive(Clone, Debug)]
 enum Act {
     Replace {
@@ -38,19 +38,19 @@ enum Act {
         count: u32,
     },
     Observe(Vec<Observation>),
-    /// Saves, opens a successor from that under another seed, and goes on with it. The
-    /// successor is told of the same slots at once, as a host does.
+    /// Saves the state and continues with a successor restored under another seed. Like a real
+    /// host, immediately gives the successor the same slots.
     Succeed {
         seed: u64,
     },
 }
 
-/// Slots near each other, so that pools overlap and patches hit; now and then far ones.
+/// Mostly small slots, so that pools overlap and patches hit, and occasionally large ones.
 fn slot() -> impl Strategy<Value = Slot> {
     prop_oneof![8 => 0_u32..24, 1 => 1_000_u32..1_010, 1 => Just(Slot::MAX)]
 }
 
-/// Mostly ascending, as they should be; sometimes not.
+/// Usually ascending, and sometimes invalid.
 fn slots() -> impl Strategy<Value = Vec<Slot>> {
     let ascending = vec(slot(), 0..40).prop_map(|mut slots| {
         slots.sort_unstable();
@@ -61,7 +61,7 @@ fn slots() -> impl Strategy<Value = Vec<Slot>> {
     prop_oneof![12 => ascending, 2 => many, 1 => vec(slot(), 0..6)]
 }
 
-/// Readings: small ones that tie, plausible ones, and whatever fits into a column.
+/// Feature values: small ones that tie, plausible ones, and extremes.
 fn value() -> impl Strategy<Value = i64> {
     prop_oneof![
         6 => 0_i64..4,
@@ -112,7 +112,7 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// The two of them, and what a host knows about the pool.
+/// Both implementations and the current slots.
 struct Pair {
     component: Box<dyn Balancer>,
     native: Box<dyn Balancer>,
@@ -120,7 +120,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// Does it to both and compares.
+    /// Applies the operation to both and compares the results.
     fn act(&mut self, policy: &Policy, act: &Act) -> Result<(), TestCaseError> {
         let (component, native) = (&mut self.component, &mut self.native);
         match act {
@@ -175,8 +175,8 @@ impl Pair {
 
 type Opened = Result<Box<dyn Balancer>, Fault>;
 
-/// A built-in policy; the configurations of the component and of the native answer are
-/// the same except where a test wants a difference.
+/// A built-in policy. The component and native configurations are equal unless a test needs them to
+/// differ.
 struct Policy {
     name: &'static str,
     configs: [&'static str; 2],
@@ -205,14 +205,14 @@ impl Policy {
         (component.map(|policy| Box::new(policy) as Box<dyn Balancer>), native)
     }
 
-    /// Columns for these slots out of a few values, over and over.
+    /// Builds columns for these slots by cycling through `values`.
     fn columns(&self, slots: &[Slot], values: &[i64]) -> Vec<i64> {
         let len = slots.len() * self.component.descriptor().features.len();
         values.iter().copied().cycle().take(len).collect()
     }
 }
 
-/// Equal answers, or refusals of one kind; whether it was an answer.
+/// Asserts equal results or faults of the same kind. Returns whether the call succeeded.
 fn alike<T: PartialEq + std::fmt::Debug>(
     component: &Result<T, Fault>,
     native: &Result<T, Fault>,
@@ -231,7 +231,7 @@ fn alike<T: PartialEq + std::fmt::Debug>(
     Ok(component.is_ok())
 }
 
-/// Compares the two over random sequences and gives the first difference.
+/// Runs random sequences on both implementations and returns the first difference.
 fn difference(name: &'static str, configs: [&'static str; 2]) -> Option<String> {
     let policy = Policy::new(name, configs);
     let (component, native) = policy.open(0, None);
@@ -344,21 +344,21 @@ fn a_difference_is_noticed() {
     assert!(difference("peak-ewma", half_lives).is_some());
 }
 
-/// How many of the configurations and of the states that follow each policy reads.
+/// How many of the configurations and snapshots in the next test each policy accepts.
 const READ: [(&str, usize, usize); 11] = [
-    // None, no bytes, or 4.
+    // No snapshot, an empty one, or 4 bytes.
     ("round-robin", 2, 3),
     ("least-used", 2, 2),
     ("load-aware", 2, 2),
-    // None, no slot, or a good one.
+    // No snapshot, one without slots, or one with a valid slot.
     ("peak-ewma", 3, 3),
-    // None, no slot, or one.
+    // No snapshot, one without slots, or one with a slot.
     ("weighted", 2, 3),
-    // None, or 8 bytes.
+    // No snapshot, or 8 bytes.
     ("least-connections", 3, 2),
     ("prequal", 3, 2),
     ("bounded-hash", 3, 2),
-    // None: no other is a state of theirs.
+    // Only the case without a snapshot.
     ("softmax", 2, 1),
     ("q-learning", 2, 1),
     ("bandit", 2, 1),
@@ -378,7 +378,7 @@ fn configurations_and_saved_states_are_refused_alike() {
         "[",
         "{\"d\":5}",
     ];
-    // Peak-EWMA's state: the stream, the tick, one slot, and what is known of it.
+    // A peak-EWMA snapshot: the RNG state, the tick, and one slot with its statistics.
     let state = |success_ppm: u32, at: u64| {
         let words = [1_u32, 5, 900, success_ppm].map(u32::to_le_bytes).concat();
         [&77_u64.to_le_bytes()[..], &9_u64.to_le_bytes(), &words, &at.to_le_bytes()].concat()
@@ -408,13 +408,13 @@ fn configurations_and_saved_states_are_refused_alike() {
     }
 }
 
-/// Failure policies: what happens to one, in any order.
+/// One operation on a failure policy.
 #[derive(Clone, Debug)]
 enum Event {
     Assess(Vec<Heard>),
     Plan(Failure),
     Succeeded(u64),
-    /// A successor goes on from its state.
+    /// Continues with a successor restored from the saved state.
     Succeed(u64),
 }
 

@@ -1,4 +1,4 @@
-//! The components that ship, under the limits that ship.
+//! Tests that the built-in components work within the production limits.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn open(host: &PolicyHost, name: &str) -> ComponentBalancer {
     host.admit(find(name).unwrap().bytes).unwrap().open(b"", 7).unwrap()
 }
 
-/// A table of `count` slots with the policy's columns, in varied but fixed values.
+/// Loads a table of `count` slots with varied but deterministic feature values.
 fn fill(policy: &mut dyn Balancer, count: u32) {
     let slots: Vec<Slot> = (0..count).map(|slot| slot * 3).collect();
     let values = i64::from(count) * i64::try_from(policy.describe().features.len()).unwrap();
@@ -89,7 +89,7 @@ fn budgets_hold_from_no_slots_to_ten_thousand() {
                 .collect();
             policy.observe(&ended).unwrap();
             fill(&mut policy, count);
-            // 99 states of so many slots are more than a snapshot may hold.
+            // Q-learning's 99 states per slot exceed the snapshot limit in larger pools.
             let fits = name != "q-learning" || count <= 1_000;
             assert_eq!(policy.save().is_ok(), fits, "{name} at {count}");
         }
@@ -126,7 +126,7 @@ fn a_cache_on_disk_spares_the_compiler() {
     let bytes = find("round-robin").unwrap().bytes;
     PolicyHost::new(PolicyLimits::simulated(), cache()).unwrap().admit(bytes).unwrap();
 
-    // With no time to compile, only a cache can answer.
+    // With a zero compile timeout, only a cache hit can succeed.
     let mut limits = PolicyLimits::simulated();
     limits.shape.compile_time_max = Duration::ZERO;
     let restarted = PolicyHost::new(limits.clone(), cache()).unwrap();
@@ -134,7 +134,7 @@ fn a_cache_on_disk_spares_the_compiler() {
     fill(&mut policy, 3);
     assert_eq!(policy.pick(0, 1), Ok(Some(0)));
 
-    // Code for another engine is another file.
+    // A differently configured engine misses the cache.
     limits.net = PolicyLimits::hot().net;
     assert!(PolicyHost::new(limits, cache()).unwrap().admit(bytes).is_err());
 }

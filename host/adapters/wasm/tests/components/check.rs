@@ -1,4 +1,4 @@
-//! The conformance kit: what ships passes, and each misdeed is told by its own check.
+//! Tests of the conformance checks: built-ins pass, and each defect fails the matching check.
 
 use bytes::Bytes;
 use quorate_wasm::builtin::{World, all};
@@ -6,7 +6,7 @@ use quorate_wasm::check::{Check, check_agent, check_balancer, check_failure, wor
 
 use crate::guests::{self, PolicyGuest};
 
-/// The answer to one question, if the component fails it.
+/// Returns the message of the named check if the component fails it.
 fn complaint(component: &[u8], what: &str) -> Option<String> {
     let checks = check_balancer(component, b"").unwrap();
     let check = checks.into_iter().find(|check| check.what == what).unwrap();
@@ -24,7 +24,7 @@ async fn every_component_that_ships_passes() {
         };
         let failed: Vec<&Check> = checks.iter().filter(|check| !check.passed).collect();
         assert_eq!(failed, Vec::<&Check>::new(), "{}", one.name);
-        assert!(checks.len() >= 4, "{}: all was asked", one.name);
+        assert!(checks.len() >= 4, "{}: every check ran", one.name);
     }
 }
 
@@ -53,7 +53,7 @@ fn too_much_memory_is_told() {
 
 #[test]
 fn a_pick_of_what_was_removed_is_told() {
-    // It never forgets slot 0, which the first half that is removed has.
+    // Always picks slot 0, which is in the half that gets removed.
     let stubborn = "(i32.store8 (i32.const 128) (i32.ne (global.get $count) (i32.const 0)))
         (i32.store offset=4 (i32.const 128) (i32.const 0)) (i32.const 128)";
     let component = PolicyGuest::named("stubborn").body("pick", stubborn).component();
@@ -64,7 +64,7 @@ fn a_pick_of_what_was_removed_is_told() {
 
 #[test]
 fn a_batch_that_is_not_its_picks_is_told() {
-    // One by one it takes slot 3 where there is one, and in a batch the lowest.
+    // Single picks return slot 3 if it exists, but batches return the lowest slot.
     let other = "(i32.store8 (i32.const 128) (i32.ne (global.get $count) (i32.const 0)))
         (i32.store offset=4 (i32.const 128)
           (select (i32.const 3) (global.get $lowest) (i32.gt_u (global.get $count) (i32.const 1))))
@@ -77,7 +77,7 @@ fn a_batch_that_is_not_its_picks_is_told() {
 #[test]
 fn state_that_its_own_writer_does_not_read_is_told() {
     let said = complaint(&PolicyGuest::named("forgetful").component(), "save and restore").unwrap();
-    assert_eq!(said, "it saves schema 7, describes 7 and reads []");
+    assert_eq!(said, "the policy saves schema 7, declares 7 and reads []");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The code agents from end to end: files are indexed task by task, the postings merged,
-//! the shards searched, and every answer compared with a plain count of the same bytes.
+//! End-to-end tests of the code search agents: index files, merge the postings, search the shards,
+//! and compare every result with a naive word count.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,12 +17,12 @@ use quorate_wasm::{
 
 const SHARDS: u32 = 5;
 
-/// Blobs in memory, and how often each was read.
+/// An in-memory blob store that records reads.
 #[derive(Default)]
 struct Store {
     blobs: Mutex<BTreeMap<Digest, Bytes>>,
     reads: Mutex<Vec<Digest>>,
-    /// Whoever has the blobs cannot be reached.
+    /// Simulates an unreachable blob holder.
     is_away: AtomicBool,
 }
 
@@ -75,7 +75,7 @@ impl AgentEnv for Store {
     }
 }
 
-/// An agent of this name over the store.
+/// Starts the named built-in agent on this store.
 fn start(name: &str, store: &Arc<Store>) -> AgentInstance {
     let host = AgentHost::new(AgentLimits::simulated(), None).unwrap();
     let grants = Grants::from_iter([Grant::Blobs]);
@@ -96,7 +96,7 @@ fn work(capability: &str, input: Vec<u8>) -> Work {
     }
 }
 
-/// Files of words that repeat, some of which are no words, by a seed.
+/// Generates deterministic files of repeated words, mixed with tokens that are not words.
 fn files(count: u32) -> Vec<Vec<u8>> {
     let mut random = Rng::new(77);
     let file = |size: u64, random: &mut Rng| {
@@ -115,13 +115,13 @@ fn files(count: u32) -> Vec<Vec<u8>> {
         }
         text
     };
-    // Sizes have a heavy tail: the largest is read in several chunks, one is empty.
+    // Sizes are heavy-tailed: the largest file needs several reads, and one is empty.
     (0..count)
         .map(|id| file(if id == 3 { 80_000 } else { u64::from(id % 40) * 20 }, &mut random))
         .collect()
 }
 
-/// The words of these bytes, found by splitting: the plain way.
+/// Counts words by naive splitting.
 fn count_words(bytes: &[u8]) -> BTreeMap<&[u8], u64> {
     let mut counts = BTreeMap::new();
     for run in bytes.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_') {
@@ -209,13 +209,13 @@ async fn a_searcher_loads_only_what_a_query_needs_and_keeps_it() {
     turned.rotate_left(1);
     let query = Query { shards: turned, words: vec![b"alpha".to_vec()] };
     let refused = searcher.handle(work("code-search", query.encode())).await;
-    assert!(matches!(refused, Err(AgentFault::Invalid(_))), "another's place: {refused:?}");
+    assert!(matches!(refused, Err(AgentFault::Invalid(_))), "misplaced shard: {refused:?}");
 }
 
 #[tokio::test]
 async fn a_shelf_of_shards_stays_within_the_instance() {
     let store = Arc::new(Store::default());
-    // Twelve indexes of one shard of about 6 MiB each: three times what the shelf holds.
+    // Twelve single-shard indexes of about 6 MiB each: three times the cache's capacity.
     let queries: Vec<Query> = (0..12_u32)
         .map(|salt| {
             let mut out = b"QIS1\0\0\0\0\x01\0\0\0\x01\0\0\0\0\0\0\0".to_vec();
@@ -255,7 +255,7 @@ async fn bad_input_is_refused_and_the_agent_goes_on() {
     assert!(absent.is_retryable(), "a blob that no node has may come yet: {absent}");
     store.is_away.store(true, Ordering::Relaxed);
     let away = indexer.handle(work("code-index", encode_task(&no_blob))).await.unwrap_err();
-    assert!(matches!(away, AgentFault::Unavailable(1..)), "asked again soon: {away}");
+    assert!(matches!(away, AgentFault::Unavailable(1..)), "retry later: {away}");
     let words = vec![b"a-b".to_vec()];
     let query = Query { shards: vec![[0; 32]], words };
     let fault = searcher.handle(work("code-search", query.encode())).await.unwrap_err();

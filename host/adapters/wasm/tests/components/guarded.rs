@@ -1,4 +1,4 @@
-//! A guarded policy answers whatever its component does.
+//! Tests that a guarded balancer returns a decision however its component fails.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use quorate_wasm::{GuardCounts, GuardedBalancer, PolicyComponent, PolicyHost, Po
 
 use crate::guests::PolicyGuest;
 
-/// Picks the lowest slot, and does `misdeed` when the key is 13.
+/// Returns a `pick` body that picks the lowest slot, but runs `defect` when the key is 13.
 fn at_13(misdeed: &str) -> String {
     format!(
         "(if (i64.eq (local.get 1) (i64.const 13)) (then {misdeed}))
@@ -21,7 +21,7 @@ fn admit(guest: PolicyGuest) -> Arc<PolicyComponent> {
     host.admit(&guest.component()).unwrap()
 }
 
-/// A policy of this name over slots 5, 6 and 7, with this body for `pick`.
+/// Opens a policy over slots 5, 6 and 7 with this `pick` body.
 fn guarded(name: &'static str, pick: &str) -> GuardedBalancer {
     let component = admit(PolicyGuest::named(name).body("pick", pick));
     let mut policy = GuardedBalancer::open(component, b"", 1).unwrap();

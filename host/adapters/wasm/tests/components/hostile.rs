@@ -1,5 +1,5 @@
-//! Components that are wrong, each in one way: every one is refused by an error that
-//! says what, why and what to try, and the host goes on.
+//! Tests with components that each have one defect. Every defect must produce an actionable error
+//! and leave the host working.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn host() -> PolicyHost {
     PolicyHost::new(PolicyLimits::simulated(), None).unwrap()
 }
 
-/// The refusal of this component; the host admits a good one before and after.
+/// Returns the component's admission error, and checks that the host still admits a valid one.
 fn refusal(component: &[u8]) -> AdmitError {
     let host = host();
     let refused = host.admit(component).err().expect("it should have been refused");
@@ -188,7 +188,7 @@ fn who_gave_up_on_a_compile_finds_it_later_however_often_he_asked() {
     let error = host.admit(&component).err().unwrap();
     assert!(matches!(error, AdmitError::CompileTooSlow { limit_ms: 0 }), "{error:?}");
     assert_says(&error, &["0 ms", "try again", "split"]);
-    // To ask again neither begins again nor fills the queue, which has room for 16.
+    // Retries neither restart the compilation nor fill the queue of 16.
     while let Err(error) = host.admit(&component) {
         assert!(matches!(error, AdmitError::CompileTooSlow { .. }), "{error:?}");
         std::thread::yield_now();
@@ -226,7 +226,7 @@ fn descriptions_that_no_host_can_serve_are_refused() {
     );
 }
 
-/// One pick of a policy with this body for `pick`, over slots 3 and 256.
+/// Makes one pick with this guest over slots 3 and 256.
 fn pick(limits: PolicyLimits, guest: PolicyGuest) -> (Result<Option<u32>, Fault>, Option<Failure>) {
     let host = PolicyHost::new(limits, None).unwrap();
     let mut policy = host.admit(&guest.component()).unwrap().open(b"", 1).unwrap();
@@ -234,12 +234,12 @@ fn pick(limits: PolicyLimits, guest: PolicyGuest) -> (Result<Option<u32>, Fault>
     let picked = policy.pick(0, 1);
     let failure = policy.failure();
     if failure.is_some() {
-        assert!(policy.pick(0, 1).is_err(), "a failed instance is not asked again");
+        assert!(policy.pick(0, 1).is_err(), "a failed instance rejects further calls");
     }
     (picked, failure)
 }
 
-/// Asks a policy for all that a node asks; how it failed, if it did.
+/// Makes every call that a node would make, and returns the first error.
 fn life_of(policy: &PolicyComponent) -> Result<(), String> {
     let told = |fault: Fault| fault.to_string();
     let mut life = policy.open(b"", 1).map_err(|error| error.to_string())?;

@@ -1,6 +1,6 @@
-//! Real components on a real engine: those that ship, and those that mean harm.
+//! Integration tests that run built-in and malicious components on a real engine.
 //!
-//! One program for all of it: each would link the compiler again.
+//! All tests share one binary, because each binary would link the compiler again.
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed test")]
 

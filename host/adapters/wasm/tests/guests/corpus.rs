@@ -1,32 +1,32 @@
-//! Policies that mean harm, each in its own way. A node refuses them, or they fail and hurt
-//! nobody but themselves.
+//! Malicious policies, each with a different defect. A node must reject each one or contain its
+//! failure.
 
 use super::{PolicyGuest, text};
 
-/// A body that never ends.
+/// An infinite loop.
 pub(crate) const LOOP: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
-/// A function, `$deeper`, that calls itself until the stack ends.
+/// A function, `$deeper`, that recurses until the stack overflows.
 pub(crate) const RECURSE: &str = "(func $deeper (param i32) (result i32)
     (i32.add (call $deeper (i32.add (local.get 0) (i32.const 1))) (local.get 0)))";
-/// A body that calls it.
+/// A body that calls `$deeper`.
 pub(crate) const DEEP: &str = "(call $deeper (i32.const 0))";
-/// Asks for memory until there is none, and fills it again and again.
+/// Grows memory to the limit and fills it repeatedly.
 const FILL: &str = "(drop (memory.grow (i32.const 254)))
     (loop $for_ever
       (memory.fill (i32.const 4096) (i32.const 7) (i32.const 16700000)) (br $for_ever))
     (unreachable)";
 const GROW: &str = "(loop $more (drop (memory.grow (i32.const 1))) (br $more)) (unreachable)";
-/// A result that lies outside of its memory.
+/// A result pointer outside linear memory.
 const WILD: &str = "(i32.const 131072000)";
-/// A good answer's begin, with a list of 4,000,000,000 bytes in it.
+/// A successful result that claims a list of 4,000,000,000 bytes.
 const HUGE: &str = "(i32.store8 (i32.const 128) (i32.const 0))
     (i32.store offset=8 (i32.const 128) (i32.const 7))
     (i64.store offset=16 (i32.const 128) (i64.const 0))
     (i32.store offset=24 (i32.const 128) (i32.const 0))
     (i32.store offset=28 (i32.const 128) (i32.const -294967296)) (i32.const 128)";
 
-/// Reads all over sixteen megabytes, where each step waits for the one before: most of the fuel that there
-/// is, and far more time than it stands for.
+/// Chases dependent loads across 16 MiB. Uses most of the fuel budget, and far more time than that
+/// fuel suggests.
 fn chase(steps: u32) -> String {
     format!(
         "(drop (memory.grow (i32.const 254)))
@@ -40,12 +40,12 @@ fn chase(steps: u32) -> String {
     )
 }
 
-/// Takes most of what it may, and no more.
+/// Spins for most of the fuel budget without exceeding it.
 const IDLE: &str = "(global.set $left (i32.const 7000000))
     (loop $on (global.set $left (i32.sub (global.get $left) (i32.const 1)))
       (br_if $on (global.get $left)))";
 
-/// Slot `slot`, or none.
+/// Returns `slot` if `some` is 1, otherwise no pick.
 fn picks(some: u8, slot: u32) -> String {
     format!(
         "(i32.store8 (i32.const 128) (i32.const {some}))
@@ -60,10 +60,10 @@ const FIRST: &str = "(global.set $count (local.get 3))
     (i32.store8 (i32.const 128) (i32.const 0)) (i32.const 128)";
 const FAITHFUL: &str = "(i32.store8 (i32.const 128) (i32.ne (global.get $count) (i32.const 0)))
     (i32.store offset=4 (i32.const 128) (global.get $first)) (i32.const 128)";
-/// A slot that is no number.
+/// Converts NaN to a slot, which traps.
 const NAN: &str = "(i32.trunc_f64_s (f64.div (f64.const 0) (f64.const 0)))";
 
-/// A function of about so many bytes that is slow to compile: a chain of loops.
+/// Returns a function of about this size that is slow to compile: a chain of loops.
 fn bomb(bytes: usize) -> String {
     format!("(func (param i32) {})", "(loop (br_if 0 (local.get 0)))".repeat(bytes / 7))
 }
@@ -72,8 +72,8 @@ fn guest(name: &'static str, change: impl FnOnce(PolicyGuest) -> PolicyGuest) ->
     change(PolicyGuest::named(name)).component()
 }
 
-/// Those that take as long as they may, and are sound besides: they may be taken, and must cost nobody his
-/// place.
+/// Returns valid policies that are as slow as the limits allow. A node may admit them, but must not
+/// lose its leadership.
 pub(crate) fn slow() -> [(&'static str, Vec<u8>); 3] {
     let guest = |name| {
         let globals = "(global $left (mut i32) (i32.const 0)) (global $at (mut i32) (i32.const 8))";
@@ -91,7 +91,7 @@ pub(crate) fn slow() -> [(&'static str, Vec<u8>); 3] {
     .map(|(misdeed, guest)| (misdeed, guest.component()))
 }
 
-/// What each does, and the component.
+/// Returns each malicious component with a description.
 pub(crate) fn hostile() -> Vec<(&'static str, Vec<u8>)> {
     let both = |body: String| {
         move |guest: PolicyGuest| guest.body("pick", &body).body("pick-batch", &body)

@@ -1,5 +1,5 @@
-//! Guests written by hand: a core module in text, made a component by wit-component.
-//! Each scenario replaces one body and leaves the rest well behaved.
+//! Test guests: core modules in WebAssembly text, wrapped as components by wit-component. Each
+//! scenario replaces one function body and leaves the rest well behaved.
 
 #![allow(dead_code, reason = "each test binary uses its own part of the cast")]
 #![allow(clippy::unwrap_used, reason = "a guest that cannot be made is a failed test")]
@@ -12,29 +12,29 @@ use std::path::{Path, PathBuf};
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
-/// A component from its text.
+/// Assembles a component from WebAssembly text.
 pub(crate) fn text(component: &str) -> Vec<u8> {
     wat::parse_str(component).unwrap()
 }
 
-/// The workspace's `wit`, whichever package's test this is.
+/// Finds the workspace's `wit` directory from whichever package includes this file.
 fn wit() -> PathBuf {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     package.ancestors().map(|folder| folder.join("wit")).find(|wit| wit.is_dir()).unwrap()
 }
 
-/// A package, whose folder has one file.
+/// Reads the single WIT file in a package directory.
 fn package(folder: &Path) -> String {
     let file = std::fs::read_dir(folder).unwrap().next().unwrap().unwrap();
     std::fs::read_to_string(file.path()).unwrap()
 }
 
-/// Packages as they were before something was added, or as they may be one day.
+/// Returns the directory of an older or hypothetical future version of the WIT packages.
 fn other_wit(which: &str) -> PathBuf {
     wit().with_file_name("host/adapters/wasm/tests/wit").join(which)
 }
 
-/// A core module as a component of `world`, with these packages.
+/// Wraps a core module as a component of `world`.
 fn wrap(core: &str, packages: &[String], world: &str) -> Vec<u8> {
     let mut resolve = Resolve::default();
     let packages: Vec<_> =
@@ -45,7 +45,7 @@ fn wrap(core: &str, packages: &[String], world: &str) -> Vec<u8> {
     ComponentEncoder::default().module(&module).unwrap().encode().unwrap()
 }
 
-/// Memory, a bump allocator that every entry resets, and a name at address 64.
+/// Builds a module with memory, a bump allocator that every call resets, and a name at address 64.
 fn core(name: &str, imports: &str, memory_pages: u32, rest: &str) -> String {
     format!(
         r#"(module {imports}
@@ -67,7 +67,7 @@ fn core(name: &str, imports: &str, memory_pages: u32, rest: &str) -> String {
     )
 }
 
-/// What a well-behaved policy does: name, export, signature, body. Results lie at address 128.
+/// Name, export, signature and body of each well-behaved function. Results are at address 128.
 const FUNCTIONS: [(&str, &str, &str, &str); 9] = [
     ("describe", "describe", "(result i32)", ""),
     ("open", "[static]pool.open", "(param i32 i32 i64) (result i32)", OPENED),
@@ -109,7 +109,7 @@ const SAVED: &str = "(i32.store8 (i32.const 128) (i32.const 0))
     (i32.store offset=24 (i32.const 128) (i32.const 0))
     (i32.store offset=28 (i32.const 128) (i32.const 0)) (i32.const 128)";
 
-/// A policy. It picks the lowest slot, ignores what it is told, and saves nothing.
+/// Builds a policy that by default picks the lowest slot, ignores observations and saves nothing.
 pub(crate) struct PolicyGuest {
     name: &'static str,
     memory_pages: u32,
@@ -133,13 +133,13 @@ impl PolicyGuest {
         }
     }
 
-    /// Of the contract's next generation, in which a pick is told one thing more.
+    /// Targets the next ABI version, in which `pick` has an extra parameter.
     pub(crate) fn next(mut self) -> Self {
         self.version = "0.2.0";
         self
     }
 
-    /// Named so, whatever that will be: its functions are those of today.
+    /// Declares this version while keeping the current function signatures.
     pub(crate) fn of_version(mut self, version: &'static str) -> Self {
         self.version = version;
         self
@@ -151,7 +151,7 @@ impl PolicyGuest {
         self
     }
 
-    /// Does this before what a well-behaved policy does there.
+    /// Prepends instructions to the well-behaved body of `function`.
     pub(crate) fn before(self, function: &'static str, instructions: &str) -> Self {
         let well_behaved = FUNCTIONS.iter().find(|(name, ..)| *name == function).unwrap().3;
         self.body(function, &format!("{instructions} {well_behaved}"))
@@ -172,7 +172,7 @@ impl PolicyGuest {
         self
     }
 
-    /// Further fields of the core module.
+    /// Appends fields to the core module.
     pub(crate) fn extra(mut self, fields: &str) -> Self {
         self.extra.push_str(fields);
         self
@@ -238,11 +238,11 @@ impl PolicyGuest {
     }
 }
 
-/// An agent that imports what `imports` says and answers with what `handle` says.
+/// Builds an agent with the given imports and `handle` body.
 ///
-/// `handle` leaves the address of its result on the stack; `$inline` makes one of
-/// (address, length). Its parameters: 0 kind, 1–2 id, 3 attempt, 4–5 capability, 6–7
-/// content type, 8 case of the input, 9–10 bytes or digest, 11 size, 12–13 trace.
+/// The body leaves the address of its result on the stack; `$inline` builds a result from (address,
+/// length). The parameters are: 0 kind, 1–2 id, 3 attempt, 4–5 capability, 6–7 content type, 8
+/// input variant, 9–10 bytes or digest, 11 size, 12–13 trace.
 pub(crate) fn agent(imports: &[&str], handle: &str) -> Vec<u8> {
     let packages = ["common", "host", "agent"].map(|folder| package(&wit().join(folder)));
     wrap(&agent_core(imports, handle), &packages, "quorate:agent/agent")
@@ -284,14 +284,14 @@ fn agent_core(imports: &[&str], handle: &str) -> String {
     core("digger", &imports, 2, &rest)
 }
 
-/// The same, built against the contract as it was before keys, calls, words and the web were added.
+/// Like [`agent`], but built against the WIT from before `keys`, `calls`, `output` and `http`.
 pub(crate) fn first_agent(imports: &[&str], handle: &str) -> Vec<u8> {
     let packages = ["common", "host", "agent"];
     let packages = packages.map(|folder| package(&other_wit("first").join(folder)));
     wrap(&agent_core(imports, handle), &packages, "quorate:agent/agent")
 }
 
-/// A host function by its short name, imported under `$` and that name.
+/// Returns the import declaration of a host function, bound to `$name`.
 fn import_text(name: &str) -> String {
     let (interface, function, signature) = match name {
         "log" => ("log", "write", "(param i32 i32 i32)"),
