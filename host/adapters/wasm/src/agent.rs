@@ -5,12 +5,13 @@
 //! Cancellation, a missed deadline or a trap drops the store, because its memory is then in an
 //! unknown state. The next work item gets a new instance.
 
+mod bindings;
 pub(crate) mod blobs;
 mod env;
 mod grants;
 mod host;
+mod host_calls;
 mod instance;
-mod reach;
 
 pub use env::{AgentCall, AgentEnv, Level};
 pub use grants::{Grant, Grants, UnknownGrant};

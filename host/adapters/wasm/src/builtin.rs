@@ -78,7 +78,7 @@ mod tests {
     use crate::Outline;
 
     #[test]
-    fn each_is_a_small_component_that_imports_types_or_what_agents_are_granted() {
+    fn builtins_are_small_and_have_minimal_imports() {
         for builtin in all() {
             assert!(builtin.bytes.len() < 64 * 1024, "{}: {}", builtin.name, builtin.bytes.len());
             let imports = Outline::read(builtin.bytes).unwrap().imports;

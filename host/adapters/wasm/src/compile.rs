@@ -6,6 +6,10 @@
 //! memory and on disk (`cache`). Large components are compiled without optimization first and
 //! optimized later (`tiered_code`).
 
+pub(crate) mod cache;
+pub(crate) mod subprocess;
+pub(crate) mod tiered_code;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -17,10 +21,10 @@ use quorate_types::limits::PREPARE_WITHIN;
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
-use crate::admit::AdmitError;
-use crate::apart::{Botched, CompilerProgram, Order, STACK_BYTES};
-use crate::cache::{self, CompileCache, EngineKey};
+use crate::compile::cache::{CompileCache, EngineKey};
+use crate::compile::subprocess::{CompileError, CompileRequest, CompilerProgram, STACK_BYTES};
 use crate::engine::Metering;
+use crate::error::AdmitError;
 use crate::limits::COMPILE_TIME_MAX;
 use crate::trap::reason;
 
@@ -30,25 +34,26 @@ const WAITING_MAX: usize = 16;
 
 /// Capacity of the in-memory LRU cache: several times the active, canary and shadow versions of
 /// every slot plus every agent kind on a node.
-const KEPT_MAX: usize = 64;
+const CACHED_MAX: usize = 64;
 /// Size limit of the in-memory cache: enough for a few components that embed an interpreter.
 /// Evicted components are reloaded from disk.
-const KEPT_BYTES_MAX: usize = 256 << 20;
+const CACHED_BYTES_MAX: usize = 256 << 20;
 
 /// Wall-clock timeout of the subprocess as a multiple of its CPU limit. The subprocess has low
 /// priority, and competes with other nodes' compilers in a single-machine cluster.
-const PATIENCE: u32 = 2;
+const WALL_TIME_FACTOR: u32 = 2;
 /// Extra time that the caller waits beyond the subprocess timeout.
-const WORD_WITHIN: Duration = Duration::from_secs(2);
+const REPLY_GRACE: Duration = Duration::from_secs(2);
 const _: () = assert!(
-    COMPILE_TIME_MAX.as_secs() * PATIENCE as u64 + WORD_WITHIN.as_secs() < PREPARE_WITHIN.as_secs(),
+    COMPILE_TIME_MAX.as_secs() * WALL_TIME_FACTOR as u64 + REPLY_GRACE.as_secs()
+        < PREPARE_WITHIN.as_secs(),
     "compilation must end before the prepare timeout"
 );
 
 /// Compile cost in bytes² (a few seconds) above which unoptimized code is produced first.
 const QUICK_ABOVE: u64 = 1 << 32;
 
-type Answer = Result<Component, Botched>;
+type CompileResult = Result<Component, CompileError>;
 
 struct Job {
     digest: Digest,
@@ -85,27 +90,27 @@ impl std::ops::Add for CompileCounts {
 
 /// Compiles for one engine.
 pub(crate) struct Compiler {
-    shelf: Arc<Shelf>,
+    state: Arc<CompileState>,
     counts: Mutex<CompileCounts>,
     jobs: Mutex<Option<SyncSender<Job>>>,
 }
 
-struct Kept {
+struct CachedComponent {
     digest: Digest,
     component: Component,
 }
 
 /// Why optimized code is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotBetter {
+pub(crate) enum NotOptimized {
     /// Optimization has not finished.
-    Yet,
+    Pending,
     /// The component was evicted from the memory cache.
-    Ever,
+    Evicted,
 }
 
 /// State shared between the compiler threads and their callers.
-pub(crate) struct Shelf {
+pub(crate) struct CompileState {
     engine: Engine,
     metering: Metering,
     key: EngineKey,
@@ -113,11 +118,11 @@ pub(crate) struct Shelf {
     program: OnceLock<CompilerProgram>,
     time_max: Duration,
     disk: Option<Arc<CompileCache>>,
-    kept: Mutex<VecDeque<Kept>>,
+    cached: Mutex<VecDeque<CachedComponent>>,
     /// Components with unoptimized code that are awaiting optimization.
     quick: Mutex<BTreeSet<Digest>>,
     /// Callers waiting for each queued or running job.
-    underway: Mutex<BTreeMap<Digest, Vec<SyncSender<Answer>>>>,
+    waiters: Mutex<BTreeMap<Digest, Vec<SyncSender<CompileResult>>>>,
 }
 
 impl Compiler {
@@ -126,23 +131,23 @@ impl Compiler {
         time_max: Duration,
         disk: Option<Arc<CompileCache>>,
     ) -> Self {
-        let shelf = Shelf {
+        let state = CompileState {
             engine: engine.clone(),
             metering,
             key: EngineKey::of(engine),
             program: OnceLock::new(),
             time_max,
             disk,
-            kept: Mutex::default(),
+            cached: Mutex::default(),
             quick: Mutex::default(),
-            underway: Mutex::default(),
+            waiters: Mutex::default(),
         };
-        Self { shelf: Arc::new(shelf), counts: Mutex::default(), jobs: Mutex::default() }
+        Self { state: Arc::new(state), counts: Mutex::default(), jobs: Mutex::default() }
     }
 
     /// Sets the subprocess command. Only the first call has an effect.
     pub(crate) fn set_program(&self, program: CompilerProgram) {
-        if self.shelf.program.set(program).is_err() {
+        if self.state.program.set(program).is_err() {
             tracing::warn!("compiler command is already set; ignoring the new one");
         }
     }
@@ -154,24 +159,24 @@ impl Compiler {
         (digest, wasm): (Digest, &[u8]),
         cost: u64,
     ) -> Result<Component, AdmitError> {
-        if let Some(component) = self.shelf.recall(digest) {
+        if let Some(component) = self.state.lookup(digest) {
             self.count(|counts| &mut counts.from_memory);
             return Ok(component);
         }
-        if let Some(component) = self.shelf.load(digest) {
+        if let Some(component) = self.state.load(digest) {
             self.count(|counts| &mut counts.from_disk);
             return Ok(component);
         }
-        let made = self.make(digest, wasm, cost > QUICK_ABOVE);
-        self.count(|counts| match &made {
+        let result = self.compile_uncached(digest, wasm, cost > QUICK_ABOVE);
+        self.count(|counts| match &result {
             Ok(_component) => &mut counts.compiled,
             Err(_refused) => &mut counts.refused,
         });
-        made
+        result
     }
 
-    pub(crate) const fn shelf(&self) -> &Arc<Shelf> {
-        &self.shelf
+    pub(crate) const fn state(&self) -> &Arc<CompileState> {
+        &self.state
     }
 
     pub(crate) fn counts(&self) -> CompileCounts {
@@ -182,16 +187,22 @@ impl Compiler {
         *which(&mut locked(&self.counts)) += 1;
     }
 
-    fn make(&self, digest: Digest, wasm: &[u8], quick: bool) -> Result<Component, AdmitError> {
+    fn compile_uncached(
+        &self,
+        digest: Digest,
+        wasm: &[u8],
+        quick: bool,
+    ) -> Result<Component, AdmitError> {
         let (answer, answered) = sync_channel(1);
         self.submit(digest, wasm, quick, answer)?;
-        let time_max = self.shelf.time_max;
-        let apart = self.shelf.program.get().is_some();
-        let within = if apart { time_max * PATIENCE + WORD_WITHIN } else { time_max };
-        match answered.recv_timeout(within) {
-            Ok(made) => made.map_err(AdmitError::from),
+        let time_max = self.state.time_max;
+        let in_subprocess = self.state.program.get().is_some();
+        let timeout =
+            if in_subprocess { time_max * WALL_TIME_FACTOR + REPLY_GRACE } else { time_max };
+        match answered.recv_timeout(timeout) {
+            Ok(result) => result.map_err(AdmitError::from),
             // The thread replies to every waiter, so the only possible error is a timeout.
-            Err(_timeout) => Err(AdmitError::CompileTooSlow { limit_ms: within.as_millis() }),
+            Err(_timeout) => Err(AdmitError::CompileTooSlow { limit_ms: timeout.as_millis() }),
         }
     }
 
@@ -201,21 +212,21 @@ impl Compiler {
         digest: Digest,
         wasm: &[u8],
         quick: bool,
-        answer: SyncSender<Answer>,
+        answer: SyncSender<CompileResult>,
     ) -> Result<(), AdmitError> {
-        let mut underway = locked(&self.shelf.underway);
-        if let Some(waiting) = underway.get_mut(&digest) {
+        let mut waiters = locked(&self.state.waiters);
+        if let Some(waiting) = waiters.get_mut(&digest) {
             waiting.push(answer);
             return Ok(());
         }
         // The job may have finished since the cache lookup.
-        if let Some(component) = self.shelf.recall(digest) {
+        if let Some(component) = self.state.lookup(digest) {
             answer.try_send(Ok(component)).ok();
             return Ok(());
         }
         match self.jobs()?.try_send(Job { digest, wasm: wasm.to_vec(), quick }) {
             Ok(()) => {
-                underway.insert(digest, vec![answer]);
+                waiters.insert(digest, vec![answer]);
                 Ok(())
             }
             Err(TrySendError::Full(_job) | TrySendError::Disconnected(_job)) => {
@@ -230,86 +241,86 @@ impl Compiler {
         if let Some(jobs) = jobs.as_ref() {
             return Ok(jobs.clone());
         }
-        let begin = |name: &str, next| {
+        let spawn = |name: &str, next| {
             let (sender, receiver) = sync_channel(WAITING_MAX);
-            let shelf = Arc::clone(&self.shelf);
+            let state = Arc::clone(&self.state);
             let thread = std::thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
-            let begun = thread.spawn(move || shelf.fill(&receiver, next));
-            begun.map(|_runs_on| sender).map_err(|error| AdmitError::DoesNotCompile {
+            let spawned = thread.spawn(move || state.run_jobs(&receiver, next));
+            spawned.map(|_runs_on| sender).map_err(|error| AdmitError::DoesNotCompile {
                 reason: format!("cannot spawn the compiler thread ({error})"),
             })
         };
-        let later = begin("quorate-polish", None)?;
-        Ok(jobs.insert(begin("quorate-compile", Some(later))?).clone())
+        let optimizer = spawn("quorate-polish", None)?;
+        Ok(jobs.insert(spawn("quorate-compile", Some(optimizer))?).clone())
     }
 }
 
-impl Shelf {
-    /// Runs jobs until the compiler is dropped. Unoptimized components are requeued on `later`.
-    fn fill(&self, jobs: &Receiver<Job>, later: Option<SyncSender<Job>>) {
+impl CompileState {
+    /// Runs jobs until the compiler is dropped. Unoptimized components are requeued on `optimizer`.
+    fn run_jobs(&self, jobs: &Receiver<Job>, optimizer: Option<SyncSender<Job>>) {
         while let Ok(Job { digest, wasm, quick }) = jobs.recv() {
             let quick = quick && self.program.get().is_some();
-            let made = self.make(&wasm, quick);
-            if let Ok(component) = &made {
-                self.keep(digest, component);
+            let result = self.compile_uncached(&wasm, quick);
+            if let Ok(component) = &result {
+                self.insert(digest, component);
                 // Unoptimized code on disk would never be replaced.
                 if let Some(disk) = self.disk.as_ref().filter(|_disk| !quick) {
                     disk.store(&self.key, digest, component);
                 }
             }
             // Update the flag after caching, so that readers who see it find the new code.
-            self.expect_better(digest, quick && made.is_ok());
-            let waiting = locked(&self.underway).remove(&digest).unwrap_or_default();
+            self.set_optimization_pending(digest, quick && result.is_ok());
+            let waiting = locked(&self.waiters).remove(&digest).unwrap_or_default();
             for answer in waiting {
                 // A caller that timed out finds the result in the cache on its next request.
-                answer.try_send(made.clone()).ok();
+                answer.try_send(result.clone()).ok();
             }
-            if let (true, Ok(_component), Some(later)) = (quick, &made, &later)
-                && later.try_send(Job { digest, wasm, quick: false }).is_err()
+            if let (true, Ok(_component), Some(optimizer)) = (quick, &result, &optimizer)
+                && optimizer.try_send(Job { digest, wasm, quick: false }).is_err()
             {
                 tracing::debug!(%digest, "optimizer queue is full; keeping unoptimized code");
-                self.expect_better(digest, false);
+                self.set_optimization_pending(digest, false);
             }
         }
     }
 
-    fn make(&self, wasm: &[u8], quick: bool) -> Answer {
-        let refused = |error: wasmtime::Error| Botched::Refused(reason(&error));
+    fn compile_uncached(&self, wasm: &[u8], quick: bool) -> CompileResult {
+        let refused = |error: wasmtime::Error| CompileError::Rejected(reason(&error));
         if let Some(program) = self.program.get() {
             let seconds_max = self.time_max.as_secs().max(1);
-            let order = Order { metering: self.metering, quick, seconds_max };
-            let code = program.compile(&order, wasm, self.time_max * PATIENCE)?;
+            let request = CompileRequest { metering: self.metering, quick, seconds_max };
+            let code = program.compile(&request, wasm, self.time_max * WALL_TIME_FACTOR)?;
             return cache::trusted(&self.engine, &code).map_err(refused);
         }
         match catch_unwind(AssertUnwindSafe(|| Component::new(&self.engine, wasm))) {
-            Ok(made) => made.map_err(refused),
-            Err(_panic) => Err(Botched::Refused("the compiler panicked on it".to_owned())),
+            Ok(result) => result.map_err(refused),
+            Err(_panic) => Err(CompileError::Rejected("the compiler panicked on it".to_owned())),
         }
     }
 
     fn load(&self, digest: Digest) -> Option<Component> {
         let component = self.disk.as_ref()?.load(&self.engine, &self.key, digest)?;
-        self.keep(digest, &component);
+        self.insert(digest, &component);
         Some(component)
     }
 
     /// Whether the component has unoptimized code and is awaiting optimization.
-    pub(crate) fn is_quick(&self, digest: Digest) -> bool {
+    pub(crate) fn is_unoptimized(&self, digest: Digest) -> bool {
         locked(&self.quick).contains(&digest)
     }
 
     /// Returns the component's final code, or why it is unavailable.
-    pub(crate) fn made_well(&self, digest: Digest) -> Result<Component, NotBetter> {
-        if self.is_quick(digest) {
-            return Err(NotBetter::Yet);
+    pub(crate) fn optimized(&self, digest: Digest) -> Result<Component, NotOptimized> {
+        if self.is_unoptimized(digest) {
+            return Err(NotOptimized::Pending);
         }
-        let kept = locked(&self.kept);
-        let found = kept.iter().find(|kept| kept.digest == digest);
-        found.map(|kept| kept.component.clone()).ok_or(NotBetter::Ever)
+        let cached = locked(&self.cached);
+        let found = cached.iter().find(|cached| cached.digest == digest);
+        found.map(|cached| cached.component.clone()).ok_or(NotOptimized::Evicted)
     }
 
     /// Records whether optimized code will follow.
-    pub(crate) fn expect_better(&self, digest: Digest, will_follow: bool) {
+    pub(crate) fn set_optimization_pending(&self, digest: Digest, will_follow: bool) {
         let mut quick = locked(&self.quick);
         if will_follow {
             quick.insert(digest)
@@ -318,21 +329,21 @@ impl Shelf {
         };
     }
 
-    fn recall(&self, digest: Digest) -> Option<Component> {
-        let mut kept = locked(&self.kept);
-        let place = kept.iter().position(|kept| kept.digest == digest)?;
-        let entry = kept.remove(place)?;
+    fn lookup(&self, digest: Digest) -> Option<Component> {
+        let mut cached = locked(&self.cached);
+        let index = cached.iter().position(|cached| cached.digest == digest)?;
+        let entry = cached.remove(index)?;
         let component = entry.component.clone();
-        kept.push_back(entry);
+        cached.push_back(entry);
         Some(component)
     }
 
-    pub(crate) fn keep(&self, digest: Digest, component: &Component) {
-        let mut kept = locked(&self.kept);
-        kept.retain(|one| one.digest != digest);
-        kept.push_back(Kept { digest, component: component.clone() });
-        let sizes: Vec<usize> = kept.iter().map(|one| code_bytes(&one.component)).collect();
-        kept.drain(..surplus(&sizes));
+    pub(crate) fn insert(&self, digest: Digest, component: &Component) {
+        let mut cached = locked(&self.cached);
+        cached.retain(|one| one.digest != digest);
+        cached.push_back(CachedComponent { digest, component: component.clone() });
+        let sizes: Vec<usize> = cached.iter().map(|one| code_bytes(&one.component)).collect();
+        cached.drain(..surplus(&sizes));
     }
 }
 
@@ -346,7 +357,7 @@ fn surplus(sizes: &[usize]) -> usize {
     let (mut left, mut bytes) = (0, 0_usize);
     for size in sizes.iter().rev() {
         bytes = bytes.saturating_add(*size);
-        if left > 0 && (left == KEPT_MAX || bytes > KEPT_BYTES_MAX) {
+        if left > 0 && (left == CACHED_MAX || bytes > CACHED_BYTES_MAX) {
             break;
         }
         left += 1;
@@ -366,7 +377,7 @@ mod tests {
     use crate::engine;
 
     #[test]
-    fn a_large_component_has_quick_code_at_once_and_better_code_later() {
+    fn large_component_is_optimized_in_second_pass() {
         let folder = tempfile::tempdir().expect("a folder");
         let at = |name: &str| folder.path().join(name);
         let metering = Metering { fuel: true, epoch: false, frames: false };
@@ -381,26 +392,26 @@ mod tests {
         let on_disk = Arc::clone(&disk);
         let compiler = Compiler::new((&engine, metering), Duration::from_secs(60), Some(disk));
         compiler.set_program(CompilerProgram { path: "/bin/sh".into(), arguments });
-        let (shelf, digest) = (compiler.shelf(), Digest::of(&wasm));
-        let kept = || on_disk.load(&engine, &shelf.key, digest).is_some();
+        let (state, digest) = (compiler.state(), Digest::of(&wasm));
+        let cached = || on_disk.load(&engine, &state.key, digest).is_some();
 
         // Run the work of both compiler threads in sequence.
-        let (ask, asked) = sync_channel(1);
-        let (later, polished) = sync_channel(1);
-        ask.send(Job { digest, wasm, quick: true }).expect("queue has space");
-        drop(ask);
-        shelf.fill(&asked, Some(later));
-        assert!(shelf.recall(digest).is_some(), "unoptimized code is available");
-        assert_eq!(shelf.made_well(digest).err(), Some(NotBetter::Yet));
-        assert!(!kept(), "unoptimized code must not be persisted");
-        shelf.fill(&polished, None);
-        assert!(shelf.made_well(digest).is_ok() && kept());
+        let (sender, receiver) = sync_channel(1);
+        let (optimizer, optimizer_jobs) = sync_channel(1);
+        sender.send(Job { digest, wasm, quick: true }).expect("queue has space");
+        drop(sender);
+        state.run_jobs(&receiver, Some(optimizer));
+        assert!(state.lookup(digest).is_some(), "unoptimized code is available");
+        assert_eq!(state.optimized(digest).err(), Some(NotOptimized::Pending));
+        assert!(!cached(), "unoptimized code must not be persisted");
+        state.run_jobs(&optimizer_jobs, None);
+        assert!(state.optimized(digest).is_ok() && cached());
         let orders = fs::read_to_string(at("orders")).expect("read the requests");
         assert_eq!(orders, "1001-60\n1000-60\n");
     }
 
     #[test]
-    fn what_is_kept_is_bounded_in_number_and_in_bytes() {
+    fn memory_cache_is_bounded_by_count_and_size() {
         assert_eq!(surplus(&[1; 64]), 0);
         assert_eq!(surplus(&[1; 70]), 6);
         assert_eq!(surplus(&[100 << 20; 5]), 3, "two of 100 MiB fit");

@@ -6,6 +6,7 @@
 
 mod agent;
 mod balancer;
+pub mod benchmark;
 mod failure;
 mod nodes;
 
@@ -13,13 +14,13 @@ use serde::Serialize;
 
 use quorate_types::text::told;
 
-use crate::admit::AdmitError;
 use crate::builtin::World;
 use crate::contract::same_contract;
+use crate::error::AdmitError;
+use crate::inspect::Outline;
 use crate::limits::{Class, ShapeLimits};
-use crate::outline::Outline;
 
-pub(crate) use agent::Desk;
+pub(crate) use agent::InMemoryEnv;
 pub use agent::{agent_name, check_agent};
 pub use balancer::{Unrehearsed, check_balancer, pick_fuel, rehearse};
 pub(crate) use balancer::{fill, slots_of};
@@ -51,7 +52,7 @@ pub fn world_of(component: &[u8]) -> Result<World, AdmitError> {
     let exports = |name| outline.exports.iter().any(|export| same_contract(export, name));
     Ok(match () {
         () if exports(crate::agent::EXPORT) => World::Agent,
-        () if exports(crate::judge::EXPORT) => World::Failure,
+        () if exports(crate::policy::failure::EXPORT) => World::Failure,
         () => World::Balancer,
     })
 }
@@ -60,7 +61,7 @@ pub fn world_of(component: &[u8]) -> Result<World, AdmitError> {
 /// of checking the compiled component against the instance pool.
 fn check_size(
     component: &[u8],
-    classed: &Result<(Class, Option<AdmitError>), AdmitError>,
+    classify: &Result<(Class, Option<AdmitError>), AdmitError>,
     limits: &ShapeLimits,
     needs: Result<(), AdmitError>,
 ) -> Result<String, String> {
@@ -83,7 +84,7 @@ fn check_size(
     }
     needs.map_err(|error| told(&error))?;
     let found = format!("{bytes} bytes; the largest function has {largest}");
-    Ok(match classed {
+    Ok(match classify {
         Ok((Class::Interpreted, Some(why))) => format!("{found}: class `interpreted`, since {why}"),
         Ok(_) | Err(_) => found,
     })

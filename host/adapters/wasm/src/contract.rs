@@ -10,12 +10,12 @@ mod frozen;
 
 /// A versioned interface or world name, such as `quorate:host/log@0.1.0`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Named<'a> {
+pub(crate) struct InterfaceName<'a> {
     pub(crate) interface: &'a str,
     version: Option<[u64; 3]>,
 }
 
-impl<'a> Named<'a> {
+impl<'a> InterfaceName<'a> {
     pub(crate) fn of(name: &'a str) -> Self {
         let Some((interface, version)) = name.split_once('@') else {
             return Self { interface: name, version: None };
@@ -38,7 +38,7 @@ impl<'a> Named<'a> {
 
 /// Whether both names refer to compatible versions of the same interface.
 pub(crate) fn same_contract(one: &str, other: &str) -> bool {
-    let (one, other) = (Named::of(one), Named::of(other));
+    let (one, other) = (InterfaceName::of(one), InterfaceName::of(other));
     one.interface == other.interface
         && one.generation().is_some()
         && one.generation() == other.generation()
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_fit_where_only_their_last_number_differs() {
+    fn compatibility_follows_semver() {
         for (one, other, fits) in [
             ("a:b/c@0.1.0", "a:b/c@0.1.9", true),
             ("a:b/c@0.1.0", "a:b/c@0.2.0", false),

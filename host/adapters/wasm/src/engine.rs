@@ -8,9 +8,9 @@ use wasmtime::{
     RegallocAlgorithm, WasmFeatures,
 };
 
-use crate::admit::{AdmitError, HostError};
+use crate::error::{AdmitError, HostError};
+use crate::inspect::Needs;
 use crate::limits::{AgentLimits, PolicyLimits, ShapeLimits, Slice};
-use crate::outline::Needs;
 use crate::ticker::Ticker;
 use crate::trap::reason;
 

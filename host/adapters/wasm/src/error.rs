@@ -1,6 +1,7 @@
 //! Errors from creating hosts, admitting components and opening instances.
 
-use crate::cache::CacheError;
+use std::io;
+use std::path::PathBuf;
 
 /// Why a component was rejected at admission.
 #[derive(Debug, thiserror::Error)]
@@ -141,7 +142,7 @@ pub enum AdmitError {
         "compilation was aborted: {how}; split its largest functions, or build it with \
          less inlining"
     )]
-    CompileCut {
+    CompileAborted {
         /// The cause.
         how: String,
     },
@@ -150,7 +151,7 @@ pub enum AdmitError {
         "the component is too large for the `hot` class ({why}); pass `--allow-slow` to accept one \
          that embeds an interpreter, at a few hundred times the cost per decision"
     )]
-    OnlySlow {
+    NeedsAllowSlow {
         /// The `hot` limit that the component exceeds.
         why: Box<Self>,
     },
@@ -167,9 +168,7 @@ pub enum AdmitError {
     )]
     NeedsUnknown,
     /// The component needs more resources than the instance pool provides.
-    #[error(
-        "the component needs {needs} {what} and the limit is {has}; build it to need less"
-    )]
+    #[error("the component needs {needs} {what} and the limit is {has}; build it to need less")]
     NeedsTooMuch {
         /// The resource and its unit.
         what: &'static str,
@@ -180,6 +179,7 @@ pub enum AdmitError {
     },
     /// The trial instantiation failed.
     #[error("the component failed in `{step}` during admission: {reason}; test that step alone")]
+    // RENAME: TrialFailed
     FirstLife {
         /// The failing step.
         step: &'static str,
@@ -198,7 +198,7 @@ pub enum AdmitError {
 
 impl AdmitError {
     /// Whether a class with higher limits might admit the component.
-    pub(crate) fn is_for_want_of_room(&self) -> bool {
+    pub(crate) fn exceeds_limits(&self) -> bool {
         use AdmitError::{CompileTooCostly, FunctionTooLarge, NeedsTooMuch, TooLarge};
         matches!(
             self,
@@ -243,4 +243,51 @@ pub enum OpenError {
         /// Limit in bytes.
         limit: usize,
     },
+}
+
+/// Why a cache directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum CacheError {
+    /// The directory could not be created or read.
+    #[error("the cache directory {path} could not be created or read")]
+    Directory {
+        /// Path of the directory.
+        path: PathBuf,
+        /// The I/O error.
+        #[source]
+        source: io::Error,
+    },
+    /// The key file could not be created or read.
+    #[error("the key {path} could not be created or read")]
+    Key {
+        /// Path of the key file.
+        path: PathBuf,
+        /// The I/O error.
+        #[source]
+        source: io::Error,
+    },
+    /// Other users have access to the directory or key.
+    #[error(
+        "{path} has mode {mode:03o}, so that others could plant compiled code; remove the \
+         directory, or set mode {wanted:03o} if you trust its content"
+    )]
+    InsecureMode {
+        /// The affected path.
+        path: PathBuf,
+        /// Actual mode.
+        mode: u32,
+        /// Required mode.
+        wanted: u32,
+    },
+    /// The key file has the wrong length.
+    #[error("the key {path} has {got} bytes instead of 64; remove the directory it is in")]
+    BadKeyLength {
+        /// Path of the key file.
+        path: PathBuf,
+        /// Actual size in bytes.
+        got: usize,
+    },
+    /// The system's random number generator failed.
+    #[error("cannot generate a random cache key: {0}")]
+    Entropy(String),
 }

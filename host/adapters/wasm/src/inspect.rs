@@ -5,8 +5,8 @@
 
 use wasmparser::{Encoding, Parser, Payload};
 
-use crate::admit::AdmitError;
-use crate::contract::{Named, same_contract};
+use crate::contract::{InterfaceName, same_contract};
+use crate::error::AdmitError;
 use crate::limits::ShapeLimits;
 
 /// Size of a WebAssembly page.
@@ -138,8 +138,8 @@ impl Outline {
         let fits = |known: &&str| self.exports.iter().any(|name| same_contract(name, known));
         let found = known.iter().position(fits);
         let alike = |name: &&String| {
-            let interface = Named::of(name).interface;
-            known.iter().any(|known| Named::of(known).interface == interface)
+            let interface = InterfaceName::of(name).interface;
+            known.iter().any(|known| InterfaceName::of(known).interface == interface)
         };
         if found.is_none()
             && let Some(other) = self.exports.iter().find(alike)

@@ -16,31 +16,19 @@
 
 #![deny(unsafe_code)]
 
-mod admit;
 pub mod agent;
-mod apart;
-mod balancer;
-mod bindings;
-mod budget;
 pub mod builtin;
-mod cache;
-pub mod check;
-mod classes;
-mod code;
-mod compiler;
+mod compile;
 mod componentize;
+pub mod conformance;
 mod contract;
 mod engine;
-mod grown;
-mod guarded;
-mod judge;
+mod error;
+mod inspect;
+mod limit_classes;
 pub mod limits;
-mod members;
-mod outline;
-pub mod pace;
+mod memory;
 mod policy;
-mod share;
-mod speech;
 mod ticker;
 mod trap;
 
@@ -48,19 +36,20 @@ mod trap;
 #[path = "../tests/guests/mod.rs"]
 mod guests;
 
-pub use admit::{AdmitError, HostError, OpenError};
 pub use agent::{
     AgentCall, AgentComponent, AgentDescriptor, AgentEnv, AgentFault, AgentHost, AgentInstance,
     Grant, Grants, Level, LogLimit, UnknownGrant, Work, WorkKind,
 };
-pub use apart::{CompilerProgram, compile_order};
-pub use balancer::{ComponentBalancer, Failure};
-pub use cache::{CacheError, CompileCache};
-pub use classes::{AgentHosts, PolicyHosts};
-pub use compiler::CompileCounts;
+pub use compile::CompileCounts;
+pub use compile::cache::CompileCache;
+pub use compile::subprocess::{CompilerProgram, compile_order};
 pub use componentize::{ModuleError, componentize};
-pub use guarded::{GuardCounters, GuardCounts, GuardedBalancer};
-pub use judge::{ComponentJudge, FailureComponent};
+pub use conformance::{self as check, benchmark as pace};
+pub use error::{AdmitError, CacheError, HostError, OpenError};
+pub use inspect::Outline;
+pub use limit_classes::{AgentHosts, PolicyHosts};
 pub use limits::{AgentLimits, Class, PolicyLimits, ShapeLimits, Slice};
-pub use outline::Outline;
-pub use policy::{PolicyComponent, PolicyHost};
+pub use policy::balancer::{ComponentBalancer, Failure};
+pub use policy::failure::{ComponentFailurePolicy, FailureComponent};
+pub use policy::fallback::{GuardCounters, GuardCounts, GuardedBalancer};
+pub use policy::host::{PolicyComponent, PolicyHost};

@@ -3,25 +3,25 @@
 
 use std::sync::Arc;
 
-use crate::admit::{AdmitError, HostError};
 use crate::agent::{AgentComponent, AgentHost, Grants};
-use crate::apart::CompilerProgram;
-use crate::budget::MemoryBudget;
-use crate::cache::CompileCache;
-use crate::compiler::CompileCounts;
+use crate::compile::CompileCounts;
+use crate::compile::cache::CompileCache;
+use crate::compile::subprocess::CompilerProgram;
+use crate::error::{AdmitError, HostError};
+use crate::inspect::Outline;
 use crate::limits::{AgentLimits, Class, PolicyLimits, ShapeLimits};
-use crate::outline::Outline;
-use crate::policy::{PolicyComponent, PolicyHost};
+use crate::memory::budget::MemoryBudget;
+use crate::policy::host::{PolicyComponent, PolicyHost};
 
 impl Class {
     /// Returns a policy's class: `hot` if it fits those limits, otherwise `interpreted`.
     pub fn of_policy(component: &[u8]) -> Result<Self, AdmitError> {
-        Ok(classed(component, &policy_shapes())?.0)
+        Ok(classify(component, &policy_shapes())?.0)
     }
 
     /// Returns an agent's class.
     pub fn of_agent(component: &[u8]) -> Result<Self, AdmitError> {
-        Ok(classed(component, &agent_shapes())?.0)
+        Ok(classify(component, &agent_shapes())?.0)
     }
 }
 
@@ -34,13 +34,13 @@ pub(crate) const fn agent_shapes() -> [ShapeLimits; 2] {
 }
 
 /// Returns a component's class, and the `hot` limit that it exceeds, if any.
-pub(crate) fn classed(
+pub(crate) fn classify(
     component: &[u8],
     [hot, interpreted]: &[ShapeLimits; 2],
 ) -> Result<(Class, Option<AdmitError>), AdmitError> {
     match Outline::read_within(component, hot) {
         Ok(_outline) => Ok((Class::Hot, None)),
-        Err(why) if why.is_for_want_of_room() => {
+        Err(why) if why.exceeds_limits() => {
             Outline::read_within(component, interpreted)?;
             Ok((Class::Interpreted, Some(why)))
         }
@@ -75,10 +75,10 @@ impl PolicyHosts {
     /// Calls [`PolicyHost::admit`] on the host for the component's class. The `interpreted` class
     /// is rejected unless `slow` is set.
     pub fn admit(&self, component: &[u8], slow: bool) -> Result<Arc<PolicyComponent>, AdmitError> {
-        match classed(component, &policy_shapes())? {
+        match classify(component, &policy_shapes())? {
             (Class::Hot, _) => self.hot.admit(component),
             (Class::Interpreted, Some(why)) if !slow => {
-                Err(AdmitError::OnlySlow { why: Box::new(why) })
+                Err(AdmitError::NeedsAllowSlow { why: Box::new(why) })
             }
             (Class::Interpreted, _) => self.interpreted.admit(component),
         }

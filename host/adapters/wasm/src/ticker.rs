@@ -10,14 +10,14 @@ use wasmtime::{Engine, EngineWeak};
 
 /// Advances an engine's epoch while any guard exists.
 pub(crate) struct Ticker {
-    shared: Arc<Shared>,
+    shared: Arc<TickerState>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// Keeps the epoch of an engine advancing.
-pub(crate) struct Hold(Arc<Shared>);
+pub(crate) struct TickGuard(Arc<TickerState>);
 
-struct Shared {
+struct TickerState {
     engine: EngineWeak,
     period: Duration,
     state: Mutex<State>,
@@ -34,7 +34,7 @@ struct State {
 impl Ticker {
     pub(crate) fn new(engine: &Engine, period: Duration) -> Self {
         Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(TickerState {
                 engine: engine.weak(),
                 period,
                 state: Mutex::default(),
@@ -47,7 +47,7 @@ impl Ticker {
 
     /// Ticks until the guard is dropped. If the thread cannot be spawned, logs an error; the epoch
     /// then stands still and only fuel limits guests.
-    pub(crate) fn hold(&self) -> Hold {
+    pub(crate) fn hold(&self) -> TickGuard {
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         if thread.is_none() {
             let shared = Arc::clone(&self.shared);
@@ -61,7 +61,7 @@ impl Ticker {
         }
         self.shared.lock().holds += 1;
         self.shared.changed.notify_all();
-        Hold(Arc::clone(&self.shared))
+        TickGuard(Arc::clone(&self.shared))
     }
 }
 
@@ -76,7 +76,7 @@ impl Drop for Ticker {
     }
 }
 
-impl Hold {
+impl TickGuard {
     /// Returns the number of ticks so far.
     #[inline]
     pub(crate) fn ticks(&self) -> u64 {
@@ -84,13 +84,13 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for TickGuard {
     fn drop(&mut self) {
         self.0.lock().holds -= 1;
     }
 }
 
-impl Shared {
+impl TickerState {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

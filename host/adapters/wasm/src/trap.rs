@@ -8,14 +8,14 @@ const REASON_BYTES_MAX: usize = 512;
 
 /// Why a guest call was aborted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Cut {
+pub(crate) enum Abort {
     /// Fuel or wall time ran out.
     OverBudget,
     /// Any other trap.
     Trap(String),
 }
 
-impl Cut {
+impl Abort {
     pub(crate) fn of(error: &wasmtime::Error) -> Self {
         match error.downcast_ref::<Trap>() {
             Some(&(Trap::OutOfFuel | Trap::Interrupt)) => Self::OverBudget,
@@ -29,7 +29,7 @@ impl Cut {
     }
 }
 
-impl std::fmt::Display for Cut {
+impl std::fmt::Display for Abort {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::OverBudget => f.write_str("the component ran over its budget of fuel or time"),

@@ -23,7 +23,7 @@ use quorate_types::text::told;
 use quorate_types::web::{WEB_BYTES_MAX, WebRequest, WebResponse};
 
 /// Headers that agents may not set, because they could reroute a request or change its framing.
-const OWN_HEADERS: [&str; 8] = [
+const RESERVED_HEADERS: [&str; 8] = [
     "connection",
     "content-length",
     "host",
@@ -39,10 +39,11 @@ type Connector = HttpsConnector<HttpConnector>;
 
 /// An HTTP client whose connection pool is shared by all agents of a node.
 #[derive(Clone, Debug)]
+// RENAME: HttpEgress
 pub struct Web {
     client: Client<Connector, Body>,
     /// Whether this machine has root certificates.
-    judges: bool,
+    has_roots: bool,
 }
 
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc is slow to build")]
@@ -53,18 +54,19 @@ fn default_provider() -> rustls::crypto::CryptoProvider {
 impl Default for Web {
     fn default() -> Self {
         let builder = HttpsConnectorBuilder::new();
-        let (builder, judges) = match builder.with_provider_and_native_roots(default_provider()) {
+        let (builder, has_roots) = match builder.with_provider_and_native_roots(default_provider())
+        {
             Ok(builder) => (builder, true),
             Err(_none_found) => {
-                (HttpsConnectorBuilder::new().with_tls_config(trusting_nobody()), false)
+                (HttpsConnectorBuilder::new().with_tls_config(empty_trust_store()), false)
             }
         };
         let connector = builder.https_or_http().enable_http1().build();
-        Self { client: Client::builder(TokioExecutor::new()).build(connector), judges }
+        Self { client: Client::builder(TokioExecutor::new()).build(connector), has_roots }
     }
 }
 
-fn trusting_nobody() -> rustls::ClientConfig {
+fn empty_trust_store() -> rustls::ClientConfig {
     let builder = rustls::ClientConfig::builder_with_provider(Arc::new(default_provider()));
     let Ok(builder) = builder.with_safe_default_protocol_versions() else {
         unreachable!("ring supports the default protocol versions")
@@ -83,10 +85,10 @@ impl Web {
         hosts: &[String],
         request: WebRequest,
     ) -> Result<WebResponse, Refusal> {
-        let within = Duration::from_millis(request.within_ms);
+        let deadline = Duration::from_millis(request.within_ms);
         let url = request.url.clone();
         let late = |_elapsed| Refusal::Timeout(format!("no response from {url} in time"));
-        tokio::time::timeout(within, self.exchange(hosts, request)).await.map_err(late)?
+        tokio::time::timeout(deadline, self.exchange(hosts, request)).await.map_err(late)?
     }
 
     async fn exchange(
@@ -97,16 +99,17 @@ impl Web {
         let WebRequest { method, url, headers, body, within_ms: _ } = request;
         let invalid = |what: &str| Refusal::Invalid(format!("`{url}`: {what}"));
         let uri: Uri = url.parse().map_err(|_bad| invalid("invalid URL"))?;
-        let authority =
-            uri.authority().ok_or_else(|| invalid("the URL must start with http:// or https://"))?;
-        if !hosts.iter().any(|host| names(host, authority.as_str())) {
+        let authority = uri
+            .authority()
+            .ok_or_else(|| invalid("the URL must start with http:// or https://"))?;
+        if !hosts.iter().any(|host| rule_matches(host, authority.as_str())) {
             return Err(Refusal::Denied(format!(
                 "host `{authority}` is not allowed (this agent may reach {}); add it to `http` \
          under [[agent]] in the config file",
                 if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
             )));
         }
-        if uri.scheme_str() == Some("https") && !self.judges {
+        if uri.scheme_str() == Some("https") && !self.has_roots {
             let why = "this machine has no root certificates; install ca-certificates";
             return Err(Refusal::Unavailable(why.to_owned()));
         }
@@ -117,7 +120,7 @@ impl Web {
         for (name, value) in headers {
             let bad = || invalid(&format!("invalid name or value for header `{name}`"));
             let named = HeaderName::try_from(&name).map_err(|_bad| bad())?;
-            if OWN_HEADERS.contains(&named.as_str()) {
+            if RESERVED_HEADERS.contains(&named.as_str()) {
                 return Err(invalid(&format!("the header `{named}` is reserved for the node")));
             }
             let value = HeaderValue::try_from(value).map_err(|_bad| bad())?;
@@ -150,7 +153,7 @@ impl Web {
 }
 
 /// Whether an allowlist rule matches a URL's host and port. URLs with a user name never match.
-fn names(rule: &str, authority: &str) -> bool {
+fn rule_matches(rule: &str, authority: &str) -> bool {
     let (rule, authority) = (rule.to_ascii_lowercase(), authority.to_ascii_lowercase());
     match rule.strip_prefix('*') {
         Some(under) if under.starts_with('.') => {
@@ -182,7 +185,7 @@ mod tests {
     }
 
     /// Serves one request with a fixed response. The task returns the request that it received.
-    async fn served(answer: &'static str) -> (String, tokio::task::JoinHandle<String>) {
+    async fn serve_once(answer: &'static str) -> (String, tokio::task::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string();
         let serving = tokio::spawn(async move {
@@ -196,26 +199,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_that_is_named_is_asked_and_a_redirect_is_handed_over() {
+    async fn allowed_host_is_reached_and_redirect_is_not_followed() {
         let moved =
             "HTTP/1.1 302 Found\r\nlocation: http://elsewhere/\r\ncontent-length: 2\r\n\r\nno";
-        let (address, serving) = served(moved).await;
+        let (address, serving) = serve_once(moved).await;
         let url = format!("http://{address}/page?q=1");
         let response = Web::default().send(&[address], get(&url)).await.expect("a response");
         assert_eq!((response.status, &response.body[..]), (302, &b"no"[..]));
         assert!(
             response.headers.contains(&("location".to_owned(), "http://elsewhere/".to_owned()))
         );
-        let asked = serving.await.expect("server task");
+        let received = serving.await.expect("server task");
         assert!(
-            asked.starts_with("GET /page?q=1 HTTP/1.1") && asked.contains("text/plain"),
-            "{asked}"
+            received.starts_with("GET /page?q=1 HTTP/1.1") && received.contains("text/plain"),
+            "{received}"
         );
     }
 
     #[tokio::test]
-    async fn an_answer_beyond_the_limit_is_told_as_that_and_not_to_be_asked_for_again() {
-        let (address, serving) = served("HTTP/1.1 200 OK\r\ncontent-length: 8388609\r\n\r\n").await;
+    async fn oversized_response_is_too_large() {
+        let (address, serving) =
+            serve_once("HTTP/1.1 200 OK\r\ncontent-length: 8388609\r\n\r\n").await;
         let url = format!("http://{address}/");
         let refused = Web::default().send(&[address], get(&url)).await;
         assert!(
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_else_is_asked() {
+    async fn disallowed_and_invalid_requests_are_rejected() {
         let web = Web::default();
         let hosts = ["example.org".to_owned()];
         for url in ["http://127.0.0.1:1/", "http://example.org:81/", "http://a@example.org/"] {
@@ -249,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_host_that_is_silent_or_away_is_told_as_that() {
+    async fn silent_host_times_out_and_closed_port_is_unavailable() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string();
         let request = WebRequest { within_ms: 50, ..get(&format!("http://{address}/")) };
@@ -262,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_names_every_host_under_one_and_no_other() {
+    fn wildcard_matches_only_subdomains() {
         for (rule, host, named) in [
             ("*.example.org", "a.example.org", true),
             ("*.example.org", "a.b.Example.org", true),
@@ -273,7 +277,7 @@ mod tests {
             ("*", "example.org", false),
             ("example.org:81", "example.org:81", true),
         ] {
-            assert_eq!(names(rule, host), named, "{rule} {host}");
+            assert_eq!(rule_matches(rule, host), named, "{rule} {host}");
         }
     }
 }

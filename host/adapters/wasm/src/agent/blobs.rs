@@ -6,9 +6,9 @@ use quorate_types::{Digest, Refusal};
 use wasmtime::component::Resource;
 
 use super::host::AgentState;
-use super::reach::fault;
-use crate::bindings::agent::quorate::common::types::Fault;
-use crate::bindings::agent::quorate::host::blobs;
+use super::host_calls::fault;
+use crate::agent::bindings::quorate::common::types::Fault;
+use crate::agent::bindings::quorate::host::blobs;
 use crate::limits::READ_BYTES_MAX;
 
 /// An open blob. The whole content is in memory, because its digest was verified.
@@ -37,7 +37,7 @@ impl AgentState {
             )));
         }
         let more = usize::try_from(more).unwrap_or(usize::MAX);
-        if self.grown.portion.as_mut().is_some_and(|portion| !portion.take(more)) {
+        if self.limiter.reservation.as_mut().is_some_and(|reservation| !reservation.take(more)) {
             return Err(Fault::Unavailable(1_000));
         }
         self.held_bytes = held;
@@ -46,23 +46,23 @@ impl AgentState {
 
     /// Reads a blob, reserving its memory before fetching it.
     async fn read_held(&mut self, digest: Digest) -> Result<Reader, Fault> {
-        let said = self.env.blob_bytes(digest).await.map_err(fault_of_blob)?;
-        self.hold_bytes(said)?;
+        let reported = self.env.blob_bytes(digest).await.map_err(fault_of_blob)?;
+        self.hold_bytes(reported)?;
         let read = self.env.read_blob(digest).await;
         let content =
-            read.inspect_err(|_refusal| self.release_bytes(said)).map_err(fault_of_blob)?;
+            read.inspect_err(|_refusal| self.release_bytes(reported)).map_err(fault_of_blob)?;
         let size = length(content.len());
-        if size != said {
+        if size != reported {
             // The reported size was unverified and turned out to be wrong.
-            self.release_bytes(said);
+            self.release_bytes(reported);
             self.hold_bytes(size)?;
         }
         Ok(Reader { size, rest: content })
     }
 
     pub(super) fn release_bytes(&mut self, fewer: u64) {
-        if let Some(portion) = &mut self.grown.portion {
-            portion.give_back(usize::try_from(fewer).unwrap_or(usize::MAX));
+        if let Some(reservation) = &mut self.limiter.reservation {
+            reservation.release(usize::try_from(fewer).unwrap_or(usize::MAX));
         }
         self.held_bytes = self.held_bytes.saturating_sub(fewer);
     }

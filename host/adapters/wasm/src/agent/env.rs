@@ -37,7 +37,7 @@ pub struct AgentCall {
     pub trace: TraceId,
 }
 
-fn nobody<T: Send + 'static>(what: &str) -> Pending<Result<T, Refusal>> {
+fn unsupported<T: Send + 'static>(what: &str) -> Pending<Result<T, Refusal>> {
     let why = format!("{what} is not available in this environment");
     Box::pin(std::future::ready(Err(Refusal::Invalid(why))))
 }
@@ -71,17 +71,17 @@ pub trait AgentEnv: Send + Sync + 'static {
 
     /// Returns a whole, verified blob, fetching it from a peer if necessary.
     fn read_blob(&self, _digest: Digest) -> Pending<Result<Bytes, Refusal>> {
-        nobody("blob storage")
+        unsupported("blob storage")
     }
 
     /// Stores a blob durably and returns its digest.
     fn write_blob(&self, _content: Bytes) -> Pending<Result<Digest, Refusal>> {
-        nobody("blob storage")
+        unsupported("blob storage")
     }
 
     /// Returns the value and modification revision of one of the agent's keys.
     fn get_key(&self, _key: String) -> Pending<Result<Option<(Bytes, Revision)>, Refusal>> {
-        nobody("key-value storage")
+        unsupported("key-value storage")
     }
 
     /// Sets a key, or deletes it if the value is `None`. Returns `None` if the precondition fails.
@@ -91,7 +91,7 @@ pub trait AgentEnv: Send + Sync + 'static {
         _value: Option<Bytes>,
         _expect: Option<Expect>,
     ) -> Pending<Result<Option<Revision>, Refusal>> {
-        nobody("key-value storage")
+        unsupported("key-value storage")
     }
 
     /// Lists up to `limit` of the agent's keys with this prefix, starting after `after`.
@@ -101,17 +101,17 @@ pub trait AgentEnv: Send + Sync + 'static {
         _after: Option<String>,
         _limit: u32,
     ) -> Pending<Result<Vec<String>, Refusal>> {
-        nobody("key-value storage")
+        unsupported("key-value storage")
     }
 
     /// Calls another agent and returns its complete reply.
     fn call(&self, _call: AgentCall) -> Pending<Result<Bytes, Refusal>> {
-        nobody("calling other agents")
+        unsupported("calling other agents")
     }
 
     /// Sends an outbound HTTP request.
     fn send_http(&self, _request: WebRequest) -> Pending<Result<WebResponse, Refusal>> {
-        nobody("outbound HTTP")
+        unsupported("outbound HTTP")
     }
 }
 

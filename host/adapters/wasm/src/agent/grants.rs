@@ -5,9 +5,9 @@ use std::str::FromStr;
 use wasmtime::component::{HasSelf, Linker};
 
 use super::host::AgentState;
-use crate::admit::AdmitError;
-use crate::bindings::agent::quorate::host;
-use crate::contract::{Named, same_contract};
+use crate::agent::bindings::quorate::host;
+use crate::contract::{InterfaceName, same_contract};
+use crate::error::AdmitError;
 
 pub(crate) const WORLD: &str = "quorate:agent/agent@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
@@ -124,7 +124,8 @@ impl Grants {
             Some(grant) => Err(AdmitError::NotGranted { import, grant: grant.name() }),
             None => {
                 if let Some(known) = Grant::ALL.into_iter().find(|grant| {
-                    Named::of(grant.interface()).interface == Named::of(&import).interface
+                    InterfaceName::of(grant.interface()).interface
+                        == InterfaceName::of(&import).interface
                 }) {
                     return Err(AdmitError::OtherVersion {
                         found: import,
@@ -165,16 +166,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_import_needs_its_own_grant_and_another_version_is_named() {
+    fn imports_need_a_grant_and_a_compatible_version() {
         let grants: Grants =
             ["log", "keys"].map(|name| name.parse().unwrap()).into_iter().collect();
         assert!(grants.check("quorate:host/keys@0.1.0").is_ok());
         assert!(grants.check("quorate:host/log@0.1.7").is_ok(), "patch versions are compatible");
         assert!(grants.check("quorate:common/types@0.1.0").is_ok());
-        let said = |import| grants.check(import).unwrap_err().to_string();
-        assert!(said("quorate:host/http@0.1.0").contains("grant `http`"));
-        assert!(said("quorate:host/log@0.3.0").contains("`quorate:host/log@0.1.0`"));
-        assert!(said("wasi:cli/run@0.2.0").contains("does not have"));
+        let message = |import| grants.check(import).unwrap_err().to_string();
+        assert!(message("quorate:host/http@0.1.0").contains("grant `http`"));
+        assert!(message("quorate:host/log@0.3.0").contains("`quorate:host/log@0.1.0`"));
+        assert!(message("wasi:cli/run@0.2.0").contains("does not have"));
         assert_eq!(Grants::ALL.and(grants), grants);
         assert!("lgo".parse::<Grant>().unwrap_err().to_string().contains("`lgo`"));
     }

@@ -13,26 +13,26 @@ use wasmtime::{Engine, Store};
 use super::env::{AgentEnv, Level, NoEnv};
 use super::grants::{Grants, WORLD};
 use super::instance::AgentInstance;
-use crate::admit::{AdmitError, HostError};
-use crate::apart::CompilerProgram;
-use crate::bindings::agent::exports::quorate::agent::working;
-use crate::bindings::agent::quorate::host::{clock, log, random};
-use crate::bindings::agent::{Agent, AgentPre};
-use crate::budget::{MemoryBudget, Portion};
-use crate::cache::CompileCache;
-use crate::code::Code;
-use crate::compiler::{CompileCounts, Compiler};
+use crate::agent::bindings::exports::quorate::agent::working;
+use crate::agent::bindings::quorate::host::{clock, log, random};
+use crate::agent::bindings::{Agent, AgentPre};
+use crate::compile::cache::CompileCache;
+use crate::compile::subprocess::CompilerProgram;
+use crate::compile::tiered_code::TieredCode;
+use crate::compile::{CompileCounts, Compiler};
 use crate::engine::{self, Metering};
-use crate::grown::Grown;
+use crate::error::{AdmitError, HostError};
+use crate::inspect::Outline;
 use crate::limits::{AgentLimits, SLEEP_MS_MAX, ShapeLimits, Slice};
-use crate::outline::Outline;
-use crate::ticker::{Hold, Ticker};
-use crate::trap::{Cut, reason};
+use crate::memory::budget::{MemoryBudget, Reservation};
+use crate::memory::limiter::MemoryLimiter;
+use crate::ticker::{TickGuard, Ticker};
+use crate::trap::{Abort, reason};
 
 pub(crate) const EXPORT: &str = "quorate:agent/working@0.1.0";
 
 /// Limit on reply parts and progress reports per second. Each is an input to the event loop.
-const WORDS_MAX: u32 = 1_000;
+const OUTPUTS_PER_SECOND_MAX: u32 = 1_000;
 
 /// Maximum length of an agent or capability name.
 const NAME_BYTES_MAX: usize = 128;
@@ -40,15 +40,15 @@ const NAME_BYTES_MAX: usize = 128;
 const CAPABILITIES_MAX: usize = 64;
 
 /// Slices allowed for the trial instantiation: one second, or the equivalent in fuel.
-const FIRST_LIFE_SLICES: u64 = 1_000;
+const TRIAL_SLICES: u64 = 1_000;
 
 /// Runs agents of one limit class.
 pub struct AgentHost {
-    shared: Arc<Shared>,
+    shared: Arc<AgentRuntime>,
     compiler: Compiler,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct AgentRuntime {
     pub(crate) engine: Engine,
     pub(crate) limits: AgentLimits,
     memory: Arc<MemoryBudget>,
@@ -57,8 +57,8 @@ pub(crate) struct Shared {
 
 /// An admitted agent.
 pub struct AgentComponent {
-    pub(crate) shared: Arc<Shared>,
-    code: Code<AgentPre<AgentState>>,
+    pub(crate) shared: Arc<AgentRuntime>,
+    code: TieredCode<AgentPre<AgentState>>,
     grants: Grants,
     digest: Digest,
     descriptor: AgentDescriptor,
@@ -80,7 +80,7 @@ pub(crate) struct AgentState {
     pub(crate) table: ResourceTable,
     /// Bytes in open readers and writers.
     pub(crate) held_bytes: u64,
-    pub(crate) grown: Grown,
+    pub(crate) limiter: MemoryLimiter,
     rng: Rng,
     log: LogLimit,
     /// Receives reply parts and progress for the current work item.
@@ -88,17 +88,17 @@ pub(crate) struct AgentState {
     pub(crate) is_call: bool,
     pub(crate) trace: TraceId,
     /// Reply bytes already streamed.
-    pub(crate) said_bytes: u64,
-    words: Lines,
+    pub(crate) streamed_bytes: u64,
+    output_rate: RateLimiter,
 }
 
 /// A log rate limit shared by all instances of one agent, across restarts. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct LogLimit(Arc<Mutex<Lines>>);
+pub struct LogLimit(Arc<Mutex<RateLimiter>>);
 
 /// A fixed-window rate limiter with one-second windows.
 #[derive(Debug, Default)]
-struct Lines {
+struct RateLimiter {
     second: u64,
     written: u32,
     dropped: u64,
@@ -128,11 +128,12 @@ impl AgentHost {
                 limits.shape.compile_time_max,
                 cache,
             ),
-            shared: Arc::new(Shared { engine, limits, memory, ticker }),
+            shared: Arc::new(AgentRuntime { engine, limits, memory, ticker }),
         })
     }
 
     /// Compiles components in a subprocess that runs `program`.
+    // RENAME: with_compiler_subprocess
     pub fn compiling_apart(self, program: CompilerProgram) -> Self {
         self.compiler.set_program(program);
         self
@@ -156,9 +157,9 @@ impl AgentHost {
             .shared
             .link(grants, &component)
             .map_err(|error| AdmitError::WorldDiffers { world: WORLD, reason: reason(&error) })?;
-        let descriptor = descriptor(self.shared.first_life(&pre)?)?;
+        let descriptor = descriptor(self.shared.trial_describe(&pre)?)?;
         let shared = Arc::clone(&self.shared);
-        let code = Code::new(&self.compiler, digest, pre);
+        let code = TieredCode::new(&self.compiler, digest, pre);
         Ok(Arc::new(AgentComponent { shared, code, grants, digest, descriptor }))
     }
 }
@@ -180,11 +181,13 @@ impl AgentComponent {
     }
 
     /// Whether both components use the same instance pool, as components of one class do.
+    // RENAME: shares_instance_pool
     pub fn shares_places(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
     /// Whether idle instances may be retained. False when busy instances need the memory.
+    // RENAME: may_keep_idle
     pub fn may_wait(&self) -> bool {
         self.shared.memory.is_half_free()
     }
@@ -205,7 +208,7 @@ impl AgentComponent {
     }
 }
 
-impl Shared {
+impl AgentRuntime {
     fn link(
         &self,
         grants: Grants,
@@ -217,13 +220,13 @@ impl Shared {
     }
 
     /// Keeps the epoch ticker running while an agent executes.
-    pub(crate) fn hold(&self) -> Option<Hold> {
+    pub(crate) fn hold(&self) -> Option<TickGuard> {
         self.ticker.as_ref().map(Ticker::hold)
     }
 
     pub(crate) fn store(&self, state: AgentState) -> Store<AgentState> {
         let mut store = Store::new(&self.engine, state);
-        store.limiter(|state| &mut state.grown);
+        store.limiter(|state| &mut state.limiter);
         store.set_hostcall_fuel(self.limits.call_bytes_max);
         store.set_max_component_handles(self.limits.resources_max);
         store
@@ -231,29 +234,32 @@ impl Shared {
 
     /// Calls `describe` on a new instance. `NoEnv` never blocks, so the fiber either finishes
     /// within one poll or is interrupted.
-    fn first_life(&self, pre: &AgentPre<AgentState>) -> Result<working::Descriptor, AdmitError> {
+    fn trial_describe(
+        &self,
+        pre: &AgentPre<AgentState>,
+    ) -> Result<working::Descriptor, AdmitError> {
         let failed = |step| {
             move |error: wasmtime::Error| AdmitError::FirstLife {
                 step,
-                reason: Cut::of(&error).to_string(),
+                reason: Abort::of(&error).to_string(),
             }
         };
         let _hold = self.hold();
         let state = AgentState::new(Arc::new(NoEnv), self, 0, LogLimit::default());
         let mut store = self.store(state);
         match self.limits.slice {
-            Slice::Time(_) => store.set_epoch_deadline(FIRST_LIFE_SLICES),
-            Slice::Fuel(units) => store
-                .set_fuel(units.saturating_mul(FIRST_LIFE_SLICES))
-                .map_err(failed("instantiate"))?,
+            Slice::Time(_) => store.set_epoch_deadline(TRIAL_SLICES),
+            Slice::Fuel(units) => {
+                store.set_fuel(units.saturating_mul(TRIAL_SLICES)).map_err(failed("instantiate"))?
+            }
         }
-        let life = async {
+        let instance = async {
             let agent: Agent =
                 pre.instantiate_async(&mut store).await.map_err(failed("instantiate"))?;
             let working = agent.quorate_agent_working();
             working.call_describe(&mut store).await.map_err(failed("describe"))
         };
-        life.now_or_never().unwrap_or_else(|| {
+        instance.now_or_never().unwrap_or_else(|| {
             let reason = "the call blocked on a host function".to_owned();
             Err(AdmitError::FirstLife { step: "describe", reason })
         })
@@ -261,51 +267,57 @@ impl Shared {
 }
 
 impl AgentState {
-    pub(crate) fn new(env: Arc<dyn AgentEnv>, shared: &Shared, seed: u64, log: LogLimit) -> Self {
+    pub(crate) fn new(
+        env: Arc<dyn AgentEnv>,
+        shared: &AgentRuntime,
+        seed: u64,
+        log: LogLimit,
+    ) -> Self {
         let limits = shared.limits.clone();
         let mut table = ResourceTable::new();
         table.set_max_capacity(limits.resources_max);
-        let portion = Portion::of(&shared.memory);
-        let grown = Grown::within(limits.shape.memory_bytes_max).sharing(portion);
+        let reservation = Reservation::of(&shared.memory);
+        let limiter = MemoryLimiter::within(limits.shape.memory_bytes_max).sharing(reservation);
         Self {
             env,
             limits,
             table,
             held_bytes: 0,
-            grown,
+            limiter,
             rng: Rng::new(seed),
             log,
             listener: None,
             is_call: false,
             trace: TraceId::default(),
-            said_bytes: 0,
-            words: Lines::default(),
+            streamed_bytes: 0,
+            output_rate: RateLimiter::default(),
         }
     }
 
     /// Applies the output rate limit. The error is the delay until the next window, in ms.
-    pub(crate) fn may_speak(&mut self) -> Result<(), u64> {
+    pub(crate) fn admit_output(&mut self) -> Result<(), u64> {
         let now_ms = self.env.now_ms();
-        let (may, _untold) = self.words.admit(now_ms, WORDS_MAX);
+        let (may, _untold) = self.output_rate.admit(now_ms, OUTPUTS_PER_SECOND_MAX);
         if may { Ok(()) } else { Err(1_000 - now_ms % 1_000) }
     }
 
     /// Resets the per-work state.
-    pub(crate) fn begin(&mut self, is_call: bool, trace: TraceId, listener: Option<Listener>) {
-        (self.is_call, self.trace, self.listener, self.said_bytes) = (is_call, trace, listener, 0);
-        if let Some(portion) = &mut self.grown.portion {
+    pub(crate) fn start_work(&mut self, is_call: bool, trace: TraceId, listener: Option<Listener>) {
+        (self.is_call, self.trace, self.listener, self.streamed_bytes) =
+            (is_call, trace, listener, 0);
+        if let Some(reservation) = &mut self.limiter.reservation {
             // The instance survived the denied allocation, so a later trap is its own fault.
-            portion.was_refused = false;
+            reservation.was_denied = false;
         }
     }
 }
 
-impl Lines {
+impl RateLimiter {
     /// Returns whether another line is allowed now, and the number of lines dropped in an earlier
     /// window that have not been reported yet.
     fn admit(&mut self, now_ms: u64, lines_max: u32) -> (bool, u64) {
         let second = now_ms / 1000;
-        let untold = if second == self.second {
+        let unreported = if second == self.second {
             0
         } else {
             self.second = second;
@@ -318,18 +330,19 @@ impl Lines {
         } else {
             self.dropped += 1;
         }
-        (may, untold)
+        (may, unreported)
     }
 }
 
 impl log::Host for AgentState {
     fn write(&mut self, level: log::Level, text: String) -> wasmtime::Result<()> {
-        let (may, untold) = {
+        let (may, unreported) = {
             let mut lines = self.log.0.lock().unwrap_or_else(PoisonError::into_inner);
             lines.admit(self.env.now_ms(), self.limits.log_lines_max)
         };
-        if untold > 0 {
-            self.env.log(Level::Warn, &format!("{untold} log lines dropped: rate limit exceeded"));
+        if unreported > 0 {
+            self.env
+                .log(Level::Warn, &format!("{unreported} log lines dropped: rate limit exceeded"));
         }
         if may {
             let text = clipped(text, self.limits.log_line_bytes_max);
@@ -362,26 +375,26 @@ impl random::Host for AgentState {
     }
 }
 
-fn descriptor(said: working::Descriptor) -> Result<AgentDescriptor, AdmitError> {
-    let too_many = said.capabilities.len() > CAPABILITIES_MAX;
+fn descriptor(reported: working::Descriptor) -> Result<AgentDescriptor, AdmitError> {
+    let too_many = reported.capabilities.len() > CAPABILITIES_MAX;
     let fits = |name: &String| !name.is_empty() && name.len() <= NAME_BYTES_MAX;
     // The name is part of the agent's key prefix, so it must not contain `/`.
     if too_many
-        || !fits(&said.name)
-        || said.name.contains('/')
-        || !said.capabilities.iter().all(fits)
+        || !fits(&reported.name)
+        || reported.name.contains('/')
+        || !reported.capabilities.iter().all(fits)
     {
         return Err(AdmitError::BadDescription {
             what: format!(
                 "{} capabilities, or a name that is empty, too long or has a `/`",
-                said.capabilities.len()
+                reported.capabilities.len()
             ),
             expected: format!(
                 "give at most {CAPABILITIES_MAX}, and names of 1 to {NAME_BYTES_MAX} bytes"
             ),
         });
     }
-    Ok(AgentDescriptor { name: said.name, capabilities: said.capabilities.into() })
+    Ok(AgentDescriptor { name: reported.name, capabilities: reported.capabilities.into() })
 }
 
 #[cfg(test)]
@@ -389,8 +402,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_above_the_rate_are_dropped_and_told_once() {
-        let mut lines = Lines::default();
+    fn rate_limiter_drops_lines_and_reports_once() {
+        let mut lines = RateLimiter::default();
         let admitted = (0..5).filter(|ms| lines.admit(7_000 + ms, 3).0).count();
         assert_eq!(admitted, 3);
         assert_eq!(lines.admit(8_000, 3), (true, 2), "a new second, and the two that were dropped");

@@ -14,8 +14,8 @@ use quorate_types::word::{Progress, Word};
 
 use super::env::AgentCall;
 use super::host::AgentState;
-use crate::bindings::agent::quorate::common::types::Fault;
-use crate::bindings::agent::quorate::host::{calls, http, keys, output};
+use crate::agent::bindings::quorate::common::types::Fault;
+use crate::agent::bindings::quorate::host::{calls, http, keys, output};
 
 /// The store's key size limit, minus space for the agent's prefix.
 const KEY_BYTES_MAX: usize = 512;
@@ -26,7 +26,7 @@ const NOTE_BYTES_MAX: usize = 256;
 const CALL_MS_MAX: u32 = 300_000;
 const WEB_MS_MAX: u32 = 60_000;
 
-type Answer<T> = wasmtime::Result<Result<T, Fault>>;
+type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
 
 /// Maps an error to a guest fault: invalid input, temporarily unavailable, or internal.
 pub(super) fn fault(refusal: Refusal) -> Fault {
@@ -46,7 +46,7 @@ pub(super) fn fault(refusal: Refusal) -> Fault {
     }
 }
 
-fn within(what: &str, got: usize, limit: usize) -> Result<(), Fault> {
+fn check_size(what: &str, got: usize, limit: usize) -> Result<(), Fault> {
     if got <= limit {
         return Ok(());
     }
@@ -75,19 +75,19 @@ impl AgentState {
         value: Option<Vec<u8>>,
         expected: keys::Expected,
     ) -> Result<Changed, Fault> {
-        within("the key", key.len(), KEY_BYTES_MAX)?;
-        within("the value", value.as_ref().map_or(0, Vec::len), KV_VALUE_BYTES_MAX)?;
+        check_size("the key", key.len(), KEY_BYTES_MAX)?;
+        check_size("the value", value.as_ref().map_or(0, Vec::len), KV_VALUE_BYTES_MAX)?;
         Ok(self.env.change_key(key, value.map(Bytes::from), expect(expected)?))
     }
 }
 
-async fn changed(begun: Result<Changed, Fault>) -> Result<Option<Revision>, Fault> {
-    begun?.await.map_err(fault)
+async fn changed(started: Result<Changed, Fault>) -> Result<Option<Revision>, Fault> {
+    started?.await.map_err(fault)
 }
 
 impl keys::Host for AgentState {
-    async fn get(&mut self, key: String) -> Answer<Option<keys::Entry>> {
-        if let Err(fault) = within("the key", key.len(), KEY_BYTES_MAX) {
+    async fn get(&mut self, key: String) -> HostResult<Option<keys::Entry>> {
+        if let Err(fault) = check_size("the key", key.len(), KEY_BYTES_MAX) {
             return Ok(Err(fault));
         }
         let found = self.env.get_key(key).await.map_err(fault);
@@ -102,12 +102,12 @@ impl keys::Host for AgentState {
         key: String,
         value: Vec<u8>,
         expected: keys::Expected,
-    ) -> Answer<Option<String>> {
+    ) -> HostResult<Option<String>> {
         let changed = changed(self.change(key, Some(value), expected)).await;
         Ok(changed.map(|revision| revision.map(|revision| revision.to_string())))
     }
 
-    async fn delete(&mut self, key: String, expected: keys::Expected) -> Answer<bool> {
+    async fn delete(&mut self, key: String, expected: keys::Expected) -> HostResult<bool> {
         let changed = changed(self.change(key, None, expected)).await;
         Ok(changed.map(|revision| revision.is_some()))
     }
@@ -117,8 +117,8 @@ impl keys::Host for AgentState {
         prefix: String,
         after: Option<String>,
         limit: u32,
-    ) -> Answer<Vec<String>> {
-        if let Err(fault) = within("the prefix", prefix.len(), KEY_BYTES_MAX) {
+    ) -> HostResult<Vec<String>> {
+        if let Err(fault) = check_size("the prefix", prefix.len(), KEY_BYTES_MAX) {
             return Ok(Err(fault));
         }
         Ok(self.env.find_keys(prefix, after, limit.clamp(1, KEYS_MAX)).await.map_err(fault))
@@ -138,8 +138,8 @@ impl AgentState {
 }
 
 impl calls::Host for AgentState {
-    async fn call(&mut self, request: calls::Request) -> Answer<Vec<u8>> {
-        if let Err(fault) = within("the body of a call", request.body.len(), CALL_BYTES_MAX) {
+    async fn call(&mut self, request: calls::Request) -> HostResult<Vec<u8>> {
+        if let Err(fault) = check_size("the body of a call", request.body.len(), CALL_BYTES_MAX) {
             return Ok(Err(fault));
         }
         let call = AgentCall {
@@ -156,16 +156,16 @@ impl calls::Host for AgentState {
 }
 
 impl output::Host for AgentState {
-    fn write(&mut self, bytes: Vec<u8>) -> Answer<()> {
+    fn write(&mut self, bytes: Vec<u8>) -> HostResult<()> {
         let Some(listener) = self.listener.as_ref().filter(|_listener| self.is_call) else {
             let why = "a task has one result and no parts; write a blob and give its digest";
             return Ok(Err(Fault::Invalid(why.to_owned())));
         };
-        if let Err(fault) = within("a part of a reply", bytes.len(), CALL_BYTES_MAX) {
+        if let Err(fault) = check_size("a part of a reply", bytes.len(), CALL_BYTES_MAX) {
             return Ok(Err(fault));
         }
-        let said = self.said_bytes + u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        if said > BLOB_BYTES_MAX {
+        let streamed = self.streamed_bytes + u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        if streamed > BLOB_BYTES_MAX {
             let why = format!("a reply has at most {BLOB_BYTES_MAX} bytes; give a blob's digest");
             return Ok(Err(Fault::Invalid(why)));
         }
@@ -174,12 +174,12 @@ impl output::Host for AgentState {
             return Ok(Ok(()));
         }
         let listener = Arc::clone(listener);
-        if let Err(ms) = self.may_speak() {
+        if let Err(ms) = self.admit_output() {
             return Ok(Err(Fault::Unavailable(ms)));
         }
         let taken = listener(Word::Part(bytes.into()));
         if taken.is_ok() {
-            self.said_bytes = said;
+            self.streamed_bytes = streamed;
         }
         Ok(taken.map_err(fault))
     }
@@ -188,7 +188,7 @@ impl output::Host for AgentState {
         let (done_ppm, note) = (done_ppm.min(1_000_000), clipped(note, NOTE_BYTES_MAX));
         let listener = self.listener.clone().filter(|_listener| !self.is_call);
         if let Some(listener) = listener
-            && self.may_speak().is_ok()
+            && self.admit_output().is_ok()
         {
             // A lost report is superseded by the next one.
             listener(Word::Progress(Progress { done_ppm, note })).ok();
@@ -198,8 +198,8 @@ impl output::Host for AgentState {
 }
 
 impl http::Host for AgentState {
-    async fn send(&mut self, request: http::Request) -> Answer<http::Response> {
-        if let Err(fault) = within("the body of a request", request.body.len(), WEB_BYTES_MAX) {
+    async fn send(&mut self, request: http::Request) -> HostResult<http::Response> {
+        if let Err(fault) = check_size("the body of a request", request.body.len(), WEB_BYTES_MAX) {
             return Ok(Err(fault));
         }
         let request = WebRequest {

@@ -15,10 +15,10 @@ use wasmtime::{PoolConcurrencyLimitError, Store};
 
 use super::env::AgentEnv;
 use super::host::{AgentComponent, AgentState, LogLimit};
-use crate::bindings::agent::Agent;
-use crate::bindings::agent::exports::quorate::agent::working;
+use crate::agent::bindings::Agent;
+use crate::agent::bindings::exports::quorate::agent::working;
 use crate::limits::Slice;
-use crate::trap::{Cut, reason};
+use crate::trap::{Abort, reason};
 
 /// The kind of a work item, which determines its result size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,12 +116,12 @@ pub struct AgentInstance {
     env: Arc<dyn AgentEnv>,
     seeds: Rng,
     log: LogLimit,
-    life: Option<Life>,
-    lives: u64,
+    instance: Option<LiveInstance>,
+    instantiations: u64,
 }
 
 /// A store and its instance.
-struct Life {
+struct LiveInstance {
     store: Store<AgentState>,
     agent: Agent,
     /// Version of the compiled code that this instance runs.
@@ -131,11 +131,12 @@ struct Life {
 impl AgentInstance {
     pub(crate) fn new(component: Arc<AgentComponent>, env: Arc<dyn AgentEnv>, seed: u64) -> Self {
         let (seeds, log) = (Rng::new(seed), LogLimit::default());
-        Self { component, env, seeds, log, life: None, lives: 0 }
+        Self { component, env, seeds, log, instance: None, instantiations: 0 }
     }
 
     /// Shares a log rate limit with all other instances that use `log`.
     #[must_use]
+    // RENAME: with_log_limit
     pub fn logging_within(self, log: LogLimit) -> Self {
         Self { log, ..self }
     }
@@ -146,24 +147,25 @@ impl AgentInstance {
     }
 
     /// Returns the number of instantiations so far. More than one means that it was restarted.
+    // RENAME: instantiations
     pub fn lives(&self) -> u64 {
-        self.lives
+        self.instantiations
     }
 
     /// Instantiates the agent ahead of time, if necessary, so that the next work item starts
     /// immediately. Fails after `timeout_ms`.
-    pub async fn ready(&mut self, within_ms: u64) -> Result<(), AgentFault> {
-        self.life = self.take_life();
-        if self.life.is_none() {
+    pub async fn ready(&mut self, timeout_ms: u64) -> Result<(), AgentFault> {
+        self.instance = self.take_instance();
+        if self.instance.is_none() {
             let _hold = self.component.shared.hold();
-            let late = self.env.sleep(within_ms);
-            let begun = match select(pin!(self.begin()), late).await {
-                Either::Left((begun, _late)) => begun?,
+            let timeout = self.env.sleep(timeout_ms);
+            let started = match select(pin!(self.start_instance()), timeout).await {
+                Either::Left((started, _late)) => started?,
                 Either::Right(((), _begins)) => {
-                    return Err(AgentFault::Start(format!("timed out after {within_ms} ms")));
+                    return Err(AgentFault::Start(format!("timed out after {timeout_ms} ms")));
                 }
             };
-            self.life = Some(begun);
+            self.instance = Some(started);
         }
         Ok(())
     }
@@ -174,6 +176,7 @@ impl AgentInstance {
     }
 
     /// Like [`Self::handle`], but sends reply parts and progress to `listener`.
+    // RENAME: handle_with_listener
     pub async fn handle_telling(
         &mut self,
         work: Work,
@@ -208,8 +211,8 @@ impl AgentInstance {
         let (kind, deadline_ms) = (work.kind, work.deadline_ms);
         let deadline = self.env.sleep(deadline_ms);
         // Move the instance into the future, so that cancellation drops the store.
-        let life = self.take_life();
-        let answer = match select(pin!(self.work(life, work, listener)), deadline).await {
+        let instance = self.take_instance();
+        let answer = match select(pin!(self.work(instance, work, listener)), deadline).await {
             Either::Left((answer, _deadline)) => answer?,
             Either::Right(((), _work)) => return Err(AgentFault::Deadline(deadline_ms)),
         };
@@ -219,41 +222,40 @@ impl AgentInstance {
     /// Runs the work item, and retains the instance unless it traps.
     async fn work(
         &mut self,
-        life: Option<Life>,
+        instance: Option<LiveInstance>,
         work: Work,
         listener: Option<Listener>,
     ) -> Result<working::Payload, AgentFault> {
-        let mut life = match life {
-            Some(life) => life,
-            None => self.begin().await?,
+        let mut instance = match instance {
+            Some(instance) => instance,
+            None => self.start_instance().await?,
         };
-        life.store.data_mut().begin(work.kind == WorkKind::Call, work.trace, listener);
+        instance.store.data_mut().start_work(work.kind == WorkKind::Call, work.trace, listener);
         let work = to_guest(work);
-        let working = life.agent.quorate_agent_working();
-        match working.call_handle(&mut life.store, &work).await {
+        let working = instance.agent.quorate_agent_working();
+        match working.call_handle(&mut instance.store, &work).await {
             Ok(answer) => {
                 // Drop the listener so that its receiver sees the end of the stream.
-                life.store.data_mut().listener = None;
-                self.life = Some(life);
+                instance.store.data_mut().listener = None;
+                self.instance = Some(instance);
                 answer.map_err(fault)
             }
-            Err(_trap) if life.store.data().grown.was_refused() => Err(AgentFault::OutOfMemory),
+            Err(_trap) if instance.store.data().limiter.was_denied() => {
+                Err(AgentFault::OutOfMemory)
+            }
             Err(error) => {
-                tracing::warn!(
-                    reason = reason(&error),
-                    "agent trapped; dropping its instance"
-                );
-                Err(AgentFault::Trapped(Cut::of(&error).to_string()))
+                tracing::warn!(reason = reason(&error), "agent trapped; dropping its instance");
+                Err(AgentFault::Trapped(Abort::of(&error).to_string()))
             }
         }
     }
 
     /// Takes the instance, or drops it if optimized code is ready. Its memory is only a cache.
-    fn take_life(&mut self) -> Option<Life> {
-        self.life.take().filter(|life| life.code == self.component.newest().1)
+    fn take_instance(&mut self) -> Option<LiveInstance> {
+        self.instance.take().filter(|instance| instance.code == self.component.newest().1)
     }
 
-    async fn begin(&mut self) -> Result<Life, AgentFault> {
+    async fn start_instance(&mut self) -> Result<LiveInstance, AgentFault> {
         let failed = |error: wasmtime::Error| AgentFault::Start(reason(&error));
         let shared = &self.component.shared;
         let state =
@@ -269,18 +271,18 @@ impl AgentInstance {
                 store.fuel_async_yield_interval(Some(units)).map_err(failed)?;
             }
         }
-        self.lives += 1;
+        self.instantiations += 1;
         let (pre, code) = self.component.newest();
-        let begun = async {
+        let started = async {
             let agent = pre.instantiate_async(&mut store).await?;
             // The world requires `describe` to be called first. Admission validated its result.
             agent.quorate_agent_working().call_describe(&mut store).await?;
             Ok::<_, wasmtime::Error>(agent)
         };
-        match begun.await {
-            Ok(agent) => Ok(Life { store, agent, code }),
+        match started.await {
+            Ok(agent) => Ok(LiveInstance { store, agent, code }),
             Err(error)
-                if error.is::<PoolConcurrencyLimitError>() || store.data().grown.was_refused() =>
+                if error.is::<PoolConcurrencyLimitError>() || store.data().limiter.was_denied() =>
             {
                 Err(AgentFault::Full)
             }
@@ -333,8 +335,8 @@ fn payload(kind: WorkKind, answer: working::Payload) -> Result<Payload, AgentFau
     }
 }
 
-fn fault(said: working::Fault) -> AgentFault {
-    match said {
+fn fault(reported: working::Fault) -> AgentFault {
+    match reported {
         working::Fault::Invalid(reason) => AgentFault::Invalid(clipped(reason, REASON_BYTES_MAX)),
         working::Fault::UnsupportedSchema(schema) => {
             AgentFault::Failed(format!("unsupported snapshot schema {schema}"))

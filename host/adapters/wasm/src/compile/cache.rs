@@ -20,12 +20,13 @@ use sha2::{Digest as _, Sha256};
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
+use crate::error::CacheError;
 use crate::trap::reason;
 
 /// File header. A new format needs a new label.
 const LABEL: &[u8] = b"quorate compiled component 1\n";
 
-const SEAL_BYTES: usize = 32;
+const TAG_BYTES: usize = 32;
 /// One SHA-256 block, which HMAC uses without hashing or padding.
 const KEY_BYTES: usize = 64;
 const KEY_NAME: &str = "seal.key";
@@ -42,53 +43,6 @@ const BYTES_MAX: u64 = 2 << 30;
 
 /// Limit on one file. Native code is a few times larger than its component (at most 32 MiB).
 const FILE_BYTES_MAX: u64 = 256 << 20;
-
-/// Why a cache directory cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum CacheError {
-    /// The directory could not be created or read.
-    #[error("the cache directory {path} could not be created or read")]
-    Directory {
-        /// Path of the directory.
-        path: PathBuf,
-        /// The I/O error.
-        #[source]
-        source: io::Error,
-    },
-    /// The key file could not be created or read.
-    #[error("the key {path} could not be created or read")]
-    Key {
-        /// Path of the key file.
-        path: PathBuf,
-        /// The I/O error.
-        #[source]
-        source: io::Error,
-    },
-    /// Other users have access to the directory or key.
-    #[error(
-        "{path} has mode {mode:03o}, so that others could plant compiled code; remove the \
-         directory, or set mode {wanted:03o} if you trust its content"
-    )]
-    Loose {
-        /// The affected path.
-        path: PathBuf,
-        /// Actual mode.
-        mode: u32,
-        /// Required mode.
-        wanted: u32,
-    },
-    /// The key file has the wrong length.
-    #[error("the key {path} has {got} bytes instead of 64; remove the directory it is in")]
-    NotKey {
-        /// Path of the key file.
-        path: PathBuf,
-        /// Actual size in bytes.
-        got: usize,
-    },
-    /// The system's random number generator failed.
-    #[error("cannot generate a random cache key: {0}")]
-    Entropy(String),
-}
 
 /// A directory of authenticated native code, shared by all engines in a process.
 pub struct CompileCache {
@@ -132,7 +86,7 @@ impl CompileCache {
     pub fn open(directory: &Path) -> Result<Self, CacheError> {
         let failed = |source| CacheError::Directory { path: directory.to_owned(), source };
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
-        refuse_loose(directory, 0o700).map_err(failed)??;
+        check_mode(directory, 0o700).map_err(failed)??;
         for (_age, _bytes, path) in files(directory, UNFINISHED).map_err(failed)? {
             // Left by a killed writer. A writer that is still running only loses a cache entry.
             discard(&path);
@@ -144,15 +98,15 @@ impl CompileCache {
     /// Returns the cached component if its authentication tag is valid.
     pub(crate) fn load(&self, engine: &Engine, key: &EngineKey, wasm: Digest) -> Option<Component> {
         let path = self.path(key, wasm);
-        let sealed = match read_bounded(&path) {
-            Ok(sealed) => sealed,
+        let contents = match read_bounded(&path) {
+            Ok(contents) => contents,
             Err(error) if error.kind() == ErrorKind::NotFound => return None,
             Err(error) => {
                 tracing::warn!(%error, path = %path.display(), "a cached component is unreadable");
                 return None;
             }
         };
-        let Some(code) = self.unseal(key, wasm, &sealed) else {
+        let Some(code) = self.verify(key, wasm, &contents) else {
             tracing::warn!(path = %path.display(), "removing a cached component with a bad MAC");
             discard(&path);
             return None;
@@ -178,7 +132,7 @@ impl CompileCache {
             .serialize()
             .map_err(|error| io::Error::other(reason(&error)))
             .and_then(|code| self.write(key, wasm, &code))
-            .and_then(|()| self.shed());
+            .and_then(|()| self.evict());
         if let Err(error) = kept {
             tracing::warn!(%error, directory = %self.directory.display(), "a compiled component was not cached");
         }
@@ -187,21 +141,21 @@ impl CompileCache {
     fn write(&self, key: &EngineKey, wasm: Digest, code: &[u8]) -> io::Result<()> {
         let turn = self.temporaries.fetch_add(1, Ordering::Relaxed);
         let temporary = self.directory.join(format!("{}.{turn}.{UNFINISHED}", std::process::id()));
-        let seal = self.mac(key, wasm, code).finalize().into_bytes();
+        let tag = self.mac(key, wasm, code).finalize().into_bytes();
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(true)
             .mode(0o600)
             .open(&temporary)?;
-        [LABEL, &seal, code].into_iter().try_for_each(|part| file.write_all(part))?;
+        [LABEL, &tag, code].into_iter().try_for_each(|part| file.write_all(part))?;
         // No fsync: after a power loss the tag fails to verify and the component is recompiled.
         std::fs::rename(&temporary, self.path(key, wasm))
     }
 
-    fn unseal<'a>(&self, key: &EngineKey, wasm: Digest, sealed: &'a [u8]) -> Option<&'a [u8]> {
-        let (seal, code) = sealed.strip_prefix(LABEL)?.split_at_checked(SEAL_BYTES)?;
-        self.mac(key, wasm, code).verify_slice(seal).is_ok().then_some(code)
+    fn verify<'a>(&self, key: &EngineKey, wasm: Digest, contents: &'a [u8]) -> Option<&'a [u8]> {
+        let (tag, code) = contents.strip_prefix(LABEL)?.split_at_checked(TAG_BYTES)?;
+        self.mac(key, wasm, code).verify_slice(tag).is_ok().then_some(code)
     }
 
     fn mac(&self, key: &EngineKey, wasm: Digest, code: &[u8]) -> Hmac<Sha256> {
@@ -215,7 +169,7 @@ impl CompileCache {
     }
 
     /// Evicts the oldest files until the count and size limits hold.
-    fn shed(&self) -> io::Result<()> {
+    fn evict(&self) -> io::Result<()> {
         let mut files = files(&self.directory, SUFFIX)?;
         files.sort_unstable();
         let (mut count, mut bytes) = (0, 0_u64);
@@ -261,22 +215,24 @@ fn read_or_make_key(path: &Path) -> Result<[u8; KEY_BYTES], CacheError> {
             Ok(fresh)
         }
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            refuse_loose(path, 0o600).map_err(failed)??;
+            check_mode(path, 0o600).map_err(failed)??;
             let bytes = read_bounded(path).map_err(failed)?;
             let got = bytes.len();
-            bytes.try_into().map_err(|_bytes| CacheError::NotKey { path: path.to_owned(), got })
+            bytes
+                .try_into()
+                .map_err(|_bytes| CacheError::BadKeyLength { path: path.to_owned(), got })
         }
         Err(error) => Err(failed(error)),
     }
 }
 
 /// Rejects modes that give any access to the group or to others.
-fn refuse_loose(path: &Path, wanted: u32) -> io::Result<Result<(), CacheError>> {
+fn check_mode(path: &Path, wanted: u32) -> io::Result<Result<(), CacheError>> {
     let mode = std::fs::metadata(path)?.permissions().mode() & 0o777;
     Ok(if mode & 0o077 == 0 {
         Ok(())
     } else {
-        Err(CacheError::Loose { path: path.to_owned(), mode, wanted })
+        Err(CacheError::InsecureMode { path: path.to_owned(), mode, wanted })
     })
 }
 

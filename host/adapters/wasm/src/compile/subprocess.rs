@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, Signal, nice, setrlimit};
 
-use crate::admit::AdmitError;
 use crate::engine::{self, Metering};
+use crate::error::AdmitError;
 use crate::trap::reason;
 
 /// Memory limit of the subprocess. Compiling CPython needs 1.3 GiB.
@@ -36,10 +36,11 @@ pub(crate) const STACK_BYTES: usize = 16 << 20;
 
 /// The first output byte, which says whether code or an error message follows.
 const CODE: u8 = 0;
-const REFUSAL: u8 = 1;
+const REJECTED: u8 = 1;
 
 /// A command that passes its last argument to [`run_compile_subprocess`].
 #[derive(Clone, Debug)]
+// RENAME: CompilerCommand
 pub struct CompilerProgram {
     /// Path of the executable.
     pub path: PathBuf,
@@ -49,32 +50,32 @@ pub struct CompilerProgram {
 
 /// Why compilation produced no code.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Botched {
+pub(crate) enum CompileError {
     /// The compiler rejected the component.
-    Refused(String),
+    Rejected(String),
     /// The subprocess timed out, died or could not start.
-    Cut(String),
+    Aborted(String),
 }
 
-impl From<Botched> for AdmitError {
-    fn from(botched: Botched) -> Self {
-        match botched {
-            Botched::Refused(reason) => Self::DoesNotCompile { reason },
-            Botched::Cut(how) => Self::CompileCut { how },
+impl From<CompileError> for AdmitError {
+    fn from(error: CompileError) -> Self {
+        match error {
+            CompileError::Rejected(reason) => Self::DoesNotCompile { reason },
+            CompileError::Aborted(how) => Self::CompileAborted { how },
         }
     }
 }
 
 /// Compile settings, encoded as the subprocess's last argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Order {
+pub(crate) struct CompileRequest {
     pub(crate) metering: Metering,
     pub(crate) quick: bool,
     /// CPU time limit.
     pub(crate) seconds_max: u64,
 }
 
-impl fmt::Display for Order {
+impl fmt::Display for CompileRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Metering { fuel, epoch, frames } = self.metering;
         let flags = [fuel, epoch, frames, self.quick].map(u8::from);
@@ -83,7 +84,7 @@ impl fmt::Display for Order {
     }
 }
 
-impl FromStr for Order {
+impl FromStr for CompileRequest {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -107,31 +108,32 @@ impl FromStr for Order {
 ///
 /// # Errors
 /// Fails if `request` is malformed or the parent has exited.
-pub fn compile_order(order: &str) -> Result<(), String> {
-    let order: Order = order.parse()?;
-    limit(&order).map_err(|error| format!("cannot set resource limits: {error}"))?;
+// RENAME: run_compile_subprocess
+pub fn compile_order(request: &str) -> Result<(), String> {
+    let request: CompileRequest = request.parse()?;
+    limit(&request).map_err(|error| format!("cannot set resource limits: {error}"))?;
     let mut component = Vec::new();
     io::stdin().lock().read_to_end(&mut component).map_err(|error| error.to_string())?;
     let compile = move || {
-        let engine = engine::compiling(order.metering, order.quick)?;
+        let engine = engine::compiling(request.metering, request.quick)?;
         engine.precompile_component(&component)
     };
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(compile);
     let thread = thread.map_err(|error| error.to_string())?;
     let (kind, answer) = match thread.join() {
         Ok(Ok(code)) => (CODE, code),
-        Ok(Err(error)) => (REFUSAL, reason(&error).into_bytes()),
-        Err(_panic) => (REFUSAL, b"the compiler panicked on it".to_vec()),
+        Ok(Err(error)) => (REJECTED, reason(&error).into_bytes()),
+        Err(_panic) => (REJECTED, b"the compiler panicked on it".to_vec()),
     };
     let mut out = io::stdout().lock();
-    let told = out.write_all(&[kind]).and_then(|()| out.write_all(&answer));
-    told.and_then(|()| out.flush()).map_err(|error| error.to_string())
+    let output = out.write_all(&[kind]).and_then(|()| out.write_all(&answer));
+    output.and_then(|()| out.flush()).map_err(|error| error.to_string())
 }
 
-fn limit(order: &Order) -> io::Result<()> {
+fn limit(request: &CompileRequest) -> io::Result<()> {
     let at_most = |most| Rlimit { current: Some(most), maximum: Some(most) };
     // The soft limit sends SIGXCPU, which identifies the cause. The hard limit sends SIGKILL.
-    let (current, maximum) = (Some(order.seconds_max), Some(order.seconds_max + 2));
+    let (current, maximum) = (Some(request.seconds_max), Some(request.seconds_max + 2));
     setrlimit(Resource::Cpu, Rlimit { current, maximum })?;
     // Limit data, not address space, which wasmtime over-reserves. Only Linux counts `mmap` here.
     #[cfg(target_os = "linux")]
@@ -149,50 +151,55 @@ impl CompilerProgram {
     /// Compiles a component in a subprocess, which has exited by the time this returns.
     pub(crate) fn compile(
         &self,
-        order: &Order,
+        request: &CompileRequest,
         component: &[u8],
-        within: Duration,
-    ) -> Result<Vec<u8>, Botched> {
+        timeout: Duration,
+    ) -> Result<Vec<u8>, CompileError> {
         let mut command = Command::new(&self.path);
-        command.args(&self.arguments).arg(order.to_string()).env_clear();
+        command.args(&self.arguments).arg(request.to_string()).env_clear();
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command
-            .spawn()
-            .map_err(|error| Botched::Cut(format!("cannot start the compiler ({error})")))?;
-        let (answer, status) = converse(&mut child, component, within);
+        let mut child = command.spawn().map_err(|error| {
+            CompileError::Aborted(format!("cannot start the compiler ({error})"))
+        })?;
+        let (answer, status) = communicate(&mut child, component, timeout);
         let Some(answer) = answer else {
-            return Err(Botched::Cut(format!("the compiler ran longer than {} s", within.as_secs())));
+            return Err(CompileError::Aborted(format!(
+                "the compiler ran longer than {} s",
+                timeout.as_secs()
+            )));
         };
         match (status, answer.split_first()) {
             (Ok(status), Some((&CODE, code))) if status.success() => Ok(code.to_vec()),
-            (Ok(status), Some((&REFUSAL, reason))) if status.success() => {
-                Err(Botched::Refused(String::from_utf8_lossy(reason).into_owned()))
+            (Ok(status), Some((&REJECTED, reason))) if status.success() => {
+                Err(CompileError::Rejected(String::from_utf8_lossy(reason).into_owned()))
             }
-            (Ok(status), _) => Err(Botched::Cut(how_it_died(status))),
-            (Err(error), _) => Err(Botched::Cut(format!("cannot wait for the compiler ({error})"))),
+            (Ok(status), _) => Err(CompileError::Aborted(describe_exit(status))),
+            (Err(error), _) => {
+                Err(CompileError::Aborted(format!("cannot wait for the compiler ({error})")))
+            }
         }
     }
 }
 
 /// Writes the component to the child and reads its output. The output is `None` on timeout.
-fn converse(
+fn communicate(
     child: &mut Child,
     component: &[u8],
-    within: Duration,
+    timeout: Duration,
 ) -> (Option<Vec<u8>>, io::Result<ExitStatus>) {
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
     std::thread::scope(|scope| {
         // Ignore a broken pipe: the exit status explains an early death better.
         scope.spawn(move || stdin.map(|mut stdin| stdin.write_all(component)));
-        let (tell, told) = sync_channel(1);
+        let (sender, output) = sync_channel(1);
         scope.spawn(move || {
             let mut answer = Vec::new();
             let read = stdout.map(|stdout| stdout.take(CODE_BYTES_MAX).read_to_end(&mut answer));
             let whole = matches!(read, Some(Ok(_bytes)));
             // The receiver is gone after a timeout.
-            tell.send(if whole { answer } else { Vec::new() }).ok();
+            sender.send(if whole { answer } else { Vec::new() }).ok();
         });
-        let answer = told.recv_timeout(within).ok();
+        let answer = output.recv_timeout(timeout).ok();
         if answer.is_none() {
             // The child may have just exited.
             child.kill().ok();
@@ -201,7 +208,7 @@ fn converse(
     })
 }
 
-fn how_it_died(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     match status.signal() {
         Some(signal) if signal == Signal::XCPU.as_raw() => {
             "the compiler exceeded its processor time limit".to_owned()
@@ -218,19 +225,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_is_read_as_it_was_written_and_nothing_else_is() {
+    fn request_round_trips_and_rejects_garbage() {
         let metering = Metering { fuel: true, epoch: false, frames: true };
-        let order = Order { metering, quick: true, seconds_max: 30 };
-        assert_eq!(order.to_string(), "1011-30");
-        assert_eq!(order.to_string().parse(), Ok(order));
+        let request = CompileRequest { metering, quick: true, seconds_max: 30 };
+        assert_eq!(request.to_string(), "1011-30");
+        assert_eq!(request.to_string().parse(), Ok(request));
         for text in ["", "1011", "101-30", "1012-30", "1011-x", "10111-30"] {
-            assert!(text.parse::<Order>().is_err(), "{text}");
+            assert!(text.parse::<CompileRequest>().is_err(), "{text}");
         }
     }
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn who_compiles_limits_itself_first() {
+    fn child_sets_resource_limits() {
         const CHILD: &str = "QUORATE_TEST_COMPILES";
         if std::env::var_os(CHILD).is_some() {
             compile_order("1011-7").expect("the request is valid");
@@ -239,12 +246,16 @@ mod tests {
             return;
         }
         let mut again = Command::new(std::env::current_exe().expect("this program"));
-        again.args(["--exact", "--nocapture", "compile::subprocess::tests::child_sets_resource_limits"]);
-        let told = again.env(CHILD, "1").stdin(Stdio::null()).output().expect("run the child");
-        let told = String::from_utf8_lossy(&told.stderr).into_owned();
+        again.args([
+            "--exact",
+            "--nocapture",
+            "compile::subprocess::tests::child_sets_resource_limits",
+        ]);
+        let output = again.env(CHILD, "1").stdin(Stdio::null()).output().expect("run the child");
+        let output = String::from_utf8_lossy(&output.stderr).into_owned();
         let limit = |name: &str| {
-            let line = told.lines().find_map(|line| line.strip_prefix(name));
-            let line = line.unwrap_or_else(|| panic!("no {name} in {told}"));
+            let line = output.lines().find_map(|line| line.strip_prefix(name));
+            let line = line.unwrap_or_else(|| panic!("no {name} in {output}"));
             line.split_whitespace().take(2).map(str::to_owned).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(limit("Max cpu time"), "7 9");
@@ -259,19 +270,21 @@ mod tests {
 
     fn failure_within(timeout: Duration, script: &str) -> String {
         let metering = Metering { fuel: true, epoch: true, frames: false };
-        let order = Order { metering, quick: false, seconds_max: 1 };
-        let made = program(script).compile(&order, &[7; 1 << 20], timeout);
-        format!("{:?}", made.expect_err("compilation fails"))
+        let request = CompileRequest { metering, quick: false, seconds_max: 1 };
+        let result = program(script).compile(&request, &[7; 1 << 20], timeout);
+        format!("{:?}", result.expect_err("compilation fails"))
     }
 
     #[test]
-    fn a_process_that_hangs_dies_or_babbles_gives_no_code() {
+    fn hung_crashed_or_garbled_child_gives_no_code() {
         let hung = failure_within(Duration::from_secs(2), "exec sleep 600");
         assert!(hung.contains("longer than 2 s"));
         let failure = |script| failure_within(Duration::from_secs(60), script);
         assert!(failure("kill -ABRT $$").contains("4 GiB of memory"));
         assert!(failure("kill -XCPU $$").contains("processor time"));
-        assert!(failure("cat > /dev/null; printf '\\001no good'").contains("Rejected(\"no good\")"));
+        assert!(
+            failure("cat > /dev/null; printf '\\001no good'").contains("Rejected(\"no good\")")
+        );
         assert!(failure("cat > /dev/null; printf '\\000half'; exit 3").contains("exit status: 3"));
         assert!(failure("cat > /dev/null").contains("exit status: 0"));
     }

@@ -7,47 +7,52 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quorate_types::Digest;
 use wasmtime::component::Component;
 
-use crate::compiler::{Compiler, NotBetter, Shelf};
+use crate::compile::{CompileState, Compiler, NotOptimized};
 
 /// A component's latest code, linked for instantiation as `F`.
-pub(crate) struct Code<F> {
+pub(crate) struct TieredCode<F> {
     digest: Digest,
-    shelf: Arc<Shelf>,
+    state: Arc<CompileState>,
     /// Whether optimized code is still expected.
-    may_improve: AtomicBool,
+    optimization_pending: AtomicBool,
     /// Incremented when the code is replaced.
     version: AtomicU32,
-    fit: Mutex<F>,
+    linked: Mutex<F>,
 }
 
-impl<F: Clone> Code<F> {
+impl<F: Clone> TieredCode<F> {
     /// Wraps the code that `compiler` has just returned for this digest.
-    pub(crate) fn new(compiler: &Compiler, digest: Digest, fit: F) -> Self {
-        let shelf = Arc::clone(compiler.shelf());
-        let may_improve = AtomicBool::new(shelf.is_quick(digest));
-        Self { digest, shelf, may_improve, version: AtomicU32::new(0), fit: Mutex::new(fit) }
+    pub(crate) fn new(compiler: &Compiler, digest: Digest, linked: F) -> Self {
+        let state = Arc::clone(compiler.state());
+        let optimization_pending = AtomicBool::new(state.is_unoptimized(digest));
+        Self {
+            digest,
+            state,
+            optimization_pending,
+            version: AtomicU32::new(0),
+            linked: Mutex::new(linked),
+        }
     }
 
     /// Returns the latest version. Lock-free once no optimized code is expected.
-    pub(crate) fn version(&self, make_fit: impl FnOnce(&Component) -> wasmtime::Result<F>) -> u32 {
-        if self.may_improve.load(Ordering::Acquire) {
-            return self.newest(make_fit).1;
+    pub(crate) fn version(&self, link: impl FnOnce(&Component) -> wasmtime::Result<F>) -> u32 {
+        if self.optimization_pending.load(Ordering::Acquire) {
+            return self.newest(link).1;
         }
         self.version.load(Ordering::Relaxed)
     }
 
     /// Returns the latest code and its version.
-    pub(crate) fn newest(
-        &self,
-        make_fit: impl FnOnce(&Component) -> wasmtime::Result<F>,
-    ) -> (F, u32) {
-        let mut fit = self.fit.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.may_improve.load(Ordering::Relaxed) {
-            match self.shelf.made_well(self.digest).map(|better| make_fit(&better)) {
-                Err(NotBetter::Yet) => return (fit.clone(), self.version.load(Ordering::Relaxed)),
-                Err(NotBetter::Ever) => {}
-                Ok(Ok(better)) => {
-                    *fit = better;
+    pub(crate) fn newest(&self, link: impl FnOnce(&Component) -> wasmtime::Result<F>) -> (F, u32) {
+        let mut linked = self.linked.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.optimization_pending.load(Ordering::Relaxed) {
+            match self.state.optimized(self.digest).map(|optimized| link(&optimized)) {
+                Err(NotOptimized::Pending) => {
+                    return (linked.clone(), self.version.load(Ordering::Relaxed));
+                }
+                Err(NotOptimized::Evicted) => {}
+                Ok(Ok(optimized)) => {
+                    *linked = optimized;
                     self.version.fetch_add(1, Ordering::Relaxed);
                 }
                 Ok(Err(error)) => {
@@ -55,8 +60,8 @@ impl<F: Clone> Code<F> {
                 }
             }
             // Store this last: a reader that sees it reads the version without locking.
-            self.may_improve.store(false, Ordering::Release);
+            self.optimization_pending.store(false, Ordering::Release);
         }
-        (fit.clone(), self.version.load(Ordering::Relaxed))
+        (linked.clone(), self.version.load(Ordering::Relaxed))
     }
 }

@@ -10,13 +10,13 @@ use quorate_types::text::{clipped, told};
 use quorate_types::{Digest, Index, Payload, Refusal, TraceId};
 
 use super::{Check, check_size};
-use crate::admit::HostError;
 use crate::agent::{
     AgentDescriptor, AgentEnv, AgentFault, AgentHost, Grants, Level, Work, WorkKind,
 };
-use crate::classes::{agent_shapes, classed};
+use crate::error::HostError;
+use crate::inspect::Outline;
+use crate::limit_classes::{agent_shapes, classify};
 use crate::limits::{AgentLimits, Class};
-use crate::outline::Outline;
 
 /// Timeout for one work item.
 const WORK_MS_MAX: u64 = 10_000;
@@ -30,18 +30,18 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
         Ok(agent) => agent,
         Err(error) => return Ok(vec![Check::of("world", Err(told(&error)))]),
     };
-    let classed = classed(component, &agent_shapes());
-    let class = classed.as_ref().map_or(Class::Interpreted, |(class, _why)| *class);
+    let classify = classify(component, &agent_shapes());
+    let class = classify.as_ref().map_or(Class::Interpreted, |(class, _why)| *class);
     let shape = AgentLimits::of(class).shape;
-    let size = check_size(component, &classed, &shape, agent.check_needs(&shape));
+    let size = check_size(component, &classify, &shape, agent.check_needs(&shape));
     let size = Check::of("size", size);
-    let said = agent.descriptor();
-    let world = Check::of("world", Ok(describes(said, component)));
-    let Some(capability) = said.capabilities.names().first() else {
+    let descriptor = agent.descriptor();
+    let world = Check::of("world", Ok(describes(descriptor, component)));
+    let Some(capability) = descriptor.capabilities.names().first() else {
         let nothing = "the agent declares no capability, so no work can be routed to it";
         return Ok(vec![world, size, Check::of("work", Err(nothing.to_owned()))]);
     };
-    let desk = Arc::new(Desk::default());
+    let env = Arc::new(InMemoryEnv::default());
     let work = Work {
         kind: WorkKind::Task,
         id: "t0000000000000001".to_owned(),
@@ -52,10 +52,10 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
         trace: TraceId(1),
         deadline_ms: WORK_MS_MAX,
     };
-    let mut instance = agent.start(Arc::clone(&desk) as Arc<dyn AgentEnv>, 7);
+    let mut instance = agent.start(Arc::clone(&env) as Arc<dyn AgentEnv>, 7);
     let first = instance.handle(work.clone()).await;
     let again = instance.handle(Work { attempt: 2, ..work }).await;
-    let lines = desk.lines.lock().unwrap_or_else(PoisonError::into_inner).join("; ");
+    let lines = env.lines.lock().unwrap_or_else(PoisonError::into_inner).join("; ");
     let logged = if lines.is_empty() { "nothing".to_owned() } else { clipped(lines, 200) };
     Ok(vec![
         world,
@@ -73,12 +73,12 @@ pub fn agent_name(component: &[u8]) -> Result<String, String> {
     Ok(agent.descriptor().name.clone())
 }
 
-fn describes(said: &AgentDescriptor, component: &[u8]) -> String {
+fn describes(descriptor: &AgentDescriptor, component: &[u8]) -> String {
     let imports = Outline::read(component).map_or(Vec::new(), |outline| outline.imports);
     let granted: Vec<&str> = imports.iter().filter_map(|import| grant_of(import)).collect();
     let granted = if granted.is_empty() { "nothing".to_owned() } else { granted.join(", ") };
-    let capabilities = said.capabilities.names().join(", ");
-    format!("an agent, `{}`, that can {capabilities} and imports {granted}", said.name)
+    let capabilities = descriptor.capabilities.names().join(", ");
+    format!("an agent, `{}`, that can {capabilities} and imports {granted}", descriptor.name)
 }
 
 /// Extracts `log` from `quorate:host/log@…`.
@@ -103,13 +103,13 @@ fn answered(answer: Result<Payload, AgentFault>) -> Result<String, String> {
 
 /// An agent environment with in-memory blobs, keys and log, and a frozen clock.
 #[derive(Default)]
-pub(crate) struct Desk {
+pub(crate) struct InMemoryEnv {
     blobs: Mutex<BTreeMap<Digest, Bytes>>,
     lines: Mutex<Vec<String>>,
     keys: Mutex<BTreeMap<String, (Bytes, Revision)>>,
 }
 
-impl AgentEnv for Desk {
+impl AgentEnv for InMemoryEnv {
     fn now_ms(&self) -> u64 {
         1_767_225_600_000
     }

@@ -7,35 +7,35 @@ use quorate_types::Digest;
 use quorate_types::text::told;
 
 use super::{Check, check_size};
-use crate::admit::{HostError, OpenError};
-use crate::apart::CompilerProgram;
-use crate::balancer::ComponentBalancer;
-use crate::classes::{classed, policy_shapes};
+use crate::compile::subprocess::CompilerProgram;
+use crate::error::{HostError, OpenError};
+use crate::limit_classes::{classify, policy_shapes};
 use crate::limits::{Class, PolicyLimits};
-use crate::policy::{PolicyComponent, PolicyHost};
+use crate::policy::balancer::ComponentBalancer;
+use crate::policy::host::{PolicyComponent, PolicyHost};
 
 const SEED: u64 = 7;
 /// The typical pool size, for which the fuel budgets are set.
 const SLOTS: usize = 100;
 /// The largest pool size in the node's benchmarks.
-const SLOTS_MOST: usize = 10_000;
+const SLOTS_MAX: usize = 10_000;
 const PICKS: u64 = 200;
 /// Picks in flight at once.
-const FLYING: usize = 10;
+const IN_FLIGHT: usize = 10;
 /// Invalid JSON, an unknown key, and invalid UTF-8.
-const STRANGE_CONFIGS: [&[u8]; 3] = [b"{", b"{\"no-such-key\": 1}", b"\xff"];
+const INVALID_CONFIGS: [&[u8]; 3] = [b"{", b"{\"no-such-key\": 1}", b"\xff"];
 
 /// Checks a balancer opened with `config`, which is UTF-8 JSON or empty.
 pub fn check_balancer(component: &[u8], config: &[u8]) -> Result<Vec<Check>, HostError> {
-    let classed = classed(component, &policy_shapes());
-    let class = classed.as_ref().map_or(Class::Interpreted, |(class, _why)| *class);
+    let classify = classify(component, &policy_shapes());
+    let class = classify.as_ref().map_or(Class::Interpreted, |(class, _why)| *class);
     let limits = PolicyLimits::of(class);
     let admitted = match PolicyHost::new(PolicyLimits::trial(), None)?.admit(component) {
         Ok(admitted) => admitted,
         Err(error) => return Ok(vec![Check::of("world", Err(told(&error)))]),
     };
     let needs = admitted.check_needs(&limits.shape);
-    let size = Check::of("size", check_size(component, &classed, &limits.shape, needs));
+    let size = Check::of("size", check_size(component, &classify, &limits.shape, needs));
     let trial = Trial { component: admitted, config, class, limits };
     let world = Check::of("world", Ok(trial.describes()));
     let opened = Check::of("opens", trial.opens());
@@ -46,14 +46,14 @@ pub fn check_balancer(component: &[u8], config: &[u8]) -> Result<Vec<Check>, Hos
         world,
         size,
         opened,
-        Check::of("strange config", trial.survives_strange_configs()),
+        Check::of("strange config", trial.survives_invalid_configs()),
         Check::of("no endpoints", trial.picks_from(0)),
         Check::of("1 endpoint", trial.picks_from(1)),
-        Check::of("10000 endpoints", trial.picks_from(SLOTS_MOST)),
-        Check::of("endpoints removed", trial.forgets_the_removed()),
+        Check::of("10000 endpoints", trial.picks_from(SLOTS_MAX)),
+        Check::of("endpoints removed", trial.skips_removed_slots()),
         Check::of("equal picks twice", trial.repeats()),
         Check::of("a batch", trial.batches()),
-        Check::of("save and restore", trial.goes_on()),
+        Check::of("save and restore", trial.restores_state()),
         Check::of("cost of a pick", trial.pick_cost()),
         Check::of("cost of the rest", trial.other_costs()),
         Check::of("memory", trial.memory()),
@@ -65,14 +65,15 @@ pub fn check_balancer(component: &[u8], config: &[u8]) -> Result<Vec<Check>, Hos
 ///
 /// # Errors
 /// Returns a human-readable description of the failure.
+// RENAME: smoke_test
 pub fn rehearse(
     component: &PolicyComponent,
     config: &[u8],
-    learnt: Option<&Snapshot>,
+    prior: Option<&Snapshot>,
 ) -> Result<(), Unrehearsed> {
     let reads = &component.descriptor().reads_schemas;
-    let learnt = learnt.filter(|learnt| reads.contains(&learnt.schema));
-    let restored = match learnt.map(|learnt| component.restore(config, SEED, learnt)) {
+    let prior = prior.filter(|prior| reads.contains(&prior.schema));
+    let restored = match prior.map(|prior| component.restore(config, SEED, prior)) {
         // Start from empty state, as a node would.
         None | Some(Err(OpenError::Open(Fault::Invalid(_) | Fault::UnsupportedSchema(_)))) => None,
         Some(Ok(restored)) => Some(restored),
@@ -95,19 +96,21 @@ pub fn rehearse(
     let others: Vec<Slot> = usual.iter().map(|slot| slot + 1).collect();
     for slots in [&usual[..], &others[..1], &[]] {
         fill(&mut policy, slots)?;
-        play(&mut policy, 0)?;
+        run_picks(&mut policy, 0)?;
     }
     policy.save().map(drop).map_err(|fault| told(&fault).into())
 }
 
 /// Why a policy failed its smoke test.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: SmokeTestError
 pub enum Unrehearsed {
     /// The policy rejected its configuration.
     #[error("{0}")]
     Configuration(String),
     /// The policy violated its contract.
     #[error("{0}")]
+    // RENAME: ContractViolation
     Conduct(String),
 }
 
@@ -126,7 +129,7 @@ pub fn pick_fuel(component: &[u8]) -> Result<u64, String> {
     let admitted = host.admit(component).map_err(|error| told(&error))?;
     let mut policy = admitted.open(b"", SEED).map_err(|error| told(&error))?;
     fill(&mut policy, &slots_of(SLOTS))?;
-    Ok(play(&mut policy, 0)?.fuel_most)
+    Ok(run_picks(&mut policy, 0)?.fuel_max)
 }
 
 /// Returns a digest of sample picks from a typical pool and their fuel cost.
@@ -139,7 +142,7 @@ pub(super) fn answers(
     let admitted = host.compiling_apart(compiler).admit(component).map_err(|error| told(&error))?;
     let mut policy = admitted.open(config, SEED).map_err(|error| told(&error))?;
     fill(&mut policy, &slots_of(SLOTS))?;
-    let Played { picked, fuel, .. } = play(&mut policy, 0)?;
+    let PickRun { picked, fuel, .. } = run_picks(&mut policy, 0)?;
     Ok(Digest::of(format!("{picked:?} {fuel}").as_bytes()))
 }
 
@@ -150,14 +153,14 @@ struct Trial<'a> {
     limits: PolicyLimits,
 }
 
-type Answer = Result<String, String>;
+type CheckResult = Result<String, String>;
 
 impl Trial<'_> {
     fn describes(&self) -> String {
-        let said = self.component.descriptor();
-        let wants: Vec<&str> = said.features.iter().map(|feature| feature.name()).collect();
+        let descriptor = self.component.descriptor();
+        let wants: Vec<&str> = descriptor.features.iter().map(|feature| feature.name()).collect();
         let wants = if wants.is_empty() { "no features".to_owned() } else { wants.join(", ") };
-        format!("a balancer that imports types alone; `{}`, which wants {wants}", said.name)
+        format!("a balancer that imports types alone; `{}`, which wants {wants}", descriptor.name)
     }
 
     fn open(&self) -> Result<ComponentBalancer, String> {
@@ -171,15 +174,15 @@ impl Trial<'_> {
         Ok(policy)
     }
 
-    fn opens(&self) -> Answer {
+    fn opens(&self) -> CheckResult {
         let used = self.open()?.fuel_used();
-        within("slow to open", used, self.limits.open_fuel)
+        check_fuel("slow to open", used, self.limits.open_fuel)
     }
 
     /// An invalid configuration may be rejected or ignored, but must not crash the instance.
-    fn survives_strange_configs(&self) -> Answer {
+    fn survives_invalid_configs(&self) -> CheckResult {
         let mut refusals = Vec::new();
-        for config in STRANGE_CONFIGS {
+        for config in INVALID_CONFIGS {
             match self.component.open(config, SEED) {
                 Ok(_ignored) => {}
                 Err(OpenError::Open(Fault::Invalid(reason))) => refusals.push(reason),
@@ -189,7 +192,7 @@ impl Trial<'_> {
                 }
             }
         }
-        let strange = STRANGE_CONFIGS.len();
+        let strange = INVALID_CONFIGS.len();
         Ok(match refusals.first() {
             Some(reason) => format!("{} of {strange} refused: {reason}", refusals.len()),
             None => format!("{strange} of {strange} ignored"),
@@ -197,20 +200,20 @@ impl Trial<'_> {
     }
 
     /// `ComponentBalancer` already rejects picks outside the pool.
-    fn picks_from(&self, slots: usize) -> Answer {
+    fn picks_from(&self, slots: usize) -> CheckResult {
         let mut policy = self.filled(slots)?;
         let used = policy.fuel_used();
         let values = slots.saturating_mul(policy.describe().features.len() + 1);
-        within("`replace` is too slow", used, self.limits.fuel_for_items(values))?;
-        let played = play(&mut policy, 0)?;
-        within(self.too_slow(), played.fuel_most, self.limits.fuel_for_picks(1, slots))?;
-        Ok(format!("{} picks, each from the pool", played.picked.len()))
+        check_fuel("`replace` is too slow", used, self.limits.fuel_for_items(values))?;
+        let run = run_picks(&mut policy, 0)?;
+        check_fuel(self.too_slow(), run.fuel_max, self.limits.fuel_for_picks(1, slots))?;
+        Ok(format!("{} picks, each from the pool", run.picked.len()))
     }
 
-    fn forgets_the_removed(&self) -> Answer {
+    fn skips_removed_slots(&self) -> CheckResult {
         let all = slots_of(SLOTS);
         let mut policy = self.filled(SLOTS)?;
-        let flying = picked(&mut policy)?;
+        let in_flight = picked(&mut policy)?;
         if let Some(feature) = policy.describe().features.first().copied() {
             let values: Vec<i64> = all.iter().map(|slot| value(feature, slot / 3)).collect();
             policy.patch(feature, &all, &values).map_err(|fault| told(&fault))?;
@@ -218,15 +221,15 @@ impl Trial<'_> {
         let half: Vec<Slot> = all.iter().copied().filter(|slot| slot % 2 == 1).collect();
         fill(&mut policy, &half)?;
         // Some of these have left the pool.
-        policy.observe(&ended(&flying, 0)).map_err(|fault| told(&fault))?;
-        let played = play(&mut policy, PICKS)?;
+        policy.observe(&ended(&in_flight, 0)).map_err(|fault| told(&fault))?;
+        let run = run_picks(&mut policy, PICKS)?;
         let removed = all.len() - half.len();
-        Ok(format!("{removed} of {SLOTS} removed, and not in {} picks since", played.picked.len()))
+        Ok(format!("{removed} of {SLOTS} removed, and not in {} picks since", run.picked.len()))
     }
 
-    fn repeats(&self) -> Answer {
-        let once = play(&mut self.filled(SLOTS)?, 0)?;
-        let twice = play(&mut self.filled(SLOTS)?, 0)?;
+    fn repeats(&self) -> CheckResult {
+        let once = run_picks(&mut self.filled(SLOTS)?, 0)?;
+        let twice = run_picks(&mut self.filled(SLOTS)?, 0)?;
         same(&once.picked, &twice.picked)?;
         if once.fuel != twice.fuel {
             return Err(format!("equal picks took {} fuel, then {}", once.fuel, twice.fuel));
@@ -234,7 +237,7 @@ impl Trial<'_> {
         Ok(format!("{} picks, for equal fuel", once.picked.len()))
     }
 
-    fn batches(&self) -> Answer {
+    fn batches(&self) -> CheckResult {
         let (mut one, mut other) = (self.filled(SLOTS)?, self.filled(SLOTS)?);
         let (single, mut batch) = (picked(&mut one)?, Vec::new());
         let count = u32::try_from(PICKS).unwrap_or(u32::MAX);
@@ -244,28 +247,30 @@ impl Trial<'_> {
     }
 
     /// A restored instance must make the same picks as the instance that saved the state.
-    fn goes_on(&self) -> Answer {
+    fn restores_state(&self) -> CheckResult {
         let mut old = self.filled(SLOTS)?;
-        play(&mut old, 0)?;
+        run_picks(&mut old, 0)?;
         let saved = old.save().map_err(|fault| told(&fault))?;
-        let said = self.component.descriptor();
-        if saved.schema != said.state_schema || !said.reads_schemas.contains(&saved.schema) {
+        let descriptor = self.component.descriptor();
+        if saved.schema != descriptor.state_schema
+            || !descriptor.reads_schemas.contains(&saved.schema)
+        {
             return Err(format!(
                 "the policy saves schema {}, declares {} and reads {:?}",
-                saved.schema, said.state_schema, said.reads_schemas
+                saved.schema, descriptor.state_schema, descriptor.reads_schemas
             ));
         }
         let restored = self.component.restore(self.config, SEED, &saved);
         let mut new = restored.map_err(|error| told(&error))?;
         fill(&mut new, &slots_of(SLOTS))?;
         fill(&mut old, &slots_of(SLOTS))?;
-        same(&play(&mut old, PICKS)?.picked, &play(&mut new, PICKS)?.picked)?;
+        same(&run_picks(&mut old, PICKS)?.picked, &run_picks(&mut new, PICKS)?.picked)?;
         Ok(format!("{} bytes of state, and {PICKS} equal picks since", saved.body.len()))
     }
 
-    fn pick_cost(&self) -> Answer {
-        let used = play(&mut self.filled(SLOTS)?, 0)?.fuel_most;
-        let found = within(self.too_slow(), used, self.limits.fuel_for_picks(1, SLOTS))?;
+    fn pick_cost(&self) -> CheckResult {
+        let used = run_picks(&mut self.filled(SLOTS)?, 0)?.fuel_max;
+        let found = check_fuel(self.too_slow(), used, self.limits.fuel_for_picks(1, SLOTS))?;
         let hot = PolicyLimits::hot().fuel_for_picks(1, SLOTS);
         Ok(match self.class {
             Class::Hot => found,
@@ -274,7 +279,7 @@ impl Trial<'_> {
     }
 
     /// Checks the budgets of calls other than `pick`, and reports the one closest to its limit.
-    fn other_costs(&self) -> Answer {
+    fn other_costs(&self) -> CheckResult {
         let slots = slots_of(SLOTS);
         let mut policy = self.filled(SLOTS)?;
         let mut costs = Vec::new();
@@ -283,21 +288,21 @@ impl Trial<'_> {
             policy.patch(feature, &slots, &values).map_err(|fault| told(&fault))?;
             costs.push(("patch", policy.fuel_used(), self.limits.fuel_for_items(SLOTS)));
         }
-        let flying = picked(&mut policy)?;
-        policy.observe(&ended(&flying, 0)).map_err(|fault| told(&fault))?;
-        costs.push(("observe", policy.fuel_used(), self.limits.fuel_for_items(flying.len())));
+        let in_flight = picked(&mut policy)?;
+        policy.observe(&ended(&in_flight, 0)).map_err(|fault| told(&fault))?;
+        costs.push(("observe", policy.fuel_used(), self.limits.fuel_for_items(in_flight.len())));
         let saved = policy.save().map_err(|fault| told(&fault))?;
         costs.push(("save", policy.fuel_used(), self.limits.open_fuel));
         let restored = self.component.restore(self.config, SEED, &saved);
         let restored = restored.map_err(|error| told(&error))?;
         costs.push(("restore", restored.fuel_used(), self.limits.open_fuel));
         for (call, used, allowed) in &costs {
-            within(&format!("`{call}` is too slow for its class"), *used, *allowed)?;
+            check_fuel(&format!("`{call}` is too slow for its class"), *used, *allowed)?;
         }
         let per_cent =
             |(call, used, allowed): (&'static str, u64, u64)| (100 * used / allowed.max(1), call);
-        let (dearest, call) = costs.into_iter().map(per_cent).max().unwrap_or_default();
-        Ok(format!("`{call}` takes {dearest} % of its budget"))
+        let (highest, call) = costs.into_iter().map(per_cent).max().unwrap_or_default();
+        Ok(format!("`{call}` takes {highest} % of its budget"))
     }
 
     const fn too_slow(&self) -> &'static str {
@@ -307,11 +312,11 @@ impl Trial<'_> {
         }
     }
 
-    fn memory(&self) -> Answer {
-        let mut policy = self.filled(SLOTS_MOST)?;
-        play(&mut policy, 0)?;
+    fn memory(&self) -> CheckResult {
+        let mut policy = self.filled(SLOTS_MAX)?;
+        run_picks(&mut policy, 0)?;
         let (kib, limit) = (policy.memory_bytes() >> 10, self.limits.shape.memory_bytes_max >> 10);
-        let found = format!("{kib} KiB with {SLOTS_MOST} endpoints, where {limit} are allowed");
+        let found = format!("{kib} KiB with {SLOTS_MAX} endpoints, where {limit} are allowed");
         if kib > limit { Err(found) } else { Ok(found) }
     }
 }
@@ -324,28 +329,28 @@ fn picked(policy: &mut ComponentBalancer) -> Result<Vec<Slot>, String> {
 }
 
 /// The result of a sequence of picks.
-struct Played {
+struct PickRun {
     picked: Vec<Slot>,
     /// Total over all picks.
     fuel: u64,
     /// Cost of the most expensive pick.
-    fuel_most: u64,
+    fuel_max: u64,
 }
 
 /// Makes picks with several in flight at a time, and reports each outcome to the policy.
-fn play(policy: &mut ComponentBalancer, first_key: u64) -> Result<Played, String> {
-    let mut played = Played { picked: Vec::new(), fuel: 0, fuel_most: 0 };
-    let mut flying = Vec::new();
+fn run_picks(policy: &mut ComponentBalancer, first_key: u64) -> Result<PickRun, String> {
+    let mut run = PickRun { picked: Vec::new(), fuel: 0, fuel_max: 0 };
+    let mut in_flight = Vec::new();
     for key in first_key..first_key + PICKS {
-        flying.extend(policy.pick(key, 1).map_err(|fault| told(&fault))?);
-        played.fuel += policy.fuel_used();
-        played.fuel_most = played.fuel_most.max(policy.fuel_used());
-        if flying.len() == FLYING {
-            policy.observe(&ended(&flying, key)).map_err(|fault| told(&fault))?;
-            played.picked.append(&mut flying);
+        in_flight.extend(policy.pick(key, 1).map_err(|fault| told(&fault))?);
+        run.fuel += policy.fuel_used();
+        run.fuel_max = run.fuel_max.max(policy.fuel_used());
+        if in_flight.len() == IN_FLIGHT {
+            policy.observe(&ended(&in_flight, key)).map_err(|fault| told(&fault))?;
+            run.picked.append(&mut in_flight);
         }
     }
-    Ok(played)
+    Ok(run)
 }
 
 fn ended(slots: &[Slot], key: u64) -> Vec<Observation> {
@@ -392,9 +397,9 @@ fn same(left: &[Slot], right: &[Slot]) -> Result<(), String> {
     }
 }
 
-fn within(complaint: &str, used: u64, allowed: u64) -> Answer {
+fn check_fuel(message: &str, used: u64, allowed: u64) -> CheckResult {
     if used > allowed {
-        return Err(format!("{complaint}: {used} fuel where {allowed} is allowed"));
+        return Err(format!("{message}: {used} fuel where {allowed} is allowed"));
     }
     Ok(format!("{used} fuel where {allowed} is allowed"))
 }

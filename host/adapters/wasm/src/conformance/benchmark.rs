@@ -14,12 +14,12 @@ use quorate_types::{Payload, TraceId};
 use serde::Serialize;
 use wasmtime::{Engine, Instance, Module, Store, TypedFunc};
 
-use crate::admit::HostError;
 use crate::agent::{AgentHost, Grants, Work, WorkKind};
 use crate::builtin::{self, World};
-use crate::check::{Desk, fill, slots_of};
+use crate::conformance::{InMemoryEnv, fill, slots_of};
+use crate::error::HostError;
 use crate::limits::{AgentLimits, PolicyLimits};
-use crate::policy::PolicyHost;
+use crate::policy::host::PolicyHost;
 use crate::trap::reason;
 
 const SEED: u64 = 7;
@@ -32,6 +32,7 @@ const WORK_MS_MAX: u64 = 10_000;
 
 /// Pick latency of one policy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
+// RENAME: PolicyTiming
 pub struct PolicyPace {
     /// The policy's name.
     pub policy: String,
@@ -47,6 +48,7 @@ pub struct PolicyPace {
 
 /// Work latency of an agent, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+// RENAME: AgentTiming
 pub struct AgentPace {
     /// The first work item, including instantiation.
     pub first_us: f64,
@@ -112,6 +114,7 @@ struct Runner {
 ///
 /// # Errors
 /// Returns a human-readable message if the component cannot run.
+// RENAME: benchmark_balancer
 pub fn pace_balancer(component: &[u8], slots: usize) -> Result<Vec<PolicyPace>, String> {
     let host = |limits| PolicyHost::new(limits, None).map_err(|error| told(&error));
     let (trial, hot) = (host(PolicyLimits::trial())?, host(PolicyLimits::hot())?);
@@ -122,12 +125,12 @@ pub fn pace_balancer(component: &[u8], slots: usize) -> Result<Vec<PolicyPace>, 
         let admitted = host.admit(bytes).map_err(|error| told(&error))?;
         let mut policy = admitted.open(b"", SEED).map_err(|error| told(&error))?;
         fill(&mut policy, &slots_of(slots))?;
-        let said = &admitted.descriptor().name;
-        let mut native = by_name(said, b"", SEED);
+        let descriptor = &admitted.descriptor().name;
+        let mut native = by_name(descriptor, b"", SEED);
         if let Some(native) = &mut native {
             fill(native.as_mut(), &slots_of(slots))?;
         }
-        let name = if name.is_empty() { format!("{said} (yours)") } else { name };
+        let name = if name.is_empty() { format!("{descriptor} (yours)") } else { name };
         runners.push(Runner { name, component: Box::new(policy), native, rounds: Vec::new() });
     }
     let mut bare = BareCall::new()?;
@@ -164,15 +167,15 @@ fn time_picks(policy: &mut dyn Balancer, at_once: u32) -> Result<f64, String> {
 
 /// Returns the nanoseconds per operation over one round. Each call performs `at_once` operations.
 fn time(at_once: u32, mut ask: impl FnMut(u32) -> Result<(), String>) -> Result<f64, String> {
-    let (begun, mut done) = (Instant::now(), 0_u32);
-    while begun.elapsed() < ROUND {
+    let (started, mut done) = (Instant::now(), 0_u32);
+    while started.elapsed() < ROUND {
         // Read the clock once per 64 operations, whatever the batch size.
         for _ask in 0..BATCH / at_once {
             ask(done)?;
             done += at_once;
         }
     }
-    Ok(begun.elapsed().as_secs_f64() * 1e9 / f64::from(done))
+    Ok(started.elapsed().as_secs_f64() * 1e9 / f64::from(done))
 }
 
 fn median(mut figures: Vec<f64>) -> f64 {
@@ -185,6 +188,7 @@ fn median(mut figures: Vec<f64>) -> f64 {
 ///
 /// # Errors
 /// Returns a human-readable message if the agent cannot run or the work fails.
+// RENAME: benchmark_agent
 pub async fn pace_agent(component: &[u8], input: Bytes) -> Result<AgentPace, String> {
     let host = |error: HostError| told(&error);
     let host = AgentHost::new(AgentLimits::trial(), None).map_err(host)?;
@@ -200,12 +204,12 @@ pub async fn pace_agent(component: &[u8], input: Bytes) -> Result<AgentPace, Str
         trace: TraceId(1),
         deadline_ms: WORK_MS_MAX,
     };
-    let mut instance = agent.start(Arc::new(Desk::default()), SEED);
+    let mut instance = agent.start(Arc::new(InMemoryEnv::default()), SEED);
     let mut took = Vec::new();
     for _work in 0..=WORKS {
-        let begun = Instant::now();
+        let started = Instant::now();
         instance.handle(work.clone()).await.map_err(|fault| told(&fault))?;
-        took.push(begun.elapsed().as_secs_f64() * 1e6);
+        took.push(started.elapsed().as_secs_f64() * 1e6);
     }
     let first_us = took.remove(0);
     took.sort_by(f64::total_cmp);

@@ -9,11 +9,11 @@ use quorate_types::Digest;
 use quorate_types::text::told;
 
 use super::Check;
-use crate::admit::HostError;
-use crate::apart::CompilerProgram;
-use crate::judge::{ComponentJudge, FailureComponent};
+use crate::compile::subprocess::CompilerProgram;
+use crate::error::HostError;
 use crate::limits::PolicyLimits;
-use crate::policy::PolicyHost;
+use crate::policy::failure::{ComponentFailurePolicy, FailureComponent};
+use crate::policy::host::PolicyHost;
 
 const SEED: u64 = 7;
 const CAUSES: [Cause; 5] =
@@ -31,7 +31,7 @@ pub fn check_failure(component: &[u8], config: &[u8]) -> Result<Vec<Check>, Host
         Check::of("world", Ok(world)),
         Check::of("nodes", nodes(&admitted, config)),
         Check::of("equal plans twice", repeats(&admitted, config)),
-        Check::of("save and restore", goes_on(&admitted, config)),
+        Check::of("save and restore", restores_state(&admitted, config)),
     ])
 }
 
@@ -48,23 +48,26 @@ pub(super) fn answers(
     Ok(Digest::of(format!("{planned:?}").as_bytes()))
 }
 
-fn open(component: &Arc<FailureComponent>, config: &[u8]) -> Result<ComponentJudge, String> {
+fn open(
+    component: &Arc<FailureComponent>,
+    config: &[u8],
+) -> Result<ComponentFailurePolicy, String> {
     component.open(config, SEED, None).map_err(|error| told(&error))
 }
 
 fn nodes(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, String> {
     let heard = |silent_ms| Heard { silent_ms, mean_ms: 100, deviation_ms: 20 };
     let silences: Vec<Heard> = [0, 90, 150, 1_000, u32::MAX].map(heard).into();
-    let mut judge = open(component, config)?;
-    let judged = judge.assess(&silences).map_err(|fault| told(&fault))?;
-    if !judged.is_sorted() {
-        return Err(format!("suspicion decreases as the silence grows: {judged:?}"));
+    let mut policy = open(component, config)?;
+    let suspicion = policy.assess(&silences).map_err(|fault| told(&fault))?;
+    if !suspicion.is_sorted() {
+        return Err(format!("suspicion decreases as the silence grows: {suspicion:?}"));
     }
-    Ok(format!("{judged:?} millionths for silences of 0, 90, 150, 1,000 ms and for ever"))
+    Ok(format!("{suspicion:?} millionths for silences of 0, 90, 150, 1,000 ms and for ever"))
 }
 
 /// Returns the policy's plans for a fixed sequence of failures.
-fn plans(judge: &mut ComponentJudge) -> Result<Vec<Vec<Action>>, Fault> {
+fn plans(policy: &mut ComponentFailurePolicy) -> Result<Vec<Vec<Action>>, Fault> {
     let mut plans = Vec::new();
     for number in 0..FAILURES {
         let failure = Failure {
@@ -75,9 +78,9 @@ fn plans(judge: &mut ComponentJudge) -> Result<Vec<Vec<Action>>, Fault> {
             left_ms: 10 * number,
             repeatable: !number.is_multiple_of(3),
         };
-        plans.push(judge.plan(&failure)?);
+        plans.push(policy.plan(&failure)?);
         if number % 11 == 0 {
-            judge.succeeded(failure.endpoint)?;
+            policy.succeeded(failure.endpoint)?;
         }
     }
     Ok(plans)
@@ -92,7 +95,7 @@ fn repeats(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, S
     }
 }
 
-fn goes_on(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, String> {
+fn restores_state(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, String> {
     let mut old = open(component, config)?;
     plans(&mut old).map_err(|fault| told(&fault))?;
     let saved = old.save().map_err(|fault| told(&fault))?;

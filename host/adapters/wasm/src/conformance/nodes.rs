@@ -8,8 +8,8 @@ use quorate_types::Digest;
 use quorate_types::text::told;
 
 use super::{Check, balancer, failure, world_of};
-use crate::apart::CompilerProgram;
 use crate::builtin::World;
+use crate::compile::subprocess::CompilerProgram;
 
 /// The size of the smallest fault-tolerant cluster.
 const NODES: usize = 3;
@@ -36,16 +36,16 @@ pub fn answers(
 /// Compares the output of several processes created by `node`. Each must read the component from
 /// stdin and print the result of [`answers`].
 pub fn check_nodes(component: &[u8], node: impl Fn() -> io::Result<Command> + Sync) -> Check {
-    let asked = std::thread::scope(|scope| {
-        let asked = [(); NODES].map(|()| scope.spawn(|| ask(node(), component)));
-        asked.map(|one| one.join().unwrap_or_else(|_panic| Err("thread panicked".to_owned())))
+    let outputs = std::thread::scope(|scope| {
+        let outputs = [(); NODES].map(|()| scope.spawn(|| run_process(node(), component)));
+        outputs.map(|one| one.join().unwrap_or_else(|_panic| Err("thread panicked".to_owned())))
     });
-    Check::of("equal on 3 nodes", agreed(asked))
+    Check::of("equal on 3 nodes", agreed(outputs))
 }
 
-fn agreed(asked: [Result<String, String>; NODES]) -> Result<String, String> {
+fn agreed(outputs: [Result<String, String>; NODES]) -> Result<String, String> {
     let mut answers = Vec::new();
-    for (nth, answer) in asked.into_iter().enumerate() {
+    for (nth, answer) in outputs.into_iter().enumerate() {
         answers.push(answer.map_err(|why| format!("node {} failed: {why}", nth + 1))?);
     }
     match answers.iter().position(|answer| *answer != answers[0]) {
@@ -54,7 +54,7 @@ fn agreed(asked: [Result<String, String>; NODES]) -> Result<String, String> {
     }
 }
 
-fn ask(node: io::Result<Command>, component: &[u8]) -> Result<String, String> {
+fn run_process(node: io::Result<Command>, component: &[u8]) -> Result<String, String> {
     let broken = |error: io::Error| error.to_string();
     let mut node = node.map_err(broken)?;
     node.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -63,16 +63,16 @@ fn ask(node: io::Result<Command>, component: &[u8]) -> Result<String, String> {
         // If the process has already exited, its stderr explains why.
         stdin.write_all(component).ok();
     }
-    let said = |from: Option<&mut dyn Read>| {
+    let read_text = |from: Option<&mut dyn Read>| {
         let mut text = String::new();
         let read = from.map(|from| from.take(ANSWER_BYTES_MAX).read_to_string(&mut text));
         read.transpose().map_err(broken)?;
         Ok::<_, String>(text.trim().to_owned())
     };
-    let answer = said(node.stdout.as_mut().map(|out| out as _))?;
-    let complaint = said(node.stderr.as_mut().map(|err| err as _))?;
+    let answer = read_text(node.stdout.as_mut().map(|out| out as _))?;
+    let message = read_text(node.stderr.as_mut().map(|err| err as _))?;
     let ended = node.wait().map_err(broken)?;
-    if ended.success() { Ok(answer) } else { Err(format!("{complaint} ({ended})")) }
+    if ended.success() { Ok(answer) } else { Err(format!("{message} ({ended})")) }
 }
 
 #[cfg(test)]
@@ -83,9 +83,9 @@ mod tests {
 
     /// Runs the check with a different script for the third process.
     fn checked(usual: &str, third: &str) -> Check {
-        let begun = AtomicUsize::new(0);
+        let started = AtomicUsize::new(0);
         check_nodes(b"a component", || {
-            let is_third = begun.fetch_add(1, Ordering::Relaxed) == 2;
+            let is_third = started.fetch_add(1, Ordering::Relaxed) == 2;
             let mut node = Command::new("/bin/sh");
             node.args(["-c", if is_third { third } else { usual }]);
             Ok(node)
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_answers_otherwise_or_not_at_all_is_told() {
+    fn disagreeing_or_failing_process_is_reported() {
         assert!(checked("sha256sum", "sha256sum").passed);
         let other = checked("sha256sum", "echo 7");
         assert!(!other.passed && other.found.contains("disagrees"), "{other:?}");

@@ -14,37 +14,37 @@ use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldK
 const PACKAGES: [&str; 5] = ["common", "host", "balancer", "agent", "failure"];
 
 /// The definitions of types and functions as text, by name.
-type Said = BTreeMap<String, String>;
+type Definitions = BTreeMap<String, String>;
 
 fn own() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn read(packages: &Path) -> Said {
+fn read(packages: &Path) -> Definitions {
     let mut resolve = Resolve::default();
     // The oldest contract has no failure package.
     for package in PACKAGES.map(|name| packages.join(name)).iter().filter(|path| path.exists()) {
         resolve.push_path(package).unwrap();
     }
-    let mut said = Said::new();
+    let mut definitions = Definitions::new();
     // A component names each import and export by package and version.
     for (_id, package) in &resolve.packages {
-        said.insert(format!("package {}", package.name), String::new());
+        definitions.insert(format!("package {}", package.name), String::new());
     }
     for (_id, interface) in &resolve.interfaces {
         let Some(name) = &interface.name else { continue };
         let package = &resolve.packages[interface.package.unwrap()].name.name;
         for (of, id) in &interface.types {
-            said.insert(format!("{package}/{name}.{of}"), definition(&resolve, *id));
+            definitions.insert(format!("{package}/{name}.{of}"), definition(&resolve, *id));
         }
         for (of, function) in &interface.functions {
-            said.insert(format!("{package}/{name}.{of}"), signature(&resolve, function));
+            definitions.insert(format!("{package}/{name}.{of}"), signature(&resolve, function));
         }
     }
     for (_id, world) in &resolve.worlds {
         for key in world.imports.keys() {
             let import = resolve.name_world_key(key);
-            said.insert(format!("import {import} of world {}", world.name), String::new());
+            definitions.insert(format!("import {import} of world {}", world.name), String::new());
         }
         let exports = world.exports.iter().map(|(key, item)| match (key, item) {
             (WorldKey::Interface(id), WorldItem::Interface { .. }) => {
@@ -53,9 +53,9 @@ fn read(packages: &Path) -> Said {
             (key, _other) => format!("{key:?}"),
         });
         let exports: Vec<String> = exports.collect();
-        said.insert(format!("world {}", world.name), exports.join(", "));
+        definitions.insert(format!("world {}", world.name), exports.join(", "));
     }
-    said
+    definitions
 }
 
 fn signature(resolve: &Resolve, function: &Function) -> String {
@@ -119,13 +119,13 @@ fn definition(resolve: &Resolve, id: TypeId) -> String {
 }
 
 /// Lists the incompatible changes between the published and current definitions.
-fn breaches(published: &Said, now: &Said) -> Vec<String> {
-    let mut breaches = Vec::new();
+fn incompatibilities(published: &Definitions, now: &Definitions) -> Vec<String> {
+    let mut incompatibilities = Vec::new();
     for (name, was) in published {
         match now.get(name) {
             Some(is) if is == was => {}
-            Some(is) => breaches.push(format!("{name} was `{was}` and is `{is}`")),
-            None => breaches.push(format!("{name} is gone")),
+            Some(is) => incompatibilities.push(format!("{name} was `{was}` and is `{is}`")),
+            None => incompatibilities.push(format!("{name} is gone")),
         }
     }
     let exported = |name: &str| {
@@ -133,12 +133,13 @@ fn breaches(published: &Said, now: &Said) -> Vec<String> {
         published.iter().any(|(world, exports)| world.starts_with("world ") && exports == interface)
     };
     let added = now.keys().filter(|name| !published.contains_key(*name) && exported(name));
-    breaches.extend(added.map(|name| format!("{name} is new, and old components do not have it")));
-    breaches
+    incompatibilities
+        .extend(added.map(|name| format!("{name} is new, and old components do not have it")));
+    incompatibilities
 }
 
 #[test]
-fn nothing_that_was_published_has_changed() {
+fn published_wit_is_unchanged() {
     let published = own().join("tests/wit");
     let versions: Vec<PathBuf> =
         fs::read_dir(published).unwrap().map(|dir| dir.unwrap().path()).collect();
@@ -147,18 +148,23 @@ fn nothing_that_was_published_has_changed() {
     assert!(now.contains_key("balancer/balancing.[method]pool.pick"), "{now:?}");
     let mut compared = 0;
     for version in versions {
-        assert_eq!(breaches(&read(version), &now), Vec::<String>::new(), "{}", version.display());
+        assert_eq!(
+            incompatibilities(&read(version), &now),
+            Vec::<String>::new(),
+            "{}",
+            version.display()
+        );
         compared += 1;
     }
     assert!(compared >= 2, "0.1.0, and what was there before it");
 }
 
 #[test]
-fn a_changed_record_and_a_new_demand_are_seen_and_a_new_offer_is_none() {
-    let said = |pairs: &[(&str, &str)]| -> Said {
+fn changed_records_and_new_exports_are_incompatible() {
+    let definitions = |pairs: &[(&str, &str)]| -> Definitions {
         pairs.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect()
     };
-    let published = said(&[
+    let published = definitions(&[
         ("world policy", "balancing"),
         ("balancer/balancing.pick", "()"),
         ("host/log.line", "record { a }"),
@@ -166,7 +172,7 @@ fn a_changed_record_and_a_new_demand_are_seen_and_a_new_offer_is_none() {
     let with = |name: &str, text: &str| {
         let mut now = published.clone();
         now.insert(name.to_owned(), text.to_owned());
-        breaches(&published, &now).len()
+        incompatibilities(&published, &now).len()
     };
     assert_eq!(with("host/log.line", "record { a, b }"), 1);
     assert_eq!(with("balancer/balancing.explain", "()"), 1);

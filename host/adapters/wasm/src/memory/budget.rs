@@ -23,16 +23,16 @@ impl MemoryBudget {
 
 /// One instance's part of a budget, released on drop.
 #[derive(Debug)]
-pub(crate) struct Portion {
+pub(crate) struct Reservation {
     budget: Arc<MemoryBudget>,
     bytes: usize,
     /// Whether a request has exceeded the remaining budget.
-    pub(crate) was_refused: bool,
+    pub(crate) was_denied: bool,
 }
 
-impl Portion {
+impl Reservation {
     pub(crate) fn of(budget: &Arc<MemoryBudget>) -> Self {
-        Self { budget: Arc::clone(budget), bytes: 0, was_refused: false }
+        Self { budget: Arc::clone(budget), bytes: 0, was_denied: false }
     }
 
     /// Reserves `more` bytes. Returns false if the budget has too few left.
@@ -40,20 +40,20 @@ impl Portion {
         let fits =
             |taken: usize| taken.checked_add(more).filter(|sum| *sum <= self.budget.bytes_max);
         let taken = self.budget.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits);
-        self.was_refused |= taken.is_err();
+        self.was_denied |= taken.is_err();
         self.bytes += if taken.is_ok() { more } else { 0 };
         taken.is_ok()
     }
 
-    pub(crate) fn give_back(&mut self, fewer: usize) {
+    pub(crate) fn release(&mut self, fewer: usize) {
         let fewer = fewer.min(self.bytes);
         self.bytes -= fewer;
         self.budget.taken.fetch_sub(fewer, Ordering::Relaxed);
     }
 }
 
-impl Drop for Portion {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.give_back(self.bytes);
+        self.release(self.bytes);
     }
 }

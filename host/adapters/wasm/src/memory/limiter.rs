@@ -2,33 +2,33 @@
 
 use wasmtime::ResourceLimiter;
 
-use crate::budget::Portion;
+use crate::memory::budget::Reservation;
 
 /// Per-store memory accounting.
 #[derive(Debug)]
-pub(crate) struct Grown {
+pub(crate) struct MemoryLimiter {
     memory_bytes: usize,
     /// Limit on all memories together. The pool allows each single memory the same size.
     memory_bytes_max: usize,
     /// Set when the instance also draws on a shared budget.
-    pub(crate) portion: Option<Portion>,
+    pub(crate) reservation: Option<Reservation>,
     /// The thread's CPU time, in nanoseconds, when the current call passed its timeout.
     pub(crate) late_since: Option<u64>,
 }
 
-impl Grown {
+impl MemoryLimiter {
     pub(crate) fn within(memory_bytes_max: usize) -> Self {
-        Self { memory_bytes: 0, memory_bytes_max, portion: None, late_since: None }
+        Self { memory_bytes: 0, memory_bytes_max, reservation: None, late_since: None }
     }
 
     /// Also charges this instance's memory to a shared budget.
-    pub(crate) fn sharing(self, portion: Portion) -> Self {
-        Self { portion: Some(portion), ..self }
+    pub(crate) fn sharing(self, reservation: Reservation) -> Self {
+        Self { reservation: Some(reservation), ..self }
     }
 
     /// Whether the shared budget has denied an allocation.
-    pub(crate) fn was_refused(&self) -> bool {
-        self.portion.as_ref().is_some_and(|portion| portion.was_refused)
+    pub(crate) fn was_denied(&self) -> bool {
+        self.reservation.as_ref().is_some_and(|reservation| reservation.was_denied)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -36,7 +36,7 @@ impl Grown {
     }
 }
 
-impl ResourceLimiter for Grown {
+impl ResourceLimiter for MemoryLimiter {
     /// Also rejects growth that the pool would reject, so that only real allocations are counted.
     fn memory_growing(
         &mut self,
@@ -48,7 +48,7 @@ impl ResourceLimiter for Grown {
         let more = desired.saturating_sub(current);
         let fits = desired <= limit
             && self.memory_bytes + more <= self.memory_bytes_max
-            && self.portion.as_mut().is_none_or(|portion| portion.take(more));
+            && self.reservation.as_mut().is_none_or(|reservation| reservation.take(more));
         if fits {
             self.memory_bytes += more;
         }

@@ -11,14 +11,14 @@ use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Sn
 use wasmtime::Store;
 use wasmtime::component::ResourceAny;
 
-use crate::grown::Grown;
 use crate::limits::PolicyLimits;
-use crate::members::Members;
-use crate::policy::Life;
-use crate::share::Share;
-use crate::speech::Speech;
-use crate::ticker::Hold;
-use crate::trap::Cut;
+use crate::memory::limiter::MemoryLimiter;
+use crate::policy::abi::PolicyAbi;
+use crate::policy::cpu_share::CpuShare;
+use crate::policy::host::BalancerInstance;
+use crate::policy::slot_set::SlotSet;
+use crate::ticker::TickGuard;
+use crate::trap::Abort;
 
 /// Why a policy instance failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,14 +35,14 @@ pub enum Failure {
 
 /// One instance of an admitted policy.
 pub struct ComponentBalancer {
-    life: Life,
+    instance: BalancerInstance,
     pool: ResourceAny,
     descriptor: Arc<Descriptor>,
     limits: PolicyLimits,
-    members: Members,
+    members: SlotSet,
     failure: Option<Failure>,
     /// Set when the policy shares its thread with the event loop.
-    share: Option<Arc<Share>>,
+    share: Option<Arc<CpuShare>>,
     /// Fuel given to the last call.
     given: u64,
     /// The first pick gets extra fuel, because interpreters initialize lazily.
@@ -51,15 +51,15 @@ pub struct ComponentBalancer {
 
 impl ComponentBalancer {
     pub(crate) fn new(
-        life: Life,
+        instance: BalancerInstance,
         pool: ResourceAny,
         descriptor: Arc<Descriptor>,
         limits: PolicyLimits,
-        share: Option<Arc<Share>>,
+        share: Option<Arc<CpuShare>>,
     ) -> Self {
         let given = limits.open_fuel;
-        let (members, failure, has_picked) = (Members::default(), None, false);
-        Self { life, pool, descriptor, limits, members, failure, share, given, has_picked }
+        let (members, failure, has_picked) = (SlotSet::default(), None, false);
+        Self { instance, pool, descriptor, limits, members, failure, share, given, has_picked }
     }
 
     /// Returns why this instance failed, or `None` while it is healthy.
@@ -69,12 +69,12 @@ impl ComponentBalancer {
 
     /// Returns the fuel used by the last call, which is deterministic across machines.
     pub fn fuel_used(&self) -> u64 {
-        self.given.saturating_sub(self.life.store.get_fuel().unwrap_or(0))
+        self.given.saturating_sub(self.instance.store.get_fuel().unwrap_or(0))
     }
 
     /// Returns the total size of the instance's linear memories.
     pub fn memory_bytes(&self) -> usize {
-        self.life.store.data().memory_bytes()
+        self.instance.store.data().memory_bytes()
     }
 
     #[inline]
@@ -92,27 +92,31 @@ impl ComponentBalancer {
     fn enter<R>(
         &mut self,
         fuel: u64,
-        call: impl FnOnce(&mut dyn Speech, &mut Store<Grown>, ResourceAny) -> wasmtime::Result<R>,
+        call: impl FnOnce(
+            &mut dyn PolicyAbi,
+            &mut Store<MemoryLimiter>,
+            ResourceAny,
+        ) -> wasmtime::Result<R>,
     ) -> Result<R, Fault> {
         if self.failure.is_some() {
             return Err(Fault::Internal("the instance has failed before".to_owned()));
         }
         self.given = fuel;
-        let begun = self.ticks();
-        let Life { store, speech, net_ticks, .. } = &mut self.life;
+        let started = self.ticks();
+        let BalancerInstance { store, abi, timeout_ticks, .. } = &mut self.instance;
         let ready = store.set_fuel(fuel);
-        if let Some(ticks) = *net_ticks {
+        if let Some(ticks) = *timeout_ticks {
             store.data_mut().late_since = None;
             store.set_epoch_deadline(ticks);
         }
-        let answer = match ready.and_then(|()| call(speech.as_mut(), store, self.pool)) {
+        let answer = match ready.and_then(|()| call(abi.as_mut(), store, self.pool)) {
             Ok(answer) => answer,
-            Err(error) => return Err(self.cut(&error)),
+            Err(error) => return Err(self.abort(&error)),
         };
         let ended = self.ticks();
-        if ended != begun
+        if ended != started
             && let Some(share) = &self.share
-            && share.is_too_much(begun, ended)
+            && share.exceeds_share(started, ended)
         {
             self.failure = Some(Failure::OverBudget);
             return Err(Fault::OverBudget);
@@ -123,17 +127,17 @@ impl ComponentBalancer {
     /// Returns the engine's tick count, which stays 0 without a wall-clock limit.
     #[inline]
     fn ticks(&self) -> u64 {
-        self.life.hold.as_ref().map_or(0, Hold::ticks)
+        self.instance.hold.as_ref().map_or(0, TickGuard::ticks)
     }
 
     #[cold]
-    fn cut(&mut self, error: &wasmtime::Error) -> Fault {
-        let cut = Cut::of(error);
-        self.failure = Some(match cut {
-            Cut::OverBudget => Failure::OverBudget,
-            Cut::Trap(_) => Failure::Trap,
+    fn abort(&mut self, error: &wasmtime::Error) -> Fault {
+        let abort = Abort::of(error);
+        self.failure = Some(match abort {
+            Abort::OverBudget => Failure::OverBudget,
+            Abort::Trap(_) => Failure::Trap,
         });
-        cut_fault(&cut)
+        abort_fault(&abort)
     }
 
     #[cold]
@@ -155,9 +159,12 @@ impl ComponentBalancer {
             Some(slot) if self.members.contains(slot) => Ok(picked),
             None if self.members.is_empty() => Ok(None),
             Some(slot) => {
-                Err(self.illegal(format!("the policy picked slot {slot}, which is not in the pool")))
+                Err(self
+                    .illegal(format!("the policy picked slot {slot}, which is not in the pool")))
             }
-            None => Err(self.illegal(format!("policy picked none of {} slots", self.members.len()))),
+            None => {
+                Err(self.illegal(format!("policy picked none of {} slots", self.members.len())))
+            }
         }
     }
 }
@@ -179,10 +186,10 @@ impl Balancer for ComponentBalancer {
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        let place = check_patch(&self.descriptor, &self.members, feature, slots, values)?;
+        let index = check_patch(&self.descriptor, &self.members, feature, slots, values)?;
         let fuel = self.limits.fuel_for_items(slots.len());
         let taken = self
-            .enter(fuel, |guest, store, pool| guest.patch(store, pool, (place, slots, values)))?;
+            .enter(fuel, |guest, store, pool| guest.patch(store, pool, (index, slots, values)))?;
         taken.map_err(|refusal| self.refused(refusal))
     }
 
@@ -261,13 +268,13 @@ pub(crate) fn check_table(
 /// Validates a patch against the pool and returns the feature's index in the descriptor.
 pub(crate) fn check_patch(
     descriptor: &Descriptor,
-    members: &Members,
+    members: &SlotSet,
     feature: Feature,
     slots: &[Slot],
     values: &[i64],
 ) -> Result<u32, Fault> {
-    let place = (0..).zip(&descriptor.features).find(|(_place, one)| **one == feature);
-    let Some((place, _feature)) = place else {
+    let index = (0..).zip(&descriptor.features).find(|(_place, one)| **one == feature);
+    let Some((index, _feature)) = index else {
         return Err(Fault::Invalid(format!(
             "{} has no column `{}`",
             descriptor.name,
@@ -279,14 +286,14 @@ pub(crate) fn check_patch(
     }
     match slots.iter().find(|slot| !members.contains(**slot)) {
         Some(slot) => Err(Fault::Invalid(format!("slot {slot} is not in the pool"))),
-        None => Ok(place),
+        None => Ok(index),
     }
 }
 
-pub(crate) fn cut_fault(cut: &Cut) -> Fault {
-    match cut {
-        Cut::OverBudget => Fault::OverBudget,
-        Cut::Trap(reason) => Fault::Internal(reason.clone()),
+pub(crate) fn abort_fault(abort: &Abort) -> Fault {
+    match abort {
+        Abort::OverBudget => Fault::OverBudget,
+        Abort::Trap(reason) => Fault::Internal(reason.clone()),
     }
 }
 

@@ -10,47 +10,49 @@ use std::sync::{Mutex, PoisonError};
 use wasmtime::{StoreContextMut, Trap, UpdateDeadline};
 
 use crate::engine::POLICY_TICK;
-use crate::grown::Grown;
+use crate::memory::limiter::MemoryLimiter;
 
 /// Length of the sampling window, which is shorter than an election timeout.
 const WINDOW_TICKS: u64 = 10;
 /// Maximum number of ticks per window at which the policy may be running.
-const MET_MAX: u64 = 7;
+const SAMPLES_MAX: u64 = 7;
 /// Cap on the ticks charged to one call. A longer call was descheduled or hits its own timeout.
 const CALL_TICKS_MAX: u64 = 2;
 
 /// Recent CPU use of all instances of one component.
 #[derive(Debug, Default)]
-pub(crate) struct Share(Mutex<Window>);
+pub(crate) struct CpuShare(Mutex<Window>);
 
 #[derive(Debug, Default)]
 struct Window {
     /// The window's first tick.
-    begun: u64,
+    started: u64,
     /// Ticks in this window at which the policy was running.
-    met: u64,
+    samples: u64,
 }
 
-impl Share {
+impl CpuShare {
     /// Records a call that ran from tick `from` to `to`. Returns whether the limit is now exceeded.
     #[cold]
-    pub(crate) fn is_too_much(&self, from: u64, to: u64) -> bool {
+    pub(crate) fn exceeds_share(&self, from: u64, to: u64) -> bool {
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if to.saturating_sub(window.begun) > WINDOW_TICKS {
-            *window = Window { begun: from, met: 0 };
+        if to.saturating_sub(window.started) > WINDOW_TICKS {
+            *window = Window { started: from, samples: 0 };
         }
-        window.met += to.saturating_sub(from).min(CALL_TICKS_MAX);
-        let is_too_much = window.met > MET_MAX;
-        if is_too_much {
-            window.met = 0;
+        window.samples += to.saturating_sub(from).min(CALL_TICKS_MAX);
+        let exceeds_share = window.samples > SAMPLES_MAX;
+        if exceeds_share {
+            window.samples = 0;
         }
-        is_too_much
+        exceeds_share
     }
 }
 
 /// Runs when a call times out and on each later tick. Interrupts the call if it is using the CPU.
-pub(crate) fn judge(mut store: StoreContextMut<'_, Grown>) -> wasmtime::Result<UpdateDeadline> {
-    let Some(now) = computed_ns() else { return Err(Trap::Interrupt.into()) };
+pub(crate) fn on_epoch_deadline(
+    mut store: StoreContextMut<'_, MemoryLimiter>,
+) -> wasmtime::Result<UpdateDeadline> {
+    let Some(now) = thread_cpu_ns() else { return Err(Trap::Interrupt.into()) };
     let late_since = *store.data_mut().late_since.get_or_insert(now);
     if u128::from(now - late_since) * 2 >= POLICY_TICK.as_nanos() {
         return Err(Trap::Interrupt.into());
@@ -60,14 +62,14 @@ pub(crate) fn judge(mut store: StoreContextMut<'_, Grown>) -> wasmtime::Result<U
 
 /// CPU time that this thread has used, in nanoseconds.
 #[cfg(target_os = "linux")]
-fn computed_ns() -> Option<u64> {
+fn thread_cpu_ns() -> Option<u64> {
     let counted = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     counted.split_ascii_whitespace().next()?.parse().ok()
 }
 
 /// Unknown without `/proc`, so a call is interrupted as soon as its wall-clock deadline passes.
 #[cfg(not(target_os = "linux"))]
-fn computed_ns() -> Option<u64> {
+fn thread_cpu_ns() -> Option<u64> {
     None
 }
 
@@ -76,10 +78,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_met_at_nearly_every_tick_takes_too_much() {
-        let share = Share::default();
+    fn running_at_most_ticks_exceeds_share() {
+        let share = CpuShare::default();
         let times = |calls: &[(u64, u64)]| {
-            calls.iter().filter(|(from, to)| share.is_too_much(*from, *to)).count()
+            calls.iter().filter(|(from, to)| share.exceeds_share(*from, *to)).count()
         };
         let busy: Vec<_> = (100..108).map(|tick| (tick, tick + 1)).collect();
         assert_eq!(times(&busy), 1);
@@ -89,10 +91,10 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_computes_is_seen_to() {
-        let begun = computed_ns().expect("on Linux");
+    fn thread_cpu_time_advances() {
+        let started = thread_cpu_ns().expect("on Linux");
         let mut sum = 0_u64;
-        while computed_ns().expect("on Linux") < begun + 5_000_000 {
+        while thread_cpu_ns().expect("on Linux") < started + 5_000_000 {
             sum = std::hint::black_box(sum + 1);
         }
         assert!(sum > 0);

@@ -8,13 +8,13 @@ use quorate_policy::{Fault, Snapshot};
 use wasmtime::Store;
 use wasmtime::component::ResourceAny;
 
-use crate::admit::{AdmitError, OpenError};
-use crate::balancer::cut_fault;
-use crate::bindings::failure::exports::quorate::failure::judging::{self, GuestJudge};
-use crate::bindings::failure::{FailurePolicy as Guest, FailurePolicyPre as GuestPre};
-use crate::grown::Grown;
-use crate::policy::{Instance, PolicyHost, Shared};
-use crate::trap::{Cut, reason};
+use crate::error::{AdmitError, OpenError};
+use crate::memory::limiter::MemoryLimiter;
+use crate::policy::balancer::abort_fault;
+use crate::policy::bindings::failure::exports::quorate::failure::judging::{self, GuestJudge};
+use crate::policy::bindings::failure::{FailurePolicy as Guest, FailurePolicyPre as GuestPre};
+use crate::policy::host::{PolicyHost, PolicyRuntime, PolicyStore};
+use crate::trap::{Abort, reason};
 
 pub(crate) const WORLD: &str = "quorate:failure/failure-policy@0.0.1";
 pub(crate) const EXPORT: &str = "quorate:failure/judging@0.0.1";
@@ -24,20 +24,20 @@ const ACTIONS_MAX: usize = 8;
 
 /// An admitted failure policy.
 pub struct FailureComponent {
-    shared: Arc<Shared>,
-    pre: GuestPre<Grown>,
+    shared: Arc<PolicyRuntime>,
+    pre: GuestPre<MemoryLimiter>,
     name: String,
 }
 
 /// An instance of a failure policy. Never called again after a trap or an exceeded budget.
-pub struct ComponentJudge {
-    life: Life,
-    judge: ResourceAny,
+pub struct ComponentFailurePolicy {
+    live: FailureInstance,
+    resource: ResourceAny,
     failed: bool,
 }
 
-struct Life {
-    instance: Instance,
+struct FailureInstance {
+    instance: PolicyStore,
     policy: Guest,
 }
 
@@ -48,20 +48,23 @@ impl PolicyHost {
         let differs = |error| AdmitError::WorldDiffers { world: WORLD, reason: reason(&error) };
         let pre = GuestPre::new(pre).map_err(differs)?;
         let shared = Arc::clone(self.shared());
-        let (_life, name) = begin(&shared, &pre)
-            .map_err(|(step, cut)| AdmitError::FirstLife { step, reason: cut.to_string() })?;
+        let (_instance, name) = instantiate(&shared, &pre)
+            .map_err(|(step, abort)| AdmitError::FirstLife { step, reason: abort.to_string() })?;
         Ok(Arc::new(FailureComponent { shared, pre, name }))
     }
 }
 
 /// Creates an instance and returns it with the name from `describe`, which must be called first.
-fn begin(shared: &Shared, pre: &GuestPre<Grown>) -> Result<(Life, String), (&'static str, Cut)> {
-    let failed = |step| move |error: wasmtime::Error| (step, Cut::of(&error));
+fn instantiate(
+    shared: &PolicyRuntime,
+    pre: &GuestPre<MemoryLimiter>,
+) -> Result<(FailureInstance, String), (&'static str, Abort)> {
+    let failed = |step| move |error: wasmtime::Error| (step, Abort::of(&error));
     let mut instance = shared.instance().map_err(failed("instantiate"))?;
     let policy = pre.instantiate(&mut instance.store).map_err(failed("instantiate"))?;
-    let said = policy.quorate_failure_judging().call_describe(&mut instance.store);
-    let name = said.map_err(failed("describe"))?.name;
-    Ok((Life { instance, policy }, name))
+    let raw = policy.quorate_failure_judging().call_describe(&mut instance.store);
+    let name = raw.map_err(failed("describe"))?.name;
+    Ok((FailureInstance { instance, policy }, name))
 }
 
 impl FailureComponent {
@@ -76,12 +79,11 @@ impl FailureComponent {
         config: &[u8],
         seed: u64,
         prior: Option<&Snapshot>,
-    ) -> Result<ComponentJudge, OpenError> {
-        let (mut life, _name) = begin(&self.shared, &self.pre).map_err(|(step, cut)| {
-            OpenError::Instantiate(format!("`{step}` failed: {cut}"))
-        })?;
-        let judging = life.policy.quorate_failure_judging().judge();
-        let store = &mut life.instance.store;
+    ) -> Result<ComponentFailurePolicy, OpenError> {
+        let (mut live, _name) = instantiate(&self.shared, &self.pre)
+            .map_err(|(step, abort)| OpenError::Instantiate(format!("`{step}` failed: {abort}")))?;
+        let judging = live.policy.quorate_failure_judging().judge();
+        let store = &mut live.instance.store;
         let opened = match prior {
             None => judging.call_open(store, config, seed),
             Some(prior) => {
@@ -90,52 +92,57 @@ impl FailureComponent {
                 judging.call_restore(store, config, seed, &prior)
             }
         };
-        let cut = |error: wasmtime::Error| OpenError::Open(cut_fault(&Cut::of(&error)));
-        let judge = opened.map_err(cut)?.map_err(|said| OpenError::Open(fault(said)))?;
-        Ok(ComponentJudge { life, judge, failed: false })
+        let abort = |error: wasmtime::Error| OpenError::Open(abort_fault(&Abort::of(&error)));
+        let resource = opened.map_err(abort)?.map_err(|raw| OpenError::Open(fault(raw)))?;
+        Ok(ComponentFailurePolicy { live, resource, failed: false })
     }
 }
 
-impl ComponentJudge {
+impl ComponentFailurePolicy {
     fn enter<R>(
         &mut self,
         items: usize,
-        call: impl FnOnce(&GuestJudge<'_>, &mut Store<Grown>, ResourceAny) -> wasmtime::Result<R>,
+        call: impl FnOnce(
+            &GuestJudge<'_>,
+            &mut Store<MemoryLimiter>,
+            ResourceAny,
+        ) -> wasmtime::Result<R>,
     ) -> Result<R, Fault> {
         if self.failed {
             return Err(Fault::Internal("the instance has failed before".to_owned()));
         }
-        let Life { instance, policy } = &mut self.life;
+        let FailureInstance { instance, policy } = &mut self.live;
         let guest = policy.quorate_failure_judging().judge();
         let done =
-            instance.refuel(items).and_then(|()| call(&guest, &mut instance.store, self.judge));
+            instance.refuel(items).and_then(|()| call(&guest, &mut instance.store, self.resource));
         done.map_err(|error| {
             self.failed = true;
-            cut_fault(&Cut::of(&error))
+            abort_fault(&Abort::of(&error))
         })
     }
 }
 
-impl FailurePolicy for ComponentJudge {
+impl FailurePolicy for ComponentFailurePolicy {
     fn assess(&mut self, heard: &[Heard]) -> Result<Vec<u32>, Fault> {
         let one = |heard: &Heard| judging::Heard {
             silent_ms: heard.silent_ms,
             mean_ms: heard.mean_ms,
             deviation_ms: heard.deviation_ms,
         };
-        let told: Vec<judging::Heard> = heard.iter().map(one).collect();
-        let said =
-            self.enter(told.len(), |guest, store, judge| guest.call_assess(store, judge, &told))?;
-        if said.len() != heard.len() {
+        let input: Vec<judging::Heard> = heard.iter().map(one).collect();
+        let raw = self.enter(input.len(), |guest, store, resource| {
+            guest.call_assess(store, resource, &input)
+        })?;
+        if raw.len() != heard.len() {
             self.failed = true;
-            let (got, nodes) = (said.len(), heard.len());
+            let (got, nodes) = (raw.len(), heard.len());
             return Err(Fault::Internal(format!("the policy assessed {got} of {nodes} nodes")));
         }
-        Ok(said.into_iter().map(|ppm| ppm.min(1_000_000)).collect())
+        Ok(raw.into_iter().map(|ppm| ppm.min(1_000_000)).collect())
     }
 
     fn plan(&mut self, failure: &Failure) -> Result<Vec<Action>, Fault> {
-        let told = judging::Failure {
+        let input = judging::Failure {
             endpoint: failure.endpoint,
             cause: match failure.cause {
                 Cause::Error => judging::Cause::Error,
@@ -149,7 +156,8 @@ impl FailurePolicy for ComponentJudge {
             left_ms: failure.left_ms,
             repeatable: failure.repeatable,
         };
-        let plan = self.enter(1, |guest, store, judge| guest.call_plan(store, judge, told))?;
+        let plan =
+            self.enter(1, |guest, store, resource| guest.call_plan(store, resource, input))?;
         if plan.is_empty() || plan.len() > ACTIONS_MAX {
             self.failed = true;
             return Err(Fault::Internal(format!("the policy planned {} actions", plan.len())));
@@ -158,18 +166,18 @@ impl FailurePolicy for ComponentJudge {
     }
 
     fn succeeded(&mut self, endpoint: u64) -> Result<(), Fault> {
-        self.enter(1, |guest, store, judge| guest.call_succeeded(store, judge, endpoint))
+        self.enter(1, |guest, store, resource| guest.call_succeeded(store, resource, endpoint))
     }
 
     fn save(&mut self) -> Result<Snapshot, Fault> {
-        let saved = self.enter(1, |guest, store, judge| guest.call_save(store, judge))?;
+        let saved = self.enter(1, |guest, store, resource| guest.call_save(store, resource))?;
         let judging::Snapshot { schema, applied, body } = saved.map_err(fault)?;
         Ok(Snapshot { schema, applied, body })
     }
 }
 
-fn action(said: judging::Action) -> Action {
-    match said {
+fn action(raw: judging::Action) -> Action {
+    match raw {
         judging::Action::RetryAfter(ms) => Action::RetryAfter(ms),
         judging::Action::Requeue => Action::Requeue,
         judging::Action::Eject(ms) => Action::Eject(ms),
@@ -180,8 +188,8 @@ fn action(said: judging::Action) -> Action {
     }
 }
 
-fn fault(said: judging::Fault) -> Fault {
-    match said {
+fn fault(raw: judging::Fault) -> Fault {
+    match raw {
         judging::Fault::Invalid(reason) => Fault::Invalid(reason),
         judging::Fault::UnsupportedSchema(schema) => Fault::UnsupportedSchema(schema),
         judging::Fault::OverBudget => Fault::OverBudget,

@@ -9,20 +9,20 @@
 //! component immediately, and each further failure waits four times as long. A long run of
 //! successes resets the backoff.
 
+mod backoff;
 mod counters;
 mod native;
-mod patience;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
 
-use crate::admit::OpenError;
-use crate::balancer::{ComponentBalancer, check_patch, check_table};
-use crate::policy::PolicyComponent;
+use crate::error::OpenError;
+use crate::policy::balancer::{ComponentBalancer, check_patch, check_table};
+use crate::policy::host::PolicyComponent;
+use backoff::Backoff;
 use native::{Native, Table};
-use patience::Patience;
 
 pub use counters::{GuardCounters, GuardCounts};
 
@@ -36,13 +36,13 @@ pub struct GuardedBalancer {
     code: u32,
     native: Native,
     table: Table,
-    patience: Patience,
+    backoff: Backoff,
     counters: Arc<GuardCounters>,
     last_was_fallback: bool,
     /// Whether an instance has failed, losing its state, since the last decision.
-    has_lost_one: bool,
+    failed_since_decision: bool,
     /// The value of the previous field at the last decision.
-    had_lost_one: bool,
+    failed_before_decision: bool,
 }
 
 impl GuardedBalancer {
@@ -81,11 +81,11 @@ impl GuardedBalancer {
             live: Some(live),
             native: Native::default(),
             table: Table::default(),
-            patience: Patience::default(),
+            backoff: Backoff::default(),
             counters: Arc::default(),
             last_was_fallback: false,
-            has_lost_one: false,
-            had_lost_one: false,
+            failed_since_decision: false,
+            failed_before_decision: false,
         }
     }
 
@@ -107,7 +107,7 @@ impl GuardedBalancer {
 
     /// Whether the component failed during the last decision or since the one before it.
     pub fn last_had_failed(&self) -> bool {
-        self.last_was_fallback || self.had_lost_one
+        self.last_was_fallback || self.failed_before_decision
     }
 
     /// Returns the component instance, if a healthy one exists.
@@ -122,31 +122,31 @@ impl GuardedBalancer {
         decisions: u64,
         mut ask: impl FnMut(&mut dyn Balancer) -> Result<R, Fault>,
     ) -> Result<R, Fault> {
-        self.had_lost_one = std::mem::take(&mut self.has_lost_one);
-        if self.live.is_none() && self.patience.spend(decisions) {
-            self.revive();
+        self.failed_before_decision = std::mem::take(&mut self.failed_since_decision);
+        if self.live.is_none() && self.backoff.spend(decisions) {
+            self.restart();
         }
         if let Some(live) = &mut self.live {
             match ask(live) {
                 Ok(answer) => {
-                    self.patience.praise(decisions);
+                    self.backoff.record_success(decisions);
                     self.last_was_fallback = false;
                     return Ok(answer);
                 }
-                Err(fault) => self.bury(&fault),
+                Err(fault) => self.handle_failure(&fault),
             }
         }
-        self.stand_in(ask)
+        self.fall_back(ask)
     }
 
     #[cold]
-    fn stand_in<R>(
+    fn fall_back<R>(
         &mut self,
         mut ask: impl FnMut(&mut dyn Balancer) -> Result<R, Fault>,
     ) -> Result<R, Fault> {
         self.last_was_fallback = true;
         // This decision already reports the failure.
-        self.has_lost_one = false;
+        self.failed_since_decision = false;
         self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
         let name = &self.component.descriptor().name;
         let native = self.native.ready(
@@ -161,23 +161,23 @@ impl GuardedBalancer {
 
     /// Counts a failure and drops the instance. After a first failure, restarts it immediately.
     #[cold]
-    fn bury(&mut self, fault: &Fault) {
-        self.has_lost_one = true;
+    fn handle_failure(&mut self, fault: &Fault) {
+        self.failed_since_decision = true;
         let failure = self.live.take().and_then(|live| live.failure());
         self.counters.failed(failure);
         self.native.current = false;
-        self.patience.blame();
+        self.backoff.record_failure();
         tracing::warn!(
             policy = self.component.descriptor().name,
             component = %self.component.digest().short(),
             %fault,
             ?failure,
-            failures = self.patience.failures,
-            native_decisions = self.patience.wait,
+            failures = self.backoff.failures,
+            native_decisions = self.backoff.wait,
             "policy component failed; using the native fallback"
         );
-        if self.patience.wait == 0 {
-            self.revive();
+        if self.backoff.wait == 0 {
+            self.restart();
         }
     }
 
@@ -189,15 +189,15 @@ impl GuardedBalancer {
 
     /// Switches to optimized code once it is ready, preserving the state and the table.
     #[inline]
-    fn improve(&mut self) {
+    fn upgrade_if_ready(&mut self) {
         let code = self.component.code_version();
         if code != std::mem::replace(&mut self.code, code) {
-            self.take_better_code();
+            self.switch_to_optimized();
         }
     }
 
     #[cold]
-    fn take_better_code(&mut self) {
+    fn switch_to_optimized(&mut self) {
         let Some(live) = &mut self.live else { return };
         let saved = live.save().map_err(|fault| fault.to_string());
         let better = saved.and_then(|saved| {
@@ -219,7 +219,7 @@ impl GuardedBalancer {
 
     /// Creates a new instance with the current table. A failure increases the backoff.
     #[cold]
-    fn revive(&mut self) {
+    fn restart(&mut self) {
         // Change the seed, or a randomized policy would repeat the path that led to the trap.
         self.seed = self.seed.wrapping_add(1);
         self.counters.restarts.fetch_add(1, Ordering::Relaxed);
@@ -238,11 +238,11 @@ impl GuardedBalancer {
             Ok(fresh) => self.live = Some(fresh),
             Err((failure, reason)) => {
                 self.counters.failed(failure);
-                self.patience.blame();
+                self.backoff.record_failure();
                 tracing::warn!(
                     policy = self.component.descriptor().name,
                     reason,
-                    native_decisions = self.patience.wait,
+                    native_decisions = self.backoff.wait,
                     "policy component failed to restart"
                 );
             }
@@ -257,25 +257,25 @@ impl Balancer for GuardedBalancer {
 
     fn replace(&mut self, revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
         check_table(self.component.descriptor(), slots, columns)?;
-        self.improve();
+        self.upgrade_if_ready();
         self.table.replace(revision, slots, columns);
         self.native.current = false;
         if let Some(Err(fault)) =
             self.live.as_mut().map(|live| live.replace(revision, slots, columns))
         {
-            self.bury(&fault);
+            self.handle_failure(&fault);
         }
         Ok(())
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
         let descriptor = self.component.descriptor();
-        let place = check_patch(descriptor, &self.table.members, feature, slots, values)?;
-        self.table.patch(place, slots, values);
+        let index = check_patch(descriptor, &self.table.members, feature, slots, values)?;
+        self.table.patch(index, slots, values);
         self.native.patch(feature, slots, values);
         if let Some(Err(fault)) = self.live.as_mut().map(|live| live.patch(feature, slots, values))
         {
-            self.bury(&fault);
+            self.handle_failure(&fault);
         }
         Ok(())
     }
@@ -291,11 +291,11 @@ impl Balancer for GuardedBalancer {
 
     fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
         // Check here too, because `replace` may not be called for days.
-        self.improve();
+        self.upgrade_if_ready();
         match &mut self.live {
             Some(live) => {
                 if let Err(fault) = live.observe(ended) {
-                    self.bury(&fault);
+                    self.handle_failure(&fault);
                 }
                 Ok(())
             }
@@ -307,7 +307,7 @@ impl Balancer for GuardedBalancer {
         let Some(live) = &mut self.live else { return Err(Fault::Unavailable(0)) };
         let saved = live.save();
         if let (Err(fault), Some(_)) = (&saved, live.failure()) {
-            self.bury(fault);
+            self.handle_failure(fault);
         }
         saved
     }

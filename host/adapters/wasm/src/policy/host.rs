@@ -8,21 +8,21 @@ use quorate_types::Digest;
 use wasmtime::component::{Component, InstancePre, Linker, ResourceAny};
 use wasmtime::{Engine, Store};
 
-use crate::admit::{AdmitError, HostError, OpenError};
-use crate::apart::CompilerProgram;
-use crate::balancer::ComponentBalancer;
-use crate::cache::CompileCache;
-use crate::code::Code;
-use crate::compiler::{CompileCounts, Compiler};
+use crate::compile::cache::CompileCache;
+use crate::compile::subprocess::CompilerProgram;
+use crate::compile::tiered_code::TieredCode;
+use crate::compile::{CompileCounts, Compiler};
 use crate::contract::same_contract;
 use crate::engine::{self, Metering};
-use crate::grown::Grown;
+use crate::error::{AdmitError, HostError, OpenError};
+use crate::inspect::Outline;
 use crate::limits::{PolicyLimits, ShapeLimits};
-use crate::outline::Outline;
-use crate::share::{self, Share};
-use crate::speech::{Answer, Fitting, GENERATIONS, Said, Speech};
-use crate::ticker::{Hold, Ticker};
-use crate::trap::{Cut, reason};
+use crate::memory::limiter::MemoryLimiter;
+use crate::policy::abi::{ABI_VERSIONS, GuestResult, PolicyAbi, PolicyFactory, RawDescriptor};
+use crate::policy::balancer::ComponentBalancer;
+use crate::policy::cpu_share::{self, CpuShare};
+use crate::ticker::{TickGuard, Ticker};
+use crate::trap::{Abort, reason};
 
 const WORLD: &str = "quorate:balancer/policy@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
@@ -35,12 +35,12 @@ const BATCH_MAX: u32 = 4096;
 
 /// Runs policies of one limit class.
 pub struct PolicyHost {
-    shared: Arc<Shared>,
+    shared: Arc<PolicyRuntime>,
     compiler: Compiler,
-    linker: Linker<Grown>,
+    linker: Linker<MemoryLimiter>,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct PolicyRuntime {
     engine: Engine,
     limits: PolicyLimits,
     ticker: Option<Ticker>,
@@ -48,14 +48,14 @@ pub(crate) struct Shared {
 
 /// An admitted policy.
 pub struct PolicyComponent {
-    shared: Arc<Shared>,
+    shared: Arc<PolicyRuntime>,
     digest: Digest,
     descriptor: Arc<Descriptor>,
-    code: Code<Arc<dyn Fitting>>,
+    code: TieredCode<Arc<dyn PolicyFactory>>,
     /// Index into `ABI_VERSIONS`.
-    generation: usize,
+    abi_version: usize,
     /// CPU use of all its instances. Set when they share a thread with the event loop.
-    share: Option<Arc<Share>>,
+    share: Option<Arc<CpuShare>>,
 }
 
 impl PolicyHost {
@@ -71,11 +71,12 @@ impl PolicyHost {
             ),
             // The linker stays empty: policies import only types, which need no definition.
             linker: Linker::new(&engine),
-            shared: Arc::new(Shared { engine, limits, ticker }),
+            shared: Arc::new(PolicyRuntime { engine, limits, ticker }),
         })
     }
 
     /// Compiles components in a subprocess that runs `program`.
+    // RENAME: with_compiler_subprocess
     pub fn compiling_apart(self, program: CompilerProgram) -> Self {
         self.compiler.set_program(program);
         self
@@ -89,23 +90,23 @@ impl PolicyHost {
     /// Validates, compiles and trial-instantiates a component. Blocks for up to about the class's
     /// compile timeout while another thread compiles.
     pub fn admit(&self, bytes: &[u8]) -> Result<Arc<PolicyComponent>, AdmitError> {
-        let known: Vec<&str> = GENERATIONS.iter().map(|generation| generation.export).collect();
-        let (digest, generation, pre) = self.compiled(bytes, WORLD, &known)?;
-        let fitting: Arc<dyn Fitting> = (GENERATIONS[generation].fit)(pre)
+        let known: Vec<&str> = ABI_VERSIONS.iter().map(|abi_version| abi_version.export).collect();
+        let (digest, abi_version, pre) = self.compiled(bytes, WORLD, &known)?;
+        let factory: Arc<dyn PolicyFactory> = (ABI_VERSIONS[abi_version].fit)(pre)
             .map_err(|error| AdmitError::WorldDiffers { world: WORLD, reason: reason(&error) })?
             .into();
-        let (_life, said) = self
+        let (_instance, raw) = self
             .shared
-            .begin(fitting.as_ref())
-            .map_err(|(step, cut)| AdmitError::FirstLife { step, reason: cut.to_string() })?;
-        let descriptor = Arc::new(descriptor(said)?);
+            .instantiate(factory.as_ref())
+            .map_err(|(step, abort)| AdmitError::FirstLife { step, reason: abort.to_string() })?;
+        let descriptor = Arc::new(descriptor(raw)?);
         let shared = Arc::clone(&self.shared);
-        let code = Code::new(&self.compiler, digest, fitting);
+        let code = TieredCode::new(&self.compiler, digest, factory);
         let share = shared.limits.shares_thread.then(Arc::default);
-        Ok(Arc::new(PolicyComponent { shared, digest, descriptor, code, generation, share }))
+        Ok(Arc::new(PolicyComponent { shared, digest, descriptor, code, abi_version, share }))
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<PolicyRuntime> {
         &self.shared
     }
 
@@ -116,7 +117,7 @@ impl PolicyHost {
         bytes: &[u8],
         world: &'static str,
         known: &[&'static str],
-    ) -> Result<(Digest, usize, InstancePre<Grown>), AdmitError> {
+    ) -> Result<(Digest, usize, InstancePre<MemoryLimiter>), AdmitError> {
         let shape = &self.shared.limits.shape;
         let outline = Outline::read_within(bytes, shape)?;
         let version = outline.check_world(world, known, |import| {
@@ -157,20 +158,20 @@ impl PolicyComponent {
         self.code.version(|component| self.fit(component))
     }
 
-    fn newest(&self) -> (Arc<dyn Fitting>, u32) {
+    fn newest(&self) -> (Arc<dyn PolicyFactory>, u32) {
         self.code.newest(|component| self.fit(component))
     }
 
-    fn fit(&self, component: &Component) -> wasmtime::Result<Arc<dyn Fitting>> {
+    fn fit(&self, component: &Component) -> wasmtime::Result<Arc<dyn PolicyFactory>> {
         let pre = Linker::new(&self.shared.engine).instantiate_pre(component)?;
-        Ok((GENERATIONS[self.generation].fit)(pre)?.into())
+        Ok((ABI_VERSIONS[self.abi_version].fit)(pre)?.into())
     }
 
     /// Opens an instance with an empty pool. `config` is UTF-8 JSON or empty.
     pub fn open(&self, config: &[u8], seed: u64) -> Result<ComponentBalancer, OpenError> {
-        let mut life = self.begin()?;
-        let opened = life.speech.open(&mut life.store, config, seed, None);
-        self.opened(life, opened)
+        let mut instance = self.instantiate()?;
+        let opened = instance.abi.open(&mut instance.store, config, seed, None);
+        self.opened(instance, opened)
     }
 
     /// Like [`Self::open`], but restores a predecessor's state.
@@ -184,51 +185,54 @@ impl PolicyComponent {
         if got > limit {
             return Err(OpenError::SnapshotTooLarge { got, limit });
         }
-        let mut life = self.begin()?;
-        let opened = life.speech.open(&mut life.store, config, seed, Some(prior));
-        self.opened(life, opened)
+        let mut instance = self.instantiate()?;
+        let opened = instance.abi.open(&mut instance.store, config, seed, Some(prior));
+        self.opened(instance, opened)
     }
 
-    fn begin(&self) -> Result<Life, OpenError> {
-        let (fitting, _version) = self.newest();
-        let (life, _said) = self.shared.begin(fitting.as_ref()).map_err(|(step, cut)| {
-            OpenError::Instantiate(format!("`{step}` failed: {cut}"))
-        })?;
-        Ok(life)
+    fn instantiate(&self) -> Result<BalancerInstance, OpenError> {
+        let (factory, _version) = self.newest();
+        let (instance, _raw) = self
+            .shared
+            .instantiate(factory.as_ref())
+            .map_err(|(step, abort)| OpenError::Instantiate(format!("`{step}` failed: {abort}")))?;
+        Ok(instance)
     }
 
     fn opened(
         &self,
-        life: Life,
-        opened: Answer<ResourceAny>,
+        instance: BalancerInstance,
+        opened: GuestResult<ResourceAny>,
     ) -> Result<ComponentBalancer, OpenError> {
         match opened {
             Ok(Ok(pool)) => Ok(ComponentBalancer::new(
-                life,
+                instance,
                 pool,
                 Arc::clone(&self.descriptor),
                 self.shared.limits.clone(),
                 self.share.clone(),
             )),
             Ok(Err(fault)) => Err(OpenError::Open(fault)),
-            Err(error) => Err(OpenError::Open(crate::balancer::cut_fault(&Cut::of(&error)))),
+            Err(error) => {
+                Err(OpenError::Open(crate::policy::balancer::abort_fault(&Abort::of(&error))))
+            }
         }
     }
 }
 
 /// A store for one instance, with enough fuel to instantiate and open it.
-pub(crate) struct Instance {
-    pub(crate) store: Store<Grown>,
+pub(crate) struct PolicyStore {
+    pub(crate) store: Store<MemoryLimiter>,
     limits: PolicyLimits,
-    net_ticks: Option<u64>,
+    timeout_ticks: Option<u64>,
     /// Keeps the epoch ticker running as long as the instance exists.
-    _hold: Option<Hold>,
+    _hold: Option<TickGuard>,
 }
 
-impl Instance {
+impl PolicyStore {
     /// Sets the fuel and timeout for a call with this many items.
     pub(crate) fn refuel(&mut self, items: usize) -> wasmtime::Result<()> {
-        if let Some(ticks) = self.net_ticks {
+        if let Some(ticks) = self.timeout_ticks {
             self.store.data_mut().late_since = None;
             self.store.set_epoch_deadline(ticks);
         }
@@ -237,39 +241,42 @@ impl Instance {
 }
 
 /// A store and its instance, after `describe` and before `open`.
-pub(crate) struct Life {
-    pub(crate) store: Store<Grown>,
-    pub(crate) speech: Box<dyn Speech>,
-    pub(crate) net_ticks: Option<u64>,
+pub(crate) struct BalancerInstance {
+    pub(crate) store: Store<MemoryLimiter>,
+    pub(crate) abi: Box<dyn PolicyAbi>,
+    pub(crate) timeout_ticks: Option<u64>,
     /// Keeps the epoch ticker running as long as the instance exists.
-    pub(crate) hold: Option<Hold>,
+    pub(crate) hold: Option<TickGuard>,
 }
 
-impl Shared {
+impl PolicyRuntime {
     /// Creates a store that is ready for instantiation.
-    pub(crate) fn instance(&self) -> wasmtime::Result<Instance> {
+    pub(crate) fn instance(&self) -> wasmtime::Result<PolicyStore> {
         let _hold = self.ticker.as_ref().map(Ticker::hold);
-        let net_ticks = self.limits.net.map(ticks);
-        let grown = Grown::within(self.limits.shape.memory_bytes_max);
-        let mut store = Store::new(&self.engine, grown);
-        store.limiter(|grown| grown);
+        let timeout_ticks = self.limits.net.map(ticks);
+        let limiter = MemoryLimiter::within(self.limits.shape.memory_bytes_max);
+        let mut store = Store::new(&self.engine, limiter);
+        store.limiter(|limiter| limiter);
         store.set_hostcall_fuel(self.limits.snapshot_bytes_max.saturating_mul(2));
         store.set_fuel(self.limits.open_fuel)?;
-        if let Some(ticks) = net_ticks {
-            store.epoch_deadline_callback(share::judge);
+        if let Some(ticks) = timeout_ticks {
+            store.epoch_deadline_callback(cpu_share::on_epoch_deadline);
             store.set_epoch_deadline(ticks);
         }
-        Ok(Instance { store, limits: self.limits.clone(), net_ticks, _hold })
+        Ok(PolicyStore { store, limits: self.limits.clone(), timeout_ticks, _hold })
     }
 
     /// Creates an instance and returns it with the result of `describe`, which must come first.
-    fn begin(&self, fitting: &dyn Fitting) -> Result<(Life, Said), (&'static str, Cut)> {
-        let failed = |step| move |error: wasmtime::Error| (step, Cut::of(&error));
-        let Instance { mut store, net_ticks, _hold: hold, limits: _ } =
+    fn instantiate(
+        &self,
+        factory: &dyn PolicyFactory,
+    ) -> Result<(BalancerInstance, RawDescriptor), (&'static str, Abort)> {
+        let failed = |step| move |error: wasmtime::Error| (step, Abort::of(&error));
+        let PolicyStore { mut store, timeout_ticks, _hold: hold, limits: _ } =
             self.instance().map_err(failed("instantiate"))?;
-        let mut speech = fitting.begin(&mut store).map_err(failed("instantiate"))?;
-        let said = speech.describe(&mut store).map_err(failed("describe"))?;
-        Ok((Life { store, speech, net_ticks, hold }, said))
+        let mut abi = factory.instantiate(&mut store).map_err(failed("instantiate"))?;
+        let raw = abi.describe(&mut store).map_err(failed("describe"))?;
+        Ok((BalancerInstance { store, abi, timeout_ticks, hold }, raw))
     }
 }
 
@@ -278,16 +285,16 @@ fn ticks(net: Duration) -> u64 {
     u64::try_from(net.as_millis() / engine::POLICY_TICK.as_millis()).unwrap_or(u64::MAX - 1) + 1
 }
 
-fn descriptor(said: Said) -> Result<Descriptor, AdmitError> {
+fn descriptor(raw: RawDescriptor) -> Result<Descriptor, AdmitError> {
     let bad = |what: String, expected: String| Err(AdmitError::BadDescription { what, expected });
-    if said.name.is_empty() || said.name.len() > NAME_BYTES_MAX {
+    if raw.name.is_empty() || raw.name.len() > NAME_BYTES_MAX {
         return bad(
-            format!("a name of {} bytes", said.name.len()),
+            format!("a name of {} bytes", raw.name.len()),
             format!("give it one of 1 to {NAME_BYTES_MAX}"),
         );
     }
     let mut features = Vec::new();
-    for name in &said.features {
+    for name in &raw.features {
         let known = Feature::from_name(name).filter(|feature| !features.contains(feature));
         let Some(feature) = known else {
             let names: Vec<&str> = Feature::ALL.iter().map(|feature| feature.name()).collect();
@@ -298,15 +305,15 @@ fn descriptor(said: Said) -> Result<Descriptor, AdmitError> {
         };
         features.push(feature);
     }
-    if said.max_batch == 0 {
+    if raw.max_batch == 0 {
         return bad("batches of at most 0 picks".to_owned(), "a batch has at least 1".to_owned());
     }
     Ok(Descriptor {
-        name: said.name,
-        state_schema: said.state_schema,
-        reads_schemas: said.reads_schemas,
+        name: raw.name,
+        state_schema: raw.state_schema,
+        reads_schemas: raw.reads_schemas,
         features,
-        batch_max: said.max_batch.min(BATCH_MAX),
+        batch_max: raw.max_batch.min(BATCH_MAX),
     })
 }
 
@@ -320,12 +327,12 @@ mod tests {
     use crate::{GuardedBalancer, builtin};
 
     #[test]
-    fn a_policy_goes_on_by_better_code_from_where_it_is() {
+    fn policy_keeps_state_when_recompiled() {
         let bytes = builtin::find("round-robin").expect("built in").bytes;
         let host = PolicyHost::new(PolicyLimits::simulated(), None).expect("a host");
         let admit = || host.admit(bytes).expect("admit");
-        let (digest, shelf) = (admit().digest(), host.compiler.shelf());
-        shelf.expect_better(digest, true);
+        let (digest, state) = (admit().digest(), host.compiler.state());
+        state.set_optimization_pending(digest, true);
         let quick = admit();
         let mut policies = [Arc::clone(&quick), admit()]
             .map(|component| GuardedBalancer::open(component, b"", 1).expect("open"));
@@ -338,7 +345,7 @@ mod tests {
         };
         let [one, other] = picks(1, &[0, 1]);
         assert_eq!(one, other);
-        shelf.expect_better(digest, false);
+        state.set_optimization_pending(digest, false);
         let [better, quick_still] = picks(2, &[0]);
         assert_eq!(better, quick_still, "the state is preserved");
         assert_ne!(better, one);

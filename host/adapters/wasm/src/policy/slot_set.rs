@@ -7,26 +7,26 @@ use quorate_policy::Slot;
 const DENSE_MAX: Slot = 1 << 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct Members {
+pub(crate) struct SlotSet {
     ascending: Vec<Slot>,
     bits: Vec<u64>,
 }
 
-impl Members {
+impl SlotSet {
     /// Replaces the set. The input must be strictly ascending.
     pub(crate) fn replace(&mut self, ascending: &[Slot]) {
         self.ascending.clear();
         self.ascending.extend_from_slice(ascending);
         self.bits.clear();
         let Some(&last) = ascending.last().filter(|last| **last < DENSE_MAX) else { return };
-        self.bits.resize(word(last) + 1, 0);
+        self.bits.resize(word_index(last) + 1, 0);
         for &slot in ascending {
-            self.bits[word(slot)] |= 1 << (slot % 64);
+            self.bits[word_index(slot)] |= 1 << (slot % 64);
         }
     }
 
     pub(crate) fn contains(&self, slot: Slot) -> bool {
-        match self.bits.get(word(slot)) {
+        match self.bits.get(word_index(slot)) {
             Some(bits) => bits >> (slot % 64) & 1 == 1,
             None => self.bits.is_empty() && self.ascending.binary_search(&slot).is_ok(),
         }
@@ -45,7 +45,7 @@ impl Members {
     }
 }
 
-fn word(slot: Slot) -> usize {
+fn word_index(slot: Slot) -> usize {
     usize::try_from(slot / 64).unwrap_or(usize::MAX)
 }
 
@@ -54,11 +54,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_and_large_slots_are_found_and_no_others() {
+    fn contains_matches_dense_and_sparse_slots() {
         for slots in
             [vec![], vec![0], vec![0, 63, 64, 700], vec![5, DENSE_MAX - 1], vec![7, u32::MAX]]
         {
-            let mut members = Members::default();
+            let mut members = SlotSet::default();
             members.replace(&[1, 2, 3]);
             members.replace(&slots);
             for probe in [0, 1, 2, 3, 5, 7, 62, 63, 64, 65, 700, DENSE_MAX - 1, DENSE_MAX, u32::MAX]

@@ -114,7 +114,7 @@ fn inline(bytes: impl Into<Bytes>) -> Result<Payload, AgentFault> {
 }
 
 #[tokio::test]
-async fn work_goes_in_and_its_answer_comes_out_of_the_same_instance() {
+async fn instance_is_reused_across_work() {
     let count = "(i32.store8 (i32.const 400) (i32.add (global.get $calls) (i32.const 48)))
         (call $inline (i32.const 400) (i32.const 1))";
     let (mut agent, _node) = start(AgentLimits::hot(), &agent(&[], count));
@@ -124,7 +124,7 @@ async fn work_goes_in_and_its_answer_comes_out_of_the_same_instance() {
 }
 
 #[tokio::test]
-async fn a_fault_that_the_agent_reports_leaves_it_alive() {
+async fn reported_fault_keeps_instance() {
     let (mut agent, _node) = start(AgentLimits::hot(), &agent(&[], "(call $internal)"));
     let failed = agent.handle(work("x")).await.unwrap_err();
     assert_eq!(failed, AgentFault::Failed("digger".to_owned()));
@@ -134,7 +134,7 @@ async fn a_fault_that_the_agent_reports_leaves_it_alive() {
 }
 
 #[tokio::test]
-async fn a_trap_ends_the_instance_and_the_next_work_begins_another() {
+async fn trap_restarts_instance() {
     let first_byte =
         "(if (i32.eq (i32.load8_u (local.get 9)) (i32.const 33)) (then (unreachable)))";
     let (mut agent, _node) = start(AgentLimits::hot(), &agent(&[], &format!("{first_byte}{ECHO}")));
@@ -149,12 +149,12 @@ async fn a_trap_ends_the_instance_and_the_next_work_begins_another() {
 }
 
 #[tokio::test]
-async fn an_endless_loop_lets_others_run_and_ends_at_its_deadline() {
+async fn infinite_loop_yields_and_times_out() {
     ends_at_its_deadline(&agent(&[], LOOP)).await;
 }
 
 #[tokio::test]
-async fn so_does_one_that_asks_its_host_without_end() {
+async fn infinite_host_calls_yield_and_time_out() {
     let asks = "(loop $more (drop (call $draw)) (br $more)) (unreachable)";
     ends_at_its_deadline(&agent(&["draw"], asks)).await;
 }
@@ -178,7 +178,7 @@ async fn ends_at_its_deadline(component: &[u8]) {
 }
 
 #[tokio::test]
-async fn slices_by_fuel_are_the_same_on_every_run() {
+async fn fuel_slices_are_deterministic() {
     /// Polls the work to completion and returns the number of polls.
     async fn polls(agent: &mut AgentInstance, input: Bytes) -> u64 {
         let mut polls = 0;
@@ -205,7 +205,7 @@ async fn slices_by_fuel_are_the_same_on_every_run() {
 }
 
 #[tokio::test]
-async fn cancelled_work_takes_the_instance_with_it() {
+async fn cancellation_drops_instance() {
     let sleepy = format!("(call $sleep (i64.const 50)) {ECHO}");
     let (mut agent, node) = start(AgentLimits::hot(), &agent(&["sleep"], &sleepy));
     {
@@ -272,7 +272,7 @@ async fn handles_are_bounded_and_forged_ones_trap() {
 }
 
 #[tokio::test]
-async fn a_blob_and_all_blobs_together_are_bounded() {
+async fn blob_size_and_total_are_bounded() {
     // Writes 1 MiB chunks until a write fails, and returns the number of successful writes.
     let fill = "(drop (memory.grow (i32.const 20)))
         (call $create (i32.const 344))
@@ -302,7 +302,7 @@ async fn arguments_larger_than_the_limit_trap() {
 }
 
 #[tokio::test]
-async fn lines_are_cut_counted_and_dropped_above_the_rate() {
+async fn log_lines_are_truncated_and_rate_limited() {
     let chatter = "(loop $more
             (call $log (i32.const 2) (i32.const 4096) (i32.const 9000))
             (local.set $spare (i32.add (local.get $spare) (i32.const 1)))
@@ -320,7 +320,7 @@ async fn lines_are_cut_counted_and_dropped_above_the_rate() {
 }
 
 #[tokio::test]
-async fn all_instances_of_an_agent_log_within_one_limit() {
+async fn instances_share_log_limit() {
     let chatter = "(call $log (i32.const 2) (i32.const 4096) (i32.const 9))
         (call $inline (local.get 9) (i32.const 0))";
     let host = AgentHost::new(AgentLimits::hot(), None).unwrap();
@@ -335,7 +335,7 @@ async fn all_instances_of_an_agent_log_within_one_limit() {
 }
 
 #[tokio::test]
-async fn chance_is_seeded_and_a_new_life_has_its_own() {
+async fn rng_is_seeded_per_instance() {
     let draw = "(i64.store (i32.const 400) (call $draw))
         (if (i32.eq (i32.load8_u (local.get 9)) (i32.const 33)) (then (unreachable)))
         (call $inline (i32.const 400) (i32.const 8))";
@@ -346,15 +346,15 @@ async fn chance_is_seeded_and_a_new_life_has_its_own() {
         let first = agent.handle(work("x")).await.unwrap();
         let second = agent.handle(work("x")).await.unwrap();
         agent.handle(work("!")).await.unwrap_err();
-        let reborn = agent.handle(work("x")).await.unwrap();
-        assert!(first != second && first != reborn, "a restart changes the seed");
-        drawn.push([first, second, reborn]);
+        let restarted = agent.handle(work("x")).await.unwrap();
+        assert!(first != second && first != restarted, "a restart changes the seed");
+        drawn.push([first, second, restarted]);
     }
     assert_eq!(drawn[0], drawn[1]);
 }
 
 #[tokio::test]
-async fn an_answer_that_no_record_can_hold_is_refused_with_the_limit() {
+async fn oversized_result_is_rejected() {
     let big = "(drop (memory.grow (i32.const 20))) (call $inline (i32.const 0) (i32.const 70000))";
     let (mut agent, _node) = start(AgentLimits::hot(), &agent(&[], big));
     assert!(
@@ -377,7 +377,7 @@ async fn memory_grows_to_the_limit_and_no_further() {
 }
 
 #[tokio::test]
-async fn agents_have_their_nodes_memory_together() {
+async fn agents_share_memory_budget() {
     let hosts = AgentHosts::new(96 << 20, None, None).unwrap();
     // Grows to 64 MiB, or traps.
     let grow = "(if (i32.eq (memory.grow (i32.sub (i32.const 1024) (memory.size))) (i32.const -1))
@@ -420,7 +420,7 @@ async fn agents_move_between_threads_and_share_a_host() {
 }
 
 #[tokio::test]
-async fn agents_beyond_the_pool_are_told_and_the_others_go_on() {
+async fn full_pool_rejects_only_new_instances() {
     let mut limits = AgentLimits::hot();
     limits.shape.instances_max = 1;
     let host = AgentHost::new(limits, None).unwrap();
@@ -437,14 +437,14 @@ async fn agents_beyond_the_pool_are_told_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn an_agent_from_before_later_additions_works_on() {
+async fn agent_built_against_older_wit_runs() {
     let component = guests::first_agent(&["log", "draw"], ECHO);
     let (mut agent, _node) = start(AgentLimits::hot(), &component);
     assert_eq!(agent.handle(work("as ever")).await, inline("as ever"));
 }
 
 #[tokio::test]
-async fn what_is_said_before_the_end_reaches_the_listener_and_a_task_has_one_result() {
+async fn listener_gets_call_parts_and_task_progress() {
     // Streams its input, reports progress, and returns the status of the streaming write.
     let speak = "(call $say (local.get 9) (local.get 10) (i32.const 304))
         (call $progress (i32.const 700000) (i32.const 64) (i32.const 6))
@@ -470,7 +470,7 @@ async fn what_is_said_before_the_end_reaches_the_listener_and_a_task_has_one_res
 }
 
 #[tokio::test]
-async fn what_a_node_has_not_is_a_fault_and_no_trap() {
+async fn missing_service_is_a_fault_not_a_trap() {
     let ask = "(call $get (local.get 9) (local.get 10) (i32.const 304))
         (i32.store8 (i32.const 400) (i32.add (i32.load8_u (i32.const 304)) (i32.const 48)))
         (call $inline (i32.const 400) (i32.const 1))";

@@ -19,7 +19,7 @@ static HOST: LazyLock<PolicyHost> =
 
 /// One host operation.
 #[derive(Clone, Debug)]
-enum Act {
+enum Operation {
     Replace {
         slots: Vec<Slot>,
         values: Vec<i64>,
@@ -40,7 +40,7 @@ enum Act {
     Observe(Vec<Observation>),
     /// Saves the state and continues with a successor restored under another seed. Like a real
     /// host, immediately gives the successor the same slots.
-    Succeed {
+    Restore {
         seed: u64,
     },
 }
@@ -92,23 +92,23 @@ fn observation() -> impl Strategy<Value = Observation> {
     })
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn operation() -> impl Strategy<Value = Operation> {
     let feature = prop::sample::select(Feature::ALL.to_vec());
     let patched = vec((slot(), value()), 0..6);
     prop_oneof![
-        2 => (slots(), vec(value(), 1..64)).prop_map(|(slots, values)| Act::Replace { slots, values }),
+        2 => (slots(), vec(value(), 1..64)).prop_map(|(slots, values)| Operation::Replace { slots, values }),
         3 => (feature, patched, 0_usize..12).prop_map(|(feature, patched, odd)| {
             let (slots, mut values): (Vec<_>, Vec<_>) = patched.into_iter().unzip();
             if odd == 0 {
                 values.push(7);
             }
-            Act::Patch { feature, slots, values }
+            Operation::Patch { feature, slots, values }
         }),
-        6 => (any::<u64>(), any::<u32>()).prop_map(|(key, cost)| Act::Pick { key, cost }),
+        6 => (any::<u64>(), any::<u32>()).prop_map(|(key, cost)| Operation::Pick { key, cost }),
         3 => (any::<u64>(), prop_oneof![0_u32..100, 1_000_u32..1_100])
-            .prop_map(|(first_key, count)| Act::PickBatch { first_key, count }),
-        6 => vec(observation(), 0..80).prop_map(Act::Observe),
-        2 => any::<u64>().prop_map(|seed| Act::Succeed { seed }),
+            .prop_map(|(first_key, count)| Operation::PickBatch { first_key, count }),
+        6 => vec(observation(), 0..80).prop_map(Operation::Observe),
+        2 => any::<u64>().prop_map(|seed| Operation::Restore { seed }),
     ]
 }
 
@@ -121,43 +121,43 @@ struct Pair {
 
 impl Pair {
     /// Applies the operation to both and compares the results.
-    fn act(&mut self, policy: &Policy, act: &Act) -> Result<(), TestCaseError> {
+    fn operation(&mut self, policy: &Policy, operation: &Operation) -> Result<(), TestCaseError> {
         let (component, native) = (&mut self.component, &mut self.native);
-        match act {
-            Act::Replace { slots, values } => {
+        match operation {
+            Operation::Replace { slots, values } => {
                 let columns = policy.columns(slots, values);
                 let given = component.replace(1, slots, &columns);
-                let taken = alike(&given, &native.replace(1, slots, &columns))?;
+                let taken = compare(&given, &native.replace(1, slots, &columns))?;
                 if taken {
                     self.slots.clone_from(slots);
                 }
             }
-            Act::Patch { feature, slots, values } => {
+            Operation::Patch { feature, slots, values } => {
                 let given = component.patch(*feature, slots, values);
-                alike(&given, &native.patch(*feature, slots, values))?;
+                compare(&given, &native.patch(*feature, slots, values))?;
             }
-            Act::Pick { key, cost } => {
-                alike(&component.pick(*key, *cost), &native.pick(*key, *cost))?;
+            Operation::Pick { key, cost } => {
+                compare(&component.pick(*key, *cost), &native.pick(*key, *cost))?;
             }
-            Act::PickBatch { first_key, count } => {
+            Operation::PickBatch { first_key, count } => {
                 let (mut ours, mut theirs) = (vec![9], vec![9]);
                 let given = component.pick_batch(*first_key, *count, &mut ours);
-                alike(&given, &native.pick_batch(*first_key, *count, &mut theirs))?;
+                compare(&given, &native.pick_batch(*first_key, *count, &mut theirs))?;
                 prop_assert_eq!(ours, theirs);
             }
-            Act::Observe(ended) => {
-                alike(&component.observe(ended), &native.observe(ended))?;
+            Operation::Observe(ended) => {
+                compare(&component.observe(ended), &native.observe(ended))?;
             }
-            Act::Succeed { seed } => {
+            Operation::Restore { seed } => {
                 let saved = component.save();
-                alike(&saved, &native.save())?;
-                self.succeed(policy, *seed, &saved.unwrap())?;
+                compare(&saved, &native.save())?;
+                self.restore(policy, *seed, &saved.unwrap())?;
             }
         }
         Ok(())
     }
 
-    fn succeed(
+    fn restore(
         &mut self,
         policy: &Policy,
         seed: u64,
@@ -168,7 +168,7 @@ impl Pair {
         self.native = native.unwrap();
         let columns = policy.columns(&self.slots, &[1, 0, 500_000, 2]);
         let given = self.component.replace(2, &self.slots, &columns);
-        alike(&given, &self.native.replace(2, &self.slots, &columns))?;
+        compare(&given, &self.native.replace(2, &self.slots, &columns))?;
         Ok(())
     }
 }
@@ -213,7 +213,7 @@ impl Policy {
 }
 
 /// Asserts equal results or faults of the same kind. Returns whether the call succeeded.
-fn alike<T: PartialEq + std::fmt::Debug>(
+fn compare<T: PartialEq + std::fmt::Debug>(
     component: &Result<T, Fault>,
     native: &Result<T, Fault>,
 ) -> Result<bool, TestCaseError> {
@@ -237,13 +237,16 @@ fn difference(name: &'static str, configs: [&'static str; 2]) -> Option<String> 
     let (component, native) = policy.open(0, None);
     assert_eq!(component.unwrap().describe(), native.unwrap().describe());
     let config = Config { cases: CASES, failure_persistence: None, ..Config::default() };
-    let sequence = (any::<u64>(), vec(act(), 1..60));
-    let outcome = TestRunner::new(config).run(&sequence, |(seed, acts)| {
+    let sequence = (any::<u64>(), vec(operation(), 1..60));
+    let outcome = TestRunner::new(config).run(&sequence, |(seed, operations)| {
         let (component, native) = policy.open(seed, None);
         let mut pair =
             Pair { component: component.unwrap(), native: native.unwrap(), slots: Vec::new() };
-        pair.act(&policy, &Act::Replace { slots: (0..8).collect(), values: vec![0, 3, 1] })?;
-        acts.iter().try_for_each(|act| pair.act(&policy, act))
+        pair.operation(
+            &policy,
+            &Operation::Replace { slots: (0..8).collect(), values: vec![0, 3, 1] },
+        )?;
+        operations.iter().try_for_each(|operation| pair.operation(&policy, operation))
     });
     outcome.err().map(|failure| format!("{name}: {failure}"))
 }
@@ -401,7 +404,7 @@ fn configurations_and_saved_states_are_refused_alike() {
                 let saved = |policy: Box<dyn Balancer>| { policy }.save();
                 let (component, native) = (component.and_then(saved), native.and_then(saved));
                 let case = format!("{name} {config} {prior:?}");
-                opened += usize::from(alike(&component, &native).expect(&case));
+                opened += usize::from(compare(&component, &native).expect(&case));
             }
         }
         assert_eq!(opened, configs_read * states_read, "{name}");
@@ -415,7 +418,7 @@ enum Event {
     Plan(Failure),
     Succeeded(u64),
     /// Continues with a successor restored from the saved state.
-    Succeed(u64),
+    Restore(u64),
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -440,7 +443,7 @@ fn event() -> impl Strategy<Value = Event> {
         2 => vec(heard, 0..5).prop_map(Event::Assess),
         8 => failure.prop_map(Event::Plan),
         2 => (0_u64..6).prop_map(Event::Succeeded),
-        1 => any::<u64>().prop_map(Event::Succeed),
+        1 => any::<u64>().prop_map(Event::Restore),
     ]
 }
 
@@ -473,7 +476,7 @@ fn failure_policies_and_their_references_agree() {
                     Event::Succeeded(endpoint) => {
                         prop_assert_eq!(guest.succeeded(endpoint), native.succeeded(endpoint));
                     }
-                    Event::Succeed(seed) => {
+                    Event::Restore(seed) => {
                         let saved = guest.save().unwrap();
                         prop_assert_eq!(&saved, &native.save().unwrap());
                         guest = component.open(config, seed, Some(&saved)).unwrap();

@@ -31,7 +31,7 @@ fn balancers() -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
-fn every_component_is_admitted_with_room_to_spare() {
+fn builtins_are_admitted_with_headroom() {
     let agents = AgentHost::new(AgentLimits::hot(), None).unwrap();
     let policies = PolicyHost::new(PolicyLimits::hot(), None).unwrap();
     for one in all() {
@@ -53,7 +53,7 @@ fn every_component_is_admitted_with_room_to_spare() {
 }
 
 #[test]
-fn fuel_is_the_same_on_every_run_and_below_half_of_its_budget() {
+fn fuel_is_deterministic_and_below_half_of_budget() {
     let limits = PolicyLimits::simulated();
     for name in balancers() {
         let mut used = Vec::new();
@@ -97,7 +97,7 @@ fn budgets_hold_from_no_slots_to_ten_thousand() {
 }
 
 #[test]
-fn a_restored_instance_decides_as_the_one_it_was_saved_from() {
+fn restored_instance_picks_like_original() {
     for name in balancers() {
         let host = host();
         let component = host.admit(find(name).unwrap().bytes).unwrap();
@@ -120,7 +120,7 @@ fn a_restored_instance_decides_as_the_one_it_was_saved_from() {
 }
 
 #[test]
-fn a_cache_on_disk_spares_the_compiler() {
+fn disk_cache_skips_compilation() {
     let directory = tempfile::tempdir().unwrap();
     let cache = || Some(CompileCache::open(&directory.path().join("compiled")).unwrap().into());
     let bytes = find("round-robin").unwrap().bytes;

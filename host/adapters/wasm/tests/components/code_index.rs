@@ -23,7 +23,7 @@ struct Store {
     blobs: Mutex<BTreeMap<Digest, Bytes>>,
     reads: Mutex<Vec<Digest>>,
     /// Simulates an unreachable blob holder.
-    is_away: AtomicBool,
+    is_unreachable: AtomicBool,
 }
 
 impl Store {
@@ -54,7 +54,7 @@ impl AgentEnv for Store {
     fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>> {
         let found = self.blobs.lock().unwrap().get(&digest).map(Bytes::len);
         let answer = match found {
-            _any if self.is_away.load(Ordering::Relaxed) => {
+            _any if self.is_unreachable.load(Ordering::Relaxed) => {
                 Err(Refusal::Unavailable("its node is lost".to_owned()))
             }
             Some(bytes) => Ok(u64::try_from(bytes).unwrap()),
@@ -110,8 +110,8 @@ fn files(count: u32) -> Vec<Vec<u8>> {
                 _ => text.extend_from_slice(format!("w{number}_").as_bytes()),
             }
             let separators = b" \n\t.;:()\0-\xff";
-            let place = usize::try_from(random.below(11)).unwrap();
-            text.push(separators[place]);
+            let index = usize::try_from(random.below(11)).unwrap();
+            text.push(separators[index]);
         }
         text
     };
@@ -148,7 +148,7 @@ async fn index(files: &[Vec<u8>], store: &Arc<Store>) -> Vec<Bytes> {
 }
 
 #[tokio::test]
-async fn what_is_indexed_is_found_as_a_plain_count_finds_it() {
+async fn search_matches_naive_count() {
     let store = Arc::new(Store::default());
     let files = files(100);
     let postings = index(&files, &store).await;
@@ -184,14 +184,14 @@ async fn what_is_indexed_is_found_as_a_plain_count_finds_it() {
 }
 
 #[tokio::test]
-async fn equal_tasks_give_equal_bytes() {
+async fn indexing_is_deterministic() {
     let store = Arc::new(Store::default());
     let files = files(20);
     assert_eq!(index(&files, &store).await, index(&files, &store).await);
 }
 
 #[tokio::test]
-async fn a_searcher_loads_only_what_a_query_needs_and_keeps_it() {
+async fn searcher_loads_shards_lazily_and_caches_them() {
     let store = Arc::new(Store::default());
     let postings = index(&[b"alpha beta".to_vec()], &store).await;
     let (shards, _read) = merge(postings.iter().map(AsRef::as_ref), SHARDS).unwrap();
@@ -202,8 +202,8 @@ async fn a_searcher_loads_only_what_a_query_needs_and_keeps_it() {
         let query = Query { shards: digests.clone(), words: vec![b"alpha".to_vec()] };
         searcher.handle(work("code-search", query.encode())).await.unwrap();
     }
-    let place = usize::try_from(shard_of(b"alpha", SHARDS)).unwrap();
-    assert_eq!(*store.reads.lock().unwrap(), [Digest(digests[place])]);
+    let index = usize::try_from(shard_of(b"alpha", SHARDS)).unwrap();
+    assert_eq!(*store.reads.lock().unwrap(), [Digest(digests[index])]);
 
     let mut turned = digests.clone();
     turned.rotate_left(1);
@@ -213,7 +213,7 @@ async fn a_searcher_loads_only_what_a_query_needs_and_keeps_it() {
 }
 
 #[tokio::test]
-async fn a_shelf_of_shards_stays_within_the_instance() {
+async fn shard_cache_fits_in_instance_memory() {
     let store = Arc::new(Store::default());
     // Twelve single-shard indexes of about 6 MiB each: three times the cache's capacity.
     let queries: Vec<Query> = (0..12_u32)
@@ -237,7 +237,7 @@ async fn a_shelf_of_shards_stays_within_the_instance() {
 }
 
 #[tokio::test]
-async fn bad_input_is_refused_and_the_agent_goes_on() {
+async fn bad_input_is_rejected_without_restart() {
     let store = Arc::new(Store::default());
     let mut indexer = start("code-indexer", &store);
     let mut searcher = start("code-searcher", &store);
@@ -253,7 +253,7 @@ async fn bad_input_is_refused_and_the_agent_goes_on() {
     }
     let absent = indexer.handle(work("code-index", encode_task(&no_blob))).await.unwrap_err();
     assert!(absent.is_retryable(), "a blob that no node has may come yet: {absent}");
-    store.is_away.store(true, Ordering::Relaxed);
+    store.is_unreachable.store(true, Ordering::Relaxed);
     let away = indexer.handle(work("code-index", encode_task(&no_blob))).await.unwrap_err();
     assert!(matches!(away, AgentFault::Unavailable(1..)), "retry later: {away}");
     let words = vec![b"a-b".to_vec()];

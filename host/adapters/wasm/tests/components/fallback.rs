@@ -8,9 +8,9 @@ use quorate_wasm::{GuardCounts, GuardedBalancer, PolicyComponent, PolicyHost, Po
 use crate::guests::PolicyGuest;
 
 /// Returns a `pick` body that picks the lowest slot, but runs `defect` when the key is 13.
-fn at_13(misdeed: &str) -> String {
+fn at_13(defect: &str) -> String {
     format!(
-        "(if (i64.eq (local.get 1) (i64.const 13)) (then {misdeed}))
+        "(if (i64.eq (local.get 1) (i64.const 13)) (then {defect}))
         (i32.store8 (i32.const 128) (i32.ne (global.get $count) (i32.const 0)))
         (i32.store offset=4 (i32.const 128) (global.get $lowest)) (i32.const 128)"
     )
@@ -34,7 +34,7 @@ fn counts(policy: &GuardedBalancer) -> GuardCounts {
 }
 
 #[test]
-fn a_trap_is_answered_natively_and_the_next_pick_by_a_fresh_instance() {
+fn trap_falls_back_and_restarts() {
     let mut policy = guarded("round-robin", &at_13("(unreachable)"));
     assert_eq!(policy.pick(1, 1), Ok(Some(5)));
     assert!(!policy.last_was_fallback());
@@ -47,23 +47,23 @@ fn a_trap_is_answered_natively_and_the_next_pick_by_a_fresh_instance() {
 }
 
 #[test]
-fn each_way_to_fail_is_counted_by_its_name() {
+fn failures_are_counted_by_kind() {
     let outside = "(i32.store8 (i32.const 128) (i32.const 1))
         (i32.store offset=4 (i32.const 128) (i32.const 99)) (return (i32.const 128))";
     let once = GuardCounts { fallbacks: 1, restarts: 1, ..GuardCounts::default() };
-    for (misdeed, expected) in [
+    for (defect, expected) in [
         ("(unreachable)", GuardCounts { traps: 1, ..once }),
         ("(loop $l (br $l))", GuardCounts { over_budget: 1, ..once }),
         (outside, GuardCounts { illegal: 1, ..once }),
     ] {
-        let mut policy = guarded("round-robin", &at_13(misdeed));
-        assert_eq!(policy.pick(13, 1), Ok(Some(5)), "{misdeed}");
-        assert_eq!(counts(&policy), expected, "{misdeed}");
+        let mut policy = guarded("round-robin", &at_13(defect));
+        assert_eq!(policy.pick(13, 1), Ok(Some(5)), "{defect}");
+        assert_eq!(counts(&policy), expected, "{defect}");
     }
 }
 
 #[test]
-fn a_component_that_always_fails_is_left_alone_for_longer_and_longer() {
+fn repeated_failures_back_off() {
     let mut policy = guarded("round-robin", "(unreachable)");
     let picked: Vec<Option<Slot>> =
         (0..6_000).map(|key| policy.pick(key, 1).expect("always an answer")).collect();
@@ -78,7 +78,7 @@ fn a_component_that_always_fails_is_left_alone_for_longer_and_longer() {
 }
 
 #[test]
-fn a_policy_of_an_unknown_name_falls_back_to_round_robin() {
+fn unknown_policy_falls_back_to_round_robin() {
     let mut policy = guarded("of-my-own", &at_13("(unreachable)"));
     assert_eq!(policy.pick(13, 1), Ok(Some(5)));
     assert_eq!(policy.pick(13, 1), Ok(Some(6)), "the native round goes on where it was");
@@ -86,7 +86,7 @@ fn a_policy_of_an_unknown_name_falls_back_to_round_robin() {
 }
 
 #[test]
-fn a_batch_that_fails_is_answered_whole_and_once() {
+fn failed_batch_falls_back_as_a_whole() {
     let component = admit(PolicyGuest::named("round-robin").body("pick-batch", "(unreachable)"));
     let mut policy = GuardedBalancer::open(component, b"", 1).unwrap();
     policy.replace(1, &[5, 6, 7], &[]).unwrap();
@@ -97,7 +97,7 @@ fn a_batch_that_fails_is_answered_whole_and_once() {
 }
 
 #[test]
-fn the_native_answer_sees_the_columns_that_the_component_was_given() {
+fn fallback_sees_current_columns() {
     let component = admit(
         PolicyGuest::named("least-used").features(&["in-flight"]).body("pick", "(unreachable)"),
     );
@@ -113,7 +113,7 @@ fn the_native_answer_sees_the_columns_that_the_component_was_given() {
 }
 
 #[test]
-fn a_refused_table_or_a_trap_in_observe_loses_no_decision() {
+fn rejected_table_or_observe_trap_loses_no_decision() {
     let refuse = "(i32.store8 (i32.const 128) (i32.const 1))
         (i32.store8 offset=8 (i32.const 128) (i32.const 2)) (i32.const 128)";
     let component = admit(PolicyGuest::named("round-robin").body("replace", refuse));
@@ -134,7 +134,7 @@ fn a_refused_table_or_a_trap_in_observe_loses_no_decision() {
 }
 
 #[test]
-fn a_table_that_is_not_well_formed_is_the_hosts_fault_and_harms_nobody() {
+fn malformed_table_does_not_fail_instance() {
     let mut policy = guarded("round-robin", &at_13("(unreachable)"));
     assert!(policy.replace(2, &[7, 5], &[]).is_err(), "not ascending");
     assert!(policy.replace(2, &[5, 5], &[]).is_err(), "twice");
@@ -145,7 +145,7 @@ fn a_table_that_is_not_well_formed_is_the_hosts_fault_and_harms_nobody() {
 }
 
 #[test]
-fn an_empty_pool_has_no_slot_to_pick() {
+fn empty_pool_picks_nothing() {
     let mut policy = guarded("round-robin", &at_13("(unreachable)"));
     policy.replace(2, &[], &[]).unwrap();
     assert_eq!(policy.pick(0, 1), Ok(None));
@@ -156,7 +156,7 @@ fn an_empty_pool_has_no_slot_to_pick() {
 }
 
 #[test]
-fn a_batch_longer_than_the_component_takes_is_asked_in_parts() {
+fn long_batch_is_split() {
     let component = admit(PolicyGuest::named("round-robin").max_batch(10));
     let mut policy = GuardedBalancer::open(component, b"", 1).unwrap();
     policy.replace(1, &[5], &[]).unwrap();

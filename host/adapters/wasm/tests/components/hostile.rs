@@ -17,7 +17,7 @@ fn host() -> PolicyHost {
 }
 
 /// Returns the component's admission error, and checks that the host still admits a valid one.
-fn refusal(component: &[u8]) -> AdmitError {
+fn admit_error(component: &[u8]) -> AdmitError {
     let host = host();
     let refused = host.admit(component).err().expect("it should have been refused");
     let good = host.admit(&PolicyGuest::named("good").component()).expect("the host is alive");
@@ -26,36 +26,36 @@ fn refusal(component: &[u8]) -> AdmitError {
 }
 
 #[track_caller]
-fn assert_says(error: &AdmitError, words: &[&str]) {
-    let said = error.to_string();
+fn assert_mentions(error: &AdmitError, words: &[&str]) {
+    let message = error.to_string();
     for word in words {
-        assert!(said.contains(word), "`{said}` does not say `{word}`");
+        assert!(message.contains(word), "`{message}` does not say `{word}`");
     }
 }
 
 #[test]
-fn what_is_not_a_component_is_refused() {
-    let error = refusal(b"#!/bin/sh\n");
+fn non_component_is_rejected() {
+    let error = admit_error(b"#!/bin/sh\n");
     assert!(matches!(error, AdmitError::NotComponent { .. }), "{error:?}");
-    assert_says(&error, &["not a valid WebAssembly component", "build it again"]);
+    assert_mentions(&error, &["not a valid WebAssembly component", "build it again"]);
 
-    let error = refusal(&text("(module (func (export \"pick\")))"));
+    let error = admit_error(&text("(module (func (export \"pick\")))"));
     assert!(matches!(error, AdmitError::CoreModule), "{error:?}");
-    assert_says(&error, &["core WebAssembly module", "wasm-tools component new"]);
+    assert_mentions(&error, &["core WebAssembly module", "wasm-tools component new"]);
 
     let mut cut = PolicyGuest::named("cut").component();
     cut.truncate(cut.len() / 2);
-    assert!(matches!(refusal(&cut), AdmitError::NotComponent { .. }));
+    assert!(matches!(admit_error(&cut), AdmitError::NotComponent { .. }));
 }
 
 #[test]
-fn a_component_that_is_flipped_anywhere_is_refused_or_as_well_behaved_as_before() {
+fn bit_flips_are_rejected_or_harmless() {
     let whole = PolicyGuest::named("whole").component();
     let host = host();
     let mut refused = 0;
-    for place in (0..whole.len()).step_by(7) {
+    for index in (0..whole.len()).step_by(7) {
         let mut flipped = whole.clone();
-        flipped[place] ^= 0x10;
+        flipped[index] ^= 0x10;
         match host.admit(&flipped) {
             Ok(policy) => assert!(policy.descriptor().batch_max > 0),
             Err(error) => {
@@ -69,53 +69,53 @@ fn a_component_that_is_flipped_anywhere_is_refused_or_as_well_behaved_as_before(
 }
 
 #[test]
-fn a_component_of_another_world_is_refused() {
-    let error = refusal(&text("(component)"));
-    assert_says(&error, &["does not export `quorate:balancer/balancing@", "exports nothing"]);
+fn wrong_world_is_rejected() {
+    let error = admit_error(&text("(component)"));
+    assert_mentions(&error, &["does not export `quorate:balancer/balancing@", "exports nothing"]);
 
     let other = text(
         r#"(component (instance $none) (export "quorate:balancer/balancing@0.9.0" (instance $none)))"#,
     );
-    let error = refusal(&other);
+    let error = admit_error(&other);
     assert!(matches!(error, AdmitError::OtherVersion { .. }), "{error:?}");
-    assert_says(&error, &["balancing@0.9.0", "balancing@0.1.0", "build it against"]);
+    assert_mentions(&error, &["balancing@0.9.0", "balancing@0.1.0", "build it against"]);
 
     let hollow = text(
         r#"(component (instance $none)
             (export "quorate:balancer/balancing@0.1.0" (instance $none)))"#,
     );
-    let error = refusal(&hollow);
+    let error = admit_error(&hollow);
     assert!(matches!(error, AdmitError::WorldDiffers { .. }), "{error:?}");
-    assert_says(&error, &["differs", "describe"]);
+    assert_mentions(&error, &["differs", "describe"]);
 }
 
 #[test]
-fn a_policy_that_imports_more_than_types_is_refused_by_name() {
-    let error = refusal(&text(r#"(component (import "wasi:io/streams@0.2.3" (instance)))"#));
+fn policy_with_imports_is_rejected() {
+    let error = admit_error(&text(r#"(component (import "wasi:io/streams@0.2.3" (instance)))"#));
     assert!(matches!(error, AdmitError::UnknownImport { .. }), "{error:?}");
-    assert_says(&error, &["`wasi:io/streams@0.2.3`", "without WASI"]);
+    assert_mentions(&error, &["`wasi:io/streams@0.2.3`", "without WASI"]);
 
-    let error = refusal(&text(r#"(component (import "quorate:host/clock@0.1.0" (instance)))"#));
-    assert_says(&error, &["`quorate:host/clock@0.1.0`", "quorate:common/types"]);
+    let error = admit_error(&text(r#"(component (import "quorate:host/clock@0.1.0" (instance)))"#));
+    assert_mentions(&error, &["`quorate:host/clock@0.1.0`", "quorate:common/types"]);
 
     let disguised = text(
         r#"(component (import "quorate:common/types@0.1.0"
             (instance (export "now" (func (result u64))))))"#,
     );
-    let error = refusal(&disguised);
+    let error = admit_error(&disguised);
     assert!(matches!(error, AdmitError::LacksWorld { .. }), "{error:?}");
 }
 
 #[test]
-fn an_agent_that_imports_what_it_was_not_granted_is_refused_by_name() {
+fn ungranted_import_is_rejected() {
     let host = AgentHost::new(AgentLimits::hot(), None).unwrap();
     let digger = agent(&["log", "draw"], "(drop (call $draw)) (call $internal)");
     let error = host.admit(&digger, Grants::from_iter([Grant::Log])).err().unwrap();
     assert!(matches!(error, AdmitError::NotGranted { grant: "random", .. }), "{error:?}");
-    assert_says(&error, &["`quorate:host/random@0.1.0`", "grant `random`"]);
+    assert_mentions(&error, &["`quorate:host/random@0.1.0`", "grant `random`"]);
 
-    let stranger = text(r#"(component (import "wasi:http/types@0.3.0" (instance)))"#);
-    let error = host.admit(&stranger, Grants::ALL).err().unwrap();
+    let unknown = text(r#"(component (import "wasi:http/types@0.3.0" (instance)))"#);
+    let error = host.admit(&unknown, Grants::ALL).err().unwrap();
     assert!(matches!(error, AdmitError::UnknownImport { .. }), "{error:?}");
 
     let admitted = host.admit(&digger, Grants::from_iter([Grant::Log, Grant::Random])).unwrap();
@@ -124,36 +124,36 @@ fn an_agent_that_imports_what_it_was_not_granted_is_refused_by_name() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_with_both_figures() {
+fn oversized_component_is_rejected() {
     let fat =
         PolicyGuest::named("fat").extra(&format!("(func {})", "nop ".repeat(120_000))).component();
-    let error = refusal(&fat);
+    let error = admit_error(&fat);
     assert!(matches!(error, AdmitError::FunctionTooLarge { got: 120_002.., .. }), "{error:?}");
-    assert_says(&error, &["12000", "65536", "split the function"]);
+    assert_mentions(&error, &["12000", "65536", "split the function"]);
 
     let crowd = "(func ".to_owned() + &"nop ".repeat(60_000) + ")";
-    let error = refusal(&PolicyGuest::named("crowd").extra(&crowd.repeat(3)).component());
+    let error = admit_error(&PolicyGuest::named("crowd").extra(&crowd.repeat(3)).component());
     assert!(
         matches!(error, AdmitError::CompileTooCostly { cost: 10_800_000_000.., .. }),
         "{error:?}"
     );
-    assert_says(&error, &["8589934592", "split"]);
+    assert_mentions(&error, &["8589934592", "split"]);
 
     let heavy = PolicyGuest::named("heavy")
         .extra(&format!("(data (i32.const 8192) \"{}\")", "x".repeat(5 << 20)))
         .memory_pages(100)
         .component();
-    let error = refusal(&heavy);
+    let error = admit_error(&heavy);
     assert!(matches!(error, AdmitError::TooLarge { limit: 4_194_304, .. }), "{error:?}");
 }
 
 #[test]
-fn what_needs_more_than_the_pool_has_is_refused_with_both_figures() {
-    let error = refusal(&PolicyGuest::named("greedy").memory_pages(16_384).component());
+fn excess_pool_needs_are_rejected() {
+    let error = admit_error(&PolicyGuest::named("greedy").memory_pages(16_384).component());
     assert!(matches!(error, AdmitError::NeedsTooMuch { needs: 16_384, has: 256, .. }), "{error:?}");
-    assert_says(&error, &["16384 pages of 64 KiB", "256"]);
+    assert_mentions(&error, &["16384 pages of 64 KiB", "256"]);
 
-    let error = refusal(&PolicyGuest::named("wide").extra("(table 5000 funcref)").component());
+    let error = admit_error(&PolicyGuest::named("wide").extra("(table 5000 funcref)").component());
     assert!(
         matches!(error, AdmitError::NeedsTooMuch { needs: 5_000, has: 4_096, .. }),
         "{error:?}"
@@ -161,33 +161,33 @@ fn what_needs_more_than_the_pool_has_is_refused_with_both_figures() {
 }
 
 #[test]
-fn features_that_are_off_do_not_compile() {
+fn disabled_features_do_not_compile() {
     let relaxed = PolicyGuest::named("relaxed")
         .extra("(func (param v128 v128) (result v128) (i8x16.relaxed_swizzle (local.get 0) (local.get 1)))")
         .component();
-    let error = refusal(&relaxed);
+    let error = admit_error(&relaxed);
     assert!(matches!(error, AdmitError::DoesNotCompile { .. }), "{error:?}");
-    assert_says(&error, &["relaxed SIMD"]);
+    assert_mentions(&error, &["relaxed SIMD"]);
 }
 
 #[test]
-fn compiled_code_from_elsewhere_is_refused() {
+fn precompiled_code_is_rejected() {
     let component = PolicyGuest::named("native").component();
     let artefact = wasmtime::Engine::default().precompile_component(&component).unwrap();
-    let error = refusal(&artefact);
+    let error = admit_error(&artefact);
     assert!(matches!(error, AdmitError::Precompiled), "{error:?}");
-    assert_says(&error, &["precompiled", "compiles for itself"]);
+    assert_mentions(&error, &["precompiled", "compiles for itself"]);
 }
 
 #[test]
-fn who_gave_up_on_a_compile_finds_it_later_however_often_he_asked() {
+fn timed_out_compile_finishes_in_background() {
     let mut limits = PolicyLimits::simulated();
     limits.shape.compile_time_max = Duration::ZERO;
     let host = PolicyHost::new(limits, None).unwrap();
     let component = PolicyGuest::named("slow").component();
     let error = host.admit(&component).err().unwrap();
     assert!(matches!(error, AdmitError::CompileTooSlow { limit_ms: 0 }), "{error:?}");
-    assert_says(&error, &["0 ms", "try again", "split"]);
+    assert_mentions(&error, &["0 ms", "try again", "split"]);
     // Retries neither restart the compilation nor fill the queue of 16.
     while let Err(error) = host.admit(&component) {
         assert!(matches!(error, AdmitError::CompileTooSlow { .. }), "{error:?}");
@@ -197,31 +197,33 @@ fn who_gave_up_on_a_compile_finds_it_later_however_often_he_asked() {
 }
 
 #[test]
-fn a_first_life_that_fails_is_told_with_its_step() {
+fn failed_trial_names_its_step() {
     let starter = PolicyGuest::named("starter").extra(&format!("(start $go) (func $go {LOOP})"));
-    let error = refusal(&starter.component());
+    let error = admit_error(&starter.component());
     assert!(matches!(error, AdmitError::FirstLife { step: "instantiate", .. }), "{error:?}");
-    assert_says(&error, &["over its budget"]);
+    assert_mentions(&error, &["over its budget"]);
 
-    let error = refusal(&PolicyGuest::named("loops").body("describe", LOOP).component());
+    let error = admit_error(&PolicyGuest::named("loops").body("describe", LOOP).component());
     assert!(matches!(error, AdmitError::FirstLife { step: "describe", .. }), "{error:?}");
 
     let deep = PolicyGuest::named("deep").extra(RECURSE).body("describe", DEEP);
-    assert_says(&refusal(&deep.component()), &["call stack exhausted"]);
+    assert_mentions(&admit_error(&deep.component()), &["call stack exhausted"]);
 
-    let error = refusal(&PolicyGuest::named("traps").body("describe", "(unreachable)").component());
-    assert_says(&error, &["`describe`", "unreachable"]);
+    let error =
+        admit_error(&PolicyGuest::named("traps").body("describe", "(unreachable)").component());
+    assert_mentions(&error, &["`describe`", "unreachable"]);
 }
 
 #[test]
-fn descriptions_that_no_host_can_serve_are_refused() {
-    let error = refusal(&PolicyGuest::named("curious").features(&["phase-of-moon"]).component());
+fn invalid_descriptors_are_rejected() {
+    let error =
+        admit_error(&PolicyGuest::named("curious").features(&["phase-of-moon"]).component());
     assert!(matches!(error, AdmitError::BadDescription { .. }), "{error:?}");
-    assert_says(&error, &["`phase-of-moon`", "`in-flight`"]);
+    assert_mentions(&error, &["`phase-of-moon`", "`in-flight`"]);
 
-    assert_says(&refusal(&PolicyGuest::named("").component()), &["name of 0 bytes"]);
-    assert_says(
-        &refusal(&PolicyGuest::named("none").max_batch(0).component()),
+    assert_mentions(&admit_error(&PolicyGuest::named("").component()), &["name of 0 bytes"]);
+    assert_mentions(
+        &admit_error(&PolicyGuest::named("none").max_batch(0).component()),
         &["at most 0 picks"],
     );
 }
@@ -240,44 +242,44 @@ fn pick(limits: PolicyLimits, guest: PolicyGuest) -> (Result<Option<u32>, Fault>
 }
 
 /// Makes every call that a node would make, and returns the first error.
-fn life_of(policy: &PolicyComponent) -> Result<(), String> {
+fn exercise(policy: &PolicyComponent) -> Result<(), String> {
     let told = |fault: Fault| fault.to_string();
-    let mut life = policy.open(b"", 1).map_err(|error| error.to_string())?;
-    life.replace(1, &[3, 256], &[]).map_err(told)?;
-    let slot = life.pick(0, 1).map_err(told)?.ok_or("nobody")?;
+    let mut instance = policy.open(b"", 1).map_err(|error| error.to_string())?;
+    instance.replace(1, &[3, 256], &[]).map_err(told)?;
+    let slot = instance.pick(0, 1).map_err(told)?.ok_or("nobody")?;
     let ended = Observation { slot, latency_us: 9, outcome: Outcome::Ok };
-    life.observe(&[ended]).map_err(told)?;
-    life.replace(2, &[256], &[]).map_err(told)?;
-    life.pick(1, 1).map_err(told)?;
-    life.save().map(drop).map_err(told)
+    instance.observe(&[ended]).map_err(told)?;
+    instance.replace(2, &[256], &[]).map_err(told)?;
+    instance.pick(1, 1).map_err(told)?;
+    instance.save().map(drop).map_err(told)
 }
 
 #[test]
-fn every_policy_of_the_corpus_is_refused_or_fails_alone() {
+fn malicious_policies_are_rejected_or_contained() {
     let host = PolicyHost::new(PolicyLimits::hot(), None).unwrap();
     let corpus = guests::corpus::hostile();
     assert!(corpus.len() >= 30, "{}", corpus.len());
-    for (misdeed, component) in corpus {
-        let fate = match host.admit(&component) {
-            Ok(policy) => life_of(&policy).map_err(|how| format!("failed: {how}")),
+    for (defect, component) in corpus {
+        let outcome = match host.admit(&component) {
+            Ok(policy) => exercise(&policy).map_err(|how| format!("failed: {how}")),
             Err(error) => Err(format!("refused: {error}")),
         };
-        eprintln!("{misdeed}: {fate:?}");
-        let slow = misdeed == "is slow to compile, 60 kB";
-        assert!(fate.is_err() || slow, "one that {misdeed} went unnoticed");
+        eprintln!("{defect}: {outcome:?}");
+        let slow = defect == "is slow to compile, 60 kB";
+        assert!(outcome.is_err() || slow, "one that {defect} went unnoticed");
         let good = host.admit(&PolicyGuest::named("good").component()).expect("the host is alive");
-        assert_eq!(life_of(&good), Ok(()), "after one that {misdeed}");
+        assert_eq!(exercise(&good), Ok(()), "after one that {defect}");
     }
 }
 
 #[test]
-fn a_pick_that_loops_is_cut_by_fuel() {
+fn looping_pick_runs_out_of_fuel() {
     let looped = pick(PolicyLimits::simulated(), PolicyGuest::named("l").body("pick", LOOP));
     assert_eq!(looped, (Err(Fault::OverBudget), Some(Failure::OverBudget)));
 }
 
 #[test]
-fn a_pick_that_fuel_does_not_cut_meets_the_net() {
+fn looping_pick_with_unlimited_fuel_times_out() {
     let mut limits = PolicyLimits::hot();
     limits.pick_fuel = u64::MAX / 2;
     limits.net = Some(Duration::from_millis(20));
@@ -286,7 +288,7 @@ fn a_pick_that_fuel_does_not_cut_meets_the_net() {
 }
 
 #[test]
-fn a_pick_that_is_slow_without_using_fuel_meets_the_net() {
+fn slow_pick_using_little_fuel_times_out() {
     // One instruction fills 16 MiB, so that 50,000 units of fuel would last for minutes.
     let fill = "(drop (memory.grow (i32.const 254)))
         (loop $for_ever
@@ -306,7 +308,7 @@ fn a_pick_that_is_slow_without_using_fuel_meets_the_net() {
 }
 
 #[test]
-fn a_pick_that_traps_or_recurses_says_so() {
+fn trap_and_stack_overflow_are_reported() {
     let (picked, failure) =
         pick(PolicyLimits::simulated(), PolicyGuest::named("t").body("pick", "(unreachable)"));
     assert_eq!(failure, Some(Failure::Trap));
@@ -350,7 +352,7 @@ fn a_pick_outside_the_pool_is_illegal() {
 }
 
 #[test]
-fn an_instance_beyond_the_pool_is_refused_and_a_freed_one_is_had_again() {
+fn full_pool_rejects_until_instance_is_freed() {
     let mut limits = PolicyLimits::simulated();
     limits.shape.instances_max = 2;
     let host = PolicyHost::new(limits, None).unwrap();

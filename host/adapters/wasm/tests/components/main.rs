@@ -10,9 +10,9 @@ mod guests;
 mod agents;
 mod agreement;
 mod builtins;
-mod check;
 mod code_index;
-mod guarded;
+mod conformance;
+mod fallback;
 mod hostile;
 
 /// Whether to assert wall-clock speed, which needs an idle machine. `.ci/soak timing` sets the variable.

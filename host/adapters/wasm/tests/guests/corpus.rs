@@ -88,7 +88,7 @@ pub(crate) fn slow() -> [(&'static str, Vec<u8>); 3] {
             guest("chases").before("pick", &short).before("pick-batch", &short),
         ),
     ]
-    .map(|(misdeed, guest)| (misdeed, guest.component()))
+    .map(|(defect, guest)| (defect, guest.component()))
 }
 
 /// Returns each malicious component with a description.

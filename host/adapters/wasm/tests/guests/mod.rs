@@ -181,8 +181,8 @@ impl PolicyGuest {
     fn describe(&self) -> String {
         let mut stores = String::new();
         let mut at = 512;
-        for (place, feature) in (0_u32..).zip(self.features) {
-            let (pair, length) = (256 + 8 * place, feature.len());
+        for (index, feature) in (0_u32..).zip(self.features) {
+            let (pair, length) = (256 + 8 * index, feature.len());
             for byte in feature.bytes() {
                 stores += &format!("(i32.store8 (i32.const {at}) (i32.const {byte}))");
                 at += 1;

@@ -1,8 +1,10 @@
+//! Tests of cache authentication, file permissions and eviction.
+
 use std::fs::Permissions;
 
 use super::*;
 
-struct Scene {
+struct Fixture {
     directory: tempfile::TempDir,
     engine: Engine,
     key: EngineKey,
@@ -10,7 +12,7 @@ struct Scene {
 
 const WASM: Digest = Digest([9; 32]);
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let engine = Engine::default();
         let directory = tempfile::tempdir().unwrap();
@@ -39,106 +41,112 @@ impl Scene {
 }
 
 #[test]
-fn what_was_stored_is_loaded_also_after_opening_again() {
-    let scene = Scene::new();
-    let (cache, _file) = scene.filled("a");
-    assert!(scene.loads(&cache));
-    assert!(scene.loads(&CompileCache::open(&scene.path("a")).unwrap()));
-    assert!(cache.load(&scene.engine, &scene.key, Digest([1; 32])).is_none(), "never stored");
+fn entry_survives_reopen() {
+    let fixture = Fixture::new();
+    let (cache, _file) = fixture.filled("a");
+    assert!(fixture.loads(&cache));
+    assert!(fixture.loads(&CompileCache::open(&fixture.path("a")).unwrap()));
+    assert!(cache.load(&fixture.engine, &fixture.key, Digest([1; 32])).is_none(), "never stored");
 }
 
 #[test]
-fn a_flipped_byte_anywhere_is_refused_and_the_file_removed() {
-    let scene = Scene::new();
-    let (cache, file) = scene.filled("a");
+fn corrupt_entry_is_rejected_and_removed() {
+    let fixture = Fixture::new();
+    let (cache, file) = fixture.filled("a");
     let whole = std::fs::read(&file).unwrap();
-    for place in [0, LABEL.len(), LABEL.len() + SEAL_BYTES, whole.len() - 1] {
+    for index in [0, LABEL.len(), LABEL.len() + TAG_BYTES, whole.len() - 1] {
         let mut flipped = whole.clone();
-        flipped[place] ^= 1;
+        flipped[index] ^= 1;
         std::fs::write(&file, &flipped).unwrap();
-        assert!(!scene.loads(&cache), "byte {place}");
-        assert!(!file.exists(), "byte {place}");
+        assert!(!fixture.loads(&cache), "byte {index}");
+        assert!(!file.exists(), "byte {index}");
     }
-    for length in [0, LABEL.len(), LABEL.len() + SEAL_BYTES - 1, whole.len() - 1] {
+    for length in [0, LABEL.len(), LABEL.len() + TAG_BYTES - 1, whole.len() - 1] {
         std::fs::write(&file, &whole[..length]).unwrap();
-        assert!(!scene.loads(&cache), "{length} bytes of it");
+        assert!(!fixture.loads(&cache), "{length} bytes of it");
     }
     std::fs::write(&file, &whole).unwrap();
-    assert!(scene.loads(&cache), "the intact file loads");
+    assert!(fixture.loads(&cache), "the intact file loads");
 }
 
 #[test]
-fn a_file_under_another_key_or_another_name_is_refused() {
-    let scene = Scene::new();
-    let (ours, ours_file) = scene.filled("ours");
-    let (_theirs, theirs_file) = scene.filled("theirs");
+fn foreign_or_renamed_entry_is_rejected() {
+    let fixture = Fixture::new();
+    let (ours, ours_file) = fixture.filled("ours");
+    let (_theirs, theirs_file) = fixture.filled("theirs");
     std::fs::copy(&theirs_file, &ours_file).unwrap();
-    assert!(!scene.loads(&ours), "authenticated with another key");
+    assert!(!fixture.loads(&ours), "authenticated with another key");
 
-    let (ours, ours_file) = scene.filled("ours");
+    let (ours, ours_file) = fixture.filled("ours");
     let other = Digest([8; 32]);
-    std::fs::rename(&ours_file, ours.path(&scene.key, other)).unwrap();
-    assert!(ours.load(&scene.engine, &scene.key, other).is_none(), "renamed to another component");
+    std::fs::rename(&ours_file, ours.path(&fixture.key, other)).unwrap();
+    assert!(
+        ours.load(&fixture.engine, &fixture.key, other).is_none(),
+        "renamed to another component"
+    );
 }
 
 #[test]
-fn files_are_ours_alone_and_looser_modes_are_refused() {
-    let scene = Scene::new();
-    let (_cache, file) = scene.filled("a");
+fn files_are_private_and_insecure_modes_are_rejected() {
+    let fixture = Fixture::new();
+    let (_cache, file) = fixture.filled("a");
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&file), 0o600);
-    assert_eq!(mode(&scene.path("a").join(KEY_NAME)), 0o600);
-    assert_eq!(mode(&scene.path("a")), 0o700);
+    assert_eq!(mode(&fixture.path("a").join(KEY_NAME)), 0o600);
+    assert_eq!(mode(&fixture.path("a")), 0o700);
 
-    std::fs::set_permissions(scene.path("a").join(KEY_NAME), Permissions::from_mode(0o644))
+    std::fs::set_permissions(fixture.path("a").join(KEY_NAME), Permissions::from_mode(0o644))
         .unwrap();
-    let refused = CompileCache::open(&scene.path("a")).unwrap_err();
-    assert!(matches!(refused, CacheError::Loose { mode: 0o644, wanted: 0o600, .. }), "{refused}");
+    let refused = CompileCache::open(&fixture.path("a")).unwrap_err();
+    assert!(
+        matches!(refused, CacheError::InsecureMode { mode: 0o644, wanted: 0o600, .. }),
+        "{refused}"
+    );
     assert!(refused.to_string().contains("644"), "{refused}");
 
-    std::fs::set_permissions(scene.path("a"), Permissions::from_mode(0o777)).unwrap();
-    let refused = CompileCache::open(&scene.path("a")).unwrap_err();
-    assert!(matches!(refused, CacheError::Loose { mode: 0o777, .. }), "{refused}");
+    std::fs::set_permissions(fixture.path("a"), Permissions::from_mode(0o777)).unwrap();
+    let refused = CompileCache::open(&fixture.path("a")).unwrap_err();
+    assert!(matches!(refused, CacheError::InsecureMode { mode: 0o777, .. }), "{refused}");
 }
 
 #[test]
-fn a_key_that_is_no_key_is_refused() {
-    let scene = Scene::new();
-    scene.filled("a");
-    std::fs::write(scene.path("a").join(KEY_NAME), b"short").unwrap();
-    let refused = CompileCache::open(&scene.path("a")).unwrap_err();
-    assert!(matches!(refused, CacheError::NotKey { got: 5, .. }), "{refused}");
+fn short_key_is_rejected() {
+    let fixture = Fixture::new();
+    fixture.filled("a");
+    std::fs::write(fixture.path("a").join(KEY_NAME), b"short").unwrap();
+    let refused = CompileCache::open(&fixture.path("a")).unwrap_err();
+    assert!(matches!(refused, CacheError::BadKeyLength { got: 5, .. }), "{refused}");
 }
 
 #[test]
-fn the_oldest_files_leave_above_the_bound() {
-    let scene = Scene::new();
-    let (cache, file) = scene.filled("a");
+fn oldest_files_are_evicted_above_count_limit() {
+    let fixture = Fixture::new();
+    let (cache, file) = fixture.filled("a");
     let long_ago = SystemTime::UNIX_EPOCH;
     File::options().write(true).open(&file).unwrap().set_modified(long_ago).unwrap();
     for number in 0..FILES_MAX {
-        std::fs::write(scene.path("a").join(format!("{number}.{SUFFIX}")), b"").unwrap();
+        std::fs::write(fixture.path("a").join(format!("{number}.{SUFFIX}")), b"").unwrap();
     }
-    cache.shed().unwrap();
+    cache.evict().unwrap();
     assert!(!file.exists(), "the oldest left");
-    let left = std::fs::read_dir(scene.path("a")).unwrap().count();
+    let left = std::fs::read_dir(fixture.path("a")).unwrap().count();
     assert_eq!(left, FILES_MAX + 1, "the bound, and the key");
 }
 
 #[test]
-fn what_is_old_leaves_where_all_together_are_too_large_and_so_does_what_was_never_finished() {
-    let scene = Scene::new();
-    let (cache, file) = scene.filled("a");
+fn size_limit_evicts_and_open_removes_partial_files() {
+    let fixture = Fixture::new();
+    let (cache, file) = fixture.filled("a");
     // A sparse file uses no disk space.
-    let sparse = scene.path("a").join(format!("large.{SUFFIX}"));
+    let sparse = fixture.path("a").join(format!("large.{SUFFIX}"));
     File::create(&sparse).unwrap().set_len(BYTES_MAX).unwrap();
     let long_ago = SystemTime::UNIX_EPOCH;
     File::options().write(true).open(&file).unwrap().set_modified(long_ago).unwrap();
-    cache.shed().unwrap();
+    cache.evict().unwrap();
     assert!(sparse.exists() && !file.exists(), "the older left");
 
-    let unfinished = scene.path("a").join(format!("7.0.{UNFINISHED}"));
+    let unfinished = fixture.path("a").join(format!("7.0.{UNFINISHED}"));
     std::fs::write(&unfinished, b"half").unwrap();
-    CompileCache::open(&scene.path("a")).unwrap();
+    CompileCache::open(&fixture.path("a")).unwrap();
     assert!(!unfinished.exists());
 }

@@ -4,21 +4,24 @@ use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
 use wasmtime::Store;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
-use super::{Answer, Fitting, Patch, Said, Speech};
-use crate::bindings::policy::exports::quorate::balancer::balancing::{self, GuestPool};
-use crate::bindings::policy::{Policy, PolicyPre};
-use crate::grown::Grown;
+use super::{GuestResult, Patch, PolicyAbi, PolicyFactory, RawDescriptor};
+use crate::memory::limiter::MemoryLimiter;
+use crate::policy::bindings::policy::exports::quorate::balancer::balancing::{self, GuestPool};
+use crate::policy::bindings::policy::{Policy, PolicyPre};
 
-struct Checked(PolicyPre<Grown>);
+struct FactoryV1(PolicyPre<MemoryLimiter>);
 
-pub(super) fn fit(pre: InstancePre<Grown>) -> wasmtime::Result<Box<dyn Fitting>> {
-    Ok(Box::new(Checked(PolicyPre::new(pre)?)))
+pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> wasmtime::Result<Box<dyn PolicyFactory>> {
+    Ok(Box::new(FactoryV1(PolicyPre::new(pre)?)))
 }
 
-impl Fitting for Checked {
-    fn begin(&self, store: &mut Store<Grown>) -> wasmtime::Result<Box<dyn Speech>> {
+impl PolicyFactory for FactoryV1 {
+    fn instantiate(
+        &self,
+        store: &mut Store<MemoryLimiter>,
+    ) -> wasmtime::Result<Box<dyn PolicyAbi>> {
         let policy = self.0.instantiate(store)?;
-        Ok(Box::new(First { policy, ended: Ended::default() }))
+        Ok(Box::new(AdapterV1 { policy, ended: Ended::default() }))
     }
 
     fn component(&self) -> &Component {
@@ -26,7 +29,7 @@ impl Fitting for Checked {
     }
 }
 
-struct First {
+struct AdapterV1 {
     policy: Policy,
     /// Column buffers for `observe`, reused between calls.
     ended: Ended,
@@ -39,32 +42,32 @@ struct Ended {
     outcomes: Vec<balancing::Outcome>,
 }
 
-impl First {
+impl AdapterV1 {
     #[inline]
     fn pool(&self) -> GuestPool<'_> {
         self.policy.quorate_balancer_balancing().pool()
     }
 }
 
-impl Speech for First {
-    fn describe(&mut self, store: &mut Store<Grown>) -> wasmtime::Result<Said> {
-        let said = self.policy.quorate_balancer_balancing().call_describe(store)?;
-        Ok(Said {
-            name: said.name,
-            state_schema: said.state_schema,
-            reads_schemas: said.reads_schemas,
-            features: said.features,
-            max_batch: said.max_batch,
+impl PolicyAbi for AdapterV1 {
+    fn describe(&mut self, store: &mut Store<MemoryLimiter>) -> wasmtime::Result<RawDescriptor> {
+        let raw = self.policy.quorate_balancer_balancing().call_describe(store)?;
+        Ok(RawDescriptor {
+            name: raw.name,
+            state_schema: raw.state_schema,
+            reads_schemas: raw.reads_schemas,
+            features: raw.features,
+            max_batch: raw.max_batch,
         })
     }
 
     fn open(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         config: &[u8],
         seed: u64,
         prior: Option<&Snapshot>,
-    ) -> Answer<ResourceAny> {
+    ) -> GuestResult<ResourceAny> {
         let opened = match prior {
             None => self.pool().call_open(store, config, seed),
             Some(prior) => {
@@ -81,28 +84,28 @@ impl Speech for First {
 
     fn replace(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         revision: u64,
         slots: &[Slot],
         columns: &[i64],
-    ) -> Answer<()> {
+    ) -> GuestResult<()> {
         Ok(self.pool().call_replace(store, pool, revision, slots, columns)?.map_err(fault))
     }
 
     fn patch(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         (feature, slots, values): Patch<'_>,
-    ) -> Answer<()> {
+    ) -> GuestResult<()> {
         Ok(self.pool().call_patch(store, pool, feature, slots, values)?.map_err(fault))
     }
 
     #[inline]
     fn pick(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         key: u64,
         cost: u32,
@@ -112,7 +115,7 @@ impl Speech for First {
 
     fn pick_batch(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         first_key: u64,
         count: u32,
@@ -122,7 +125,7 @@ impl Speech for First {
 
     fn observe(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         ended: &[Observation],
     ) -> wasmtime::Result<()> {
@@ -131,7 +134,11 @@ impl Speech for First {
         self.pool().call_observe(store, pool, slots, latencies_us, outcomes)
     }
 
-    fn save(&mut self, store: &mut Store<Grown>, pool: ResourceAny) -> Answer<Snapshot> {
+    fn save(
+        &mut self,
+        store: &mut Store<MemoryLimiter>,
+        pool: ResourceAny,
+    ) -> GuestResult<Snapshot> {
         let saved = self.pool().call_save(store, pool)?;
         let snapshot = |saved: balancing::Snapshot| Snapshot {
             schema: saved.schema,
@@ -159,8 +166,8 @@ impl Ended {
     }
 }
 
-fn fault(said: balancing::Fault) -> Fault {
-    match said {
+fn fault(raw: balancing::Fault) -> Fault {
+    match raw {
         balancing::Fault::Invalid(reason) => Fault::Invalid(reason),
         balancing::Fault::UnsupportedSchema(schema) => Fault::UnsupportedSchema(schema),
         balancing::Fault::OverBudget => Fault::OverBudget,

@@ -4,8 +4,8 @@ use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
 use wasmtime::Store;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
-use super::{Answer, Fitting, Patch, Said, Speech};
-use crate::grown::Grown;
+use super::{GuestResult, Patch, PolicyAbi, PolicyFactory, RawDescriptor};
+use crate::memory::limiter::MemoryLimiter;
 
 mod bindings {
     wasmtime::component::bindgen!({
@@ -17,15 +17,18 @@ mod bindings {
 use bindings::exports::quorate::balancer::balancing::{self, GuestPool};
 use bindings::{Policy, PolicyPre};
 
-struct Checked(PolicyPre<Grown>);
+struct FactoryV2(PolicyPre<MemoryLimiter>);
 
-pub(super) fn fit(pre: InstancePre<Grown>) -> wasmtime::Result<Box<dyn Fitting>> {
-    Ok(Box::new(Checked(PolicyPre::new(pre)?)))
+pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> wasmtime::Result<Box<dyn PolicyFactory>> {
+    Ok(Box::new(FactoryV2(PolicyPre::new(pre)?)))
 }
 
-impl Fitting for Checked {
-    fn begin(&self, store: &mut Store<Grown>) -> wasmtime::Result<Box<dyn Speech>> {
-        Ok(Box::new(Next(self.0.instantiate(store)?)))
+impl PolicyFactory for FactoryV2 {
+    fn instantiate(
+        &self,
+        store: &mut Store<MemoryLimiter>,
+    ) -> wasmtime::Result<Box<dyn PolicyAbi>> {
+        Ok(Box::new(AdapterV2(self.0.instantiate(store)?)))
     }
 
     fn component(&self) -> &Component {
@@ -33,60 +36,60 @@ impl Fitting for Checked {
     }
 }
 
-struct Next(Policy);
+struct AdapterV2(Policy);
 
-impl Next {
+impl AdapterV2 {
     fn pool(&self) -> GuestPool<'_> {
         self.0.quorate_balancer_balancing().pool()
     }
 }
 
-impl Speech for Next {
-    fn describe(&mut self, store: &mut Store<Grown>) -> wasmtime::Result<Said> {
-        let said = self.0.quorate_balancer_balancing().call_describe(store)?;
-        Ok(Said {
-            name: said.name,
-            state_schema: said.state_schema,
-            reads_schemas: said.reads_schemas,
-            features: said.features,
-            max_batch: said.max_batch,
+impl PolicyAbi for AdapterV2 {
+    fn describe(&mut self, store: &mut Store<MemoryLimiter>) -> wasmtime::Result<RawDescriptor> {
+        let raw = self.0.quorate_balancer_balancing().call_describe(store)?;
+        Ok(RawDescriptor {
+            name: raw.name,
+            state_schema: raw.state_schema,
+            reads_schemas: raw.reads_schemas,
+            features: raw.features,
+            max_batch: raw.max_batch,
         })
     }
 
     fn open(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         config: &[u8],
         seed: u64,
         prior: Option<&Snapshot>,
-    ) -> Answer<ResourceAny> {
+    ) -> GuestResult<ResourceAny> {
         assert!(prior.is_none(), "no test restores");
         Ok(self.pool().call_open(store, config, seed)?.map_err(fault))
     }
 
     fn replace(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         revision: u64,
         slots: &[Slot],
         columns: &[i64],
-    ) -> Answer<()> {
+    ) -> GuestResult<()> {
         Ok(self.pool().call_replace(store, pool, revision, slots, columns)?.map_err(fault))
     }
 
     fn patch(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         (feature, slots, values): Patch<'_>,
-    ) -> Answer<()> {
+    ) -> GuestResult<()> {
         Ok(self.pool().call_patch(store, pool, feature, slots, values)?.map_err(fault))
     }
 
     fn pick(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         key: u64,
         cost: u32,
@@ -97,7 +100,7 @@ impl Speech for Next {
 
     fn pick_batch(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         first_key: u64,
         count: u32,
@@ -107,7 +110,7 @@ impl Speech for Next {
 
     fn observe(
         &mut self,
-        store: &mut Store<Grown>,
+        store: &mut Store<MemoryLimiter>,
         pool: ResourceAny,
         ended: &[Observation],
     ) -> wasmtime::Result<()> {
@@ -126,7 +129,11 @@ impl Speech for Next {
         self.pool().call_observe(store, pool, &ended)
     }
 
-    fn save(&mut self, store: &mut Store<Grown>, pool: ResourceAny) -> Answer<Snapshot> {
+    fn save(
+        &mut self,
+        store: &mut Store<MemoryLimiter>,
+        pool: ResourceAny,
+    ) -> GuestResult<Snapshot> {
         let saved = self.pool().call_save(store, pool)?;
         let snapshot = |saved: balancing::Snapshot| Snapshot {
             schema: saved.schema,
@@ -137,8 +144,8 @@ impl Speech for Next {
     }
 }
 
-fn fault(said: balancing::Fault) -> Fault {
-    Fault::Internal(format!("{said:?}"))
+fn fault(raw: balancing::Fault) -> Fault {
+    Fault::Internal(format!("{raw:?}"))
 }
 
 /// Loads guests of both supported versions and of an unknown version on one host.
@@ -152,7 +159,7 @@ mod tests {
     use crate::{AdmitError, PolicyHost, PolicyLimits};
 
     #[test]
-    fn two_generations_run_side_by_side_and_a_third_is_refused_with_all_named() {
+    fn two_abi_versions_coexist_and_unknown_is_rejected() {
         let host = PolicyHost::new(PolicyLimits::hot(), None).unwrap();
         for guest in [PolicyGuest::named("first"), PolicyGuest::named("second").next()] {
             let admitted = host.admit(&guest.component()).unwrap();
@@ -166,9 +173,9 @@ mod tests {
         let later = host.admit(&PolicyGuest::named("third").of_version("0.3.0").component());
         let error = later.err().unwrap();
         assert!(matches!(error, AdmitError::OtherVersion { .. }), "{error:?}");
-        let said = error.to_string();
+        let raw = error.to_string();
         for version in ["balancing@0.3.0", "balancing@0.1.0", "balancing@0.2.0"] {
-            assert!(said.contains(version), "{said}");
+            assert!(raw.contains(version), "{raw}");
         }
     }
 }

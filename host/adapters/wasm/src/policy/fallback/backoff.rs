@@ -9,17 +9,17 @@ const WAIT_FIRST: u64 = 1 << 10;
 const WAIT_MAX: u64 = 1 << 20;
 
 /// Consecutive successes that reset the failure count.
-const FORGIVEN_AFTER: u64 = 1 << 14;
+const RESET_AFTER: u64 = 1 << 14;
 
 #[derive(Default)]
-pub(super) struct Patience {
+pub(super) struct Backoff {
     pub(super) failures: u32,
     good: u64,
     /// Native decisions remaining until the next restart.
     pub(super) wait: u64,
 }
 
-impl Patience {
+impl Backoff {
     /// Counts native decisions. Returns true when the component should be restarted.
     pub(super) fn spend(&mut self, decisions: u64) -> bool {
         let over = self.wait <= decisions;
@@ -27,14 +27,14 @@ impl Patience {
         over
     }
 
-    pub(super) fn praise(&mut self, decisions: u64) {
+    pub(super) fn record_success(&mut self, decisions: u64) {
         self.good = self.good.saturating_add(decisions);
-        if self.good >= FORGIVEN_AFTER {
+        if self.good >= RESET_AFTER {
             self.failures = 0;
         }
     }
 
-    pub(super) fn blame(&mut self) {
+    pub(super) fn record_failure(&mut self) {
         self.good = 0;
         self.failures = self.failures.saturating_add(1);
         self.wait = match self.failures {
@@ -49,19 +49,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patience_shortens_to_nothing_and_grows_to_its_bound() {
-        let mut patience = Patience::default();
+    fn backoff_grows_to_limit_and_resets() {
+        let mut backoff = Backoff::default();
         let mut waits = Vec::new();
         for _failure in 0..9 {
-            patience.blame();
-            waits.push(patience.wait);
+            backoff.record_failure();
+            waits.push(backoff.wait);
         }
         assert_eq!(waits[..4], [0, WAIT_FIRST, 4 * WAIT_FIRST, 16 * WAIT_FIRST]);
         assert_eq!(waits[8], WAIT_MAX);
-        assert!(!patience.spend(WAIT_MAX - 1), "one decision too early");
-        assert!(patience.spend(1));
-        patience.praise(FORGIVEN_AFTER);
-        patience.blame();
-        assert_eq!(patience.wait, 0, "a long run of successes resets the backoff");
+        assert!(!backoff.spend(WAIT_MAX - 1), "one decision too early");
+        assert!(backoff.spend(1));
+        backoff.record_success(RESET_AFTER);
+        backoff.record_failure();
+        assert_eq!(backoff.wait, 0, "a long run of successes resets the backoff");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::balancer::Failure;
+use crate::policy::balancer::Failure;
 
 /// Atomic counters that metrics can read while a worker is picking.
 #[derive(Debug, Default)]

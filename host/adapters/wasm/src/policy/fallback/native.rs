@@ -2,10 +2,10 @@
 
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot};
 
-use crate::members::Members;
+use crate::policy::slot_set::SlotSet;
 
 /// The fallback for components that have no native policy of the same name.
-const LAST_RESORT: &str = "round-robin";
+const DEFAULT_FALLBACK: &str = "round-robin";
 
 /// The native fallback, created on first use.
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub(super) struct Native {
 #[derive(Default)]
 pub(super) struct Table {
     pub(super) revision: u64,
-    pub(super) members: Members,
+    pub(super) members: SlotSet,
     pub(super) columns: Vec<i64>,
 }
 
@@ -65,8 +65,8 @@ impl Native {
 /// configuration that the component accepted.
 fn native(name: &str, config: &[u8], seed: u64) -> Result<Box<dyn Balancer>, Fault> {
     quorate_policy::by_name(name, config, seed)
-        .or_else(|| quorate_policy::by_name(LAST_RESORT, &[], seed))
-        .ok_or_else(|| Fault::Internal(format!("there is no native policy `{LAST_RESORT}`")))
+        .or_else(|| quorate_policy::by_name(DEFAULT_FALLBACK, &[], seed))
+        .ok_or_else(|| Fault::Internal(format!("there is no native policy `{DEFAULT_FALLBACK}`")))
 }
 
 impl Table {
@@ -77,16 +77,16 @@ impl Table {
         self.columns.extend_from_slice(columns);
     }
 
-    pub(super) fn patch(&mut self, place: u32, slots: &[Slot], values: &[i64]) {
+    pub(super) fn patch(&mut self, index: u32, slots: &[Slot], values: &[i64]) {
         let members = self.members.slots();
-        let column = usize::try_from(place).unwrap_or(usize::MAX).saturating_mul(members.len());
+        let column = usize::try_from(index).unwrap_or(usize::MAX).saturating_mul(members.len());
         if slots == members {
             self.columns[column..column + members.len()].copy_from_slice(values);
             return;
         }
         for (slot, value) in slots.iter().zip(values) {
-            if let Ok(seat) = members.binary_search(slot) {
-                self.columns[column + seat] = *value;
+            if let Ok(row) = members.binary_search(slot) {
+                self.columns[column + row] = *value;
             }
         }
     }
@@ -97,8 +97,8 @@ impl Table {
         let mut columns = Vec::with_capacity(wanted.len() * length);
         for feature in wanted {
             match had.iter().position(|one| one == feature) {
-                Some(place) => {
-                    columns.extend_from_slice(&self.columns[place * length..(place + 1) * length]);
+                Some(index) => {
+                    columns.extend_from_slice(&self.columns[index * length..(index + 1) * length]);
                 }
                 None => columns.extend(std::iter::repeat_n(neutral(*feature), length)),
             }

@@ -1,0 +1,21 @@
+//! Bindings for the `quorate:agent/agent` world. Async imports suspend the guest's fiber, and any
+//! import may trap.
+
+wasmtime::component::bindgen!({
+    world: "quorate:agent/agent",
+    path: ["../../../wit/common", "../../../wit/host", "../../../wit/agent"],
+    imports: {
+        "quorate:host/clock.sleep-ms": async | trappable,
+        "quorate:host/blobs.[static]reader.open": async | trappable,
+        "quorate:host/blobs.[static]writer.finish": async | trappable,
+        "quorate:host/keys": async | trappable,
+        "quorate:host/calls": async | trappable,
+        "quorate:host/http": async | trappable,
+        default: trappable,
+    },
+    exports: { default: async },
+    with: {
+        "quorate:host/blobs.reader": crate::agent::blobs::Reader,
+        "quorate:host/blobs.writer": crate::agent::blobs::Writer,
+    },
+});
