@@ -100,7 +100,7 @@ struct CachedComponent {
     component: Component,
 }
 
-/// Why optimized code is unavailable.
+/// The reason that optimized code is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotOptimized {
     /// Optimization has not finished.

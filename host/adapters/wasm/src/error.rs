@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-/// Why a component was rejected at admission.
+/// An error from admitting a component.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmitError {
     /// The component exceeds the size limit.
@@ -210,7 +210,7 @@ impl AdmitError {
     }
 }
 
-/// Why a host could not be created.
+/// An error from creating a host.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
     /// Creating the engine or its instance pool failed.
@@ -226,7 +226,7 @@ pub enum HostError {
     Cache(#[from] CacheError),
 }
 
-/// Why a policy instance could not be opened.
+/// An error from opening a policy instance.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// Instantiation failed.
@@ -245,7 +245,7 @@ pub enum OpenError {
     },
 }
 
-/// Why a cache directory cannot be used.
+/// An error from opening the compile cache.
 #[derive(Debug, thiserror::Error)]
 pub enum CacheError {
     /// The directory could not be created or read.

@@ -50,7 +50,7 @@ pub struct Work {
     pub deadline_ms: u64,
 }
 
-/// Why a work item failed.
+/// The failure of a work item.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AgentFault {
     /// The agent rejected the input. Not retried.

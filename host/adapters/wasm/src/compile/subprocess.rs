@@ -48,7 +48,7 @@ pub struct CompilerProgram {
     pub arguments: Vec<OsString>,
 }
 
-/// Why compilation produced no code.
+/// A compilation failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CompileError {
     /// The compiler rejected the component.

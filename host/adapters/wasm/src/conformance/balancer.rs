@@ -101,7 +101,7 @@ pub fn rehearse(
     policy.save().map(drop).map_err(|fault| told(&fault).into())
 }
 
-/// Why a policy failed its smoke test.
+/// An error from a policy's smoke test.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 // RENAME: SmokeTestError
 pub enum Unrehearsed {

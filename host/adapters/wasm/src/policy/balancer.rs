@@ -20,7 +20,7 @@ use crate::policy::slot_set::SlotSet;
 use crate::ticker::TickGuard;
 use crate::trap::Abort;
 
-/// Why a policy instance failed.
+/// The way in which a policy instance failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// The guest trapped.
