@@ -1,5 +1,5 @@
-//! Pauses that grow, endpoints that are left alone, silences judged by what is usual;
-//! `README.md` is the document.
+//! Failure policy with exponential backoff, endpoint ejection and accrual failure detection.
+//! `README.md` has the specification.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ const SPAN_MS_MAX: u32 = 600_000;
 const ENDPOINTS_MAX: usize = 1_024;
 const DOUBLINGS_MAX: u32 = 20;
 
-/// The share of a normal distribution below each half of a deviation, millionths.
-const BELOW: [u32; 9] =
+/// The standard normal CDF at steps of half a deviation, in millionths.
+const NORMAL_CDF: [u32; 9] =
     [500_000, 691_462, 841_345, 933_193, 977_250, 993_790, 998_650, 999_767, 1_000_000];
 
 struct AdaptiveRetry {
@@ -23,15 +23,15 @@ struct AdaptiveRetry {
     failures: BTreeMap<u64, u32>,
 }
 
-/// `span × 2^doublings`, at most `most`.
-fn grown(span: u32, doublings: u32, most: u32) -> u32 {
-    let grown = u64::from(span) << doublings.min(DOUBLINGS_MAX);
-    u32::try_from(grown).map_or(most, |grown| grown.min(most))
+/// Returns `span × 2^doublings`, capped at `max`.
+fn backoff(span: u32, doublings: u32, max: u32) -> u32 {
+    let backoff = u64::from(span) << doublings.min(DOUBLINGS_MAX);
+    u32::try_from(backoff).map_or(max, |backoff| backoff.min(max))
 }
 
 impl AdaptiveRetry {
     fn load(&mut self, prior: &Snapshot) -> Result<(), Fault> {
-        let broken = || invalid("the saved state has another length");
+        let broken = || invalid("the saved state has the wrong length");
         let (state, rest) = prior.body.split_first_chunk::<8>().ok_or_else(broken)?;
         self.random = SplitMix64::new(u64::from_le_bytes(*state));
         let (endpoints, []) = rest.as_chunks::<12>() else { return Err(broken()) };
@@ -69,7 +69,8 @@ impl FailurePolicy for AdaptiveRetry {
         let deviation = heard.deviation_ms.max(heard.mean_ms.div_ceil(10)).max(1);
         let z = 1_000 * u64::from(late) / u64::from(deviation);
         let row = usize::try_from(z / 500).unwrap_or(usize::MAX);
-        let (Some(low), Some(high)) = (BELOW.get(row), BELOW.get(row.saturating_add(1))) else {
+        let (Some(low), Some(high)) = (NORMAL_CDF.get(row), NORMAL_CDF.get(row.saturating_add(1)))
+        else {
             return 1_000_000;
         };
         let step = u32::try_from(z % 500).unwrap_or_default();
@@ -83,15 +84,16 @@ impl FailurePolicy for AdaptiveRetry {
         if self.failures.len() > ENDPOINTS_MAX {
             self.failures.pop_first();
         }
-        let ejected = beyond.map(|beyond| Action::Eject(grown(self.eject_ms, beyond, SPAN_MS_MAX)));
+        let ejected =
+            beyond.map(|beyond| Action::Eject(backoff(self.eject_ms, beyond, SPAN_MS_MAX)));
         let mut plan: Vec<Action> = ejected.into_iter().collect();
         plan.push(if is_over(failure) {
             Action::GiveUp
         } else if failure.cause == Cause::Lost {
             Action::Requeue
         } else {
-            let most = grown(self.pause_ms, failure.attempt.saturating_sub(1), self.pause_max_ms);
-            let pause = self.random.below(most + 1);
+            let max = backoff(self.pause_ms, failure.attempt.saturating_sub(1), self.pause_max_ms);
+            let pause = self.random.below(max + 1);
             if pause >= failure.left_ms { Action::GiveUp } else { Action::RetryAfter(pause) }
         });
         plan

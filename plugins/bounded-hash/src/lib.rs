@@ -1,30 +1,29 @@
-//! Consistent hashing with bounded loads. What it promises stands in `README.md` beside
-//! this file's folder. The ring is made arc by arc, when a key first needs one: a pool
-//! that changes often never pays for all of it.
+//! Consistent hashing with bounded loads, as specified in `README.md`. Each arc of the ring is
+//! built when a key first needs it, so a frequently changing pool never pays for the whole ring.
 
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::{Config, Fault, Outcome, Slot, Snapshot, SplitMix64, invalid};
 
 const ARCS: usize = 150;
 const IN_FLIGHT_MAX: u64 = 65_535;
-/// Points in one bucket, on average: few to look through, and 5 bytes of links for each.
+/// Average points per bucket: few enough to scan, at 5 bytes of links each.
 const BUCKET_POINTS: usize = 4;
-/// Points linked at once: 10 of the 16 MiB that an instance may have. That is the whole ring of
-/// 13,981 slots; a larger pool begins anew whenever its arcs have filled this.
+/// Limit on cached points: 10 of the instance's 16 MiB, or the whole ring for 13,981 slots. A
+/// larger pool clears the cache whenever it fills.
 const POINTS_MAX: usize = 1 << 21;
-/// Where a chain ends.
+/// Marks the end of a bucket's linked list.
 const END: u32 = u32::MAX;
 
 fn hash(number: u64) -> u64 {
     SplitMix64::new(number).draw()
 }
 
-/// Where a slot stands in an arc.
+/// Returns a slot's position within an arc.
 fn point(arc: usize, slot: Slot) -> u64 {
     hash((arc as u64) << 32 | u64::from(slot)) >> 32
 }
 
-/// Which of so many buckets a position of an arc is in; later ones are in later buckets.
+/// Maps a position within an arc to a bucket, preserving order.
 fn bucket(position: u64, buckets: usize) -> usize {
     ((position * buckets as u64) >> 32) as usize
 }
@@ -39,26 +38,26 @@ struct BoundedHash {
     /// The sum of `in_flight`.
     total: u64,
     load_factor: u64,
-    /// For each arc the points in it, as places of slots in linked buckets: first the head of
-    /// each bucket, then for each place the next one. Empty until a key needs the arc.
+    /// Each arc's buckets as linked lists of slot indexes: first the head of each bucket, then the
+    /// successor of each index. Empty until a key needs the arc.
     arcs: Vec<Vec<u32>>,
-    /// Points in all arcs that are linked.
+    /// Total points in all built arcs.
     points: usize,
 }
 
 impl BoundedHash {
-    fn set(&mut self, place: usize, count: u64) {
-        self.total = self.total - self.in_flight[place] + count;
-        self.in_flight[place] = count;
+    fn set(&mut self, index: usize, count: u64) {
+        self.total = self.total - self.in_flight[index] + count;
+        self.in_flight[index] = count;
     }
 
     fn buckets(&self) -> usize {
         self.slots.len().div_ceil(BUCKET_POINTS)
     }
 
-    /// The place of the first slot with a count below `room`, from this position of an arc on.
+    /// Returns the index of the first slot from `position` on whose count is below `bound`.
     #[inline]
-    fn first(&mut self, arc: usize, position: u64, room: u64) -> Option<usize> {
+    fn first(&mut self, arc: usize, position: u64, bound: u64) -> Option<usize> {
         if self.arcs[arc].is_empty() {
             self.link(arc);
         }
@@ -67,13 +66,13 @@ impl BoundedHash {
             let (mut nearest, mut found) = (u64::MAX, None);
             let mut link = *head;
             while link != END {
-                let place = link as usize;
-                let point = point(arc, self.slots[place]);
-                // Places in a bucket descend, so that of equal points the lowest slot's is last.
-                if position <= point && point <= nearest && self.in_flight[place] < room {
-                    (nearest, found) = (point, Some(place));
+                let index = link as usize;
+                let point = point(arc, self.slots[index]);
+                // Indexes descend within a bucket, so the lowest slot wins a tie by coming last.
+                if position <= point && point <= nearest && self.in_flight[index] < bound {
+                    (nearest, found) = (point, Some(index));
                 }
-                link = next[place];
+                link = next[index];
             }
             if found.is_some() {
                 return found;
@@ -85,20 +84,20 @@ impl BoundedHash {
     #[cold]
     fn link(&mut self, arc: usize) {
         if self.points + self.slots.len() > POINTS_MAX {
-            self.forget();
+            self.clear_ring();
         }
         let buckets = self.buckets();
         let mut links = vec![END; buckets + self.slots.len()];
-        for (place, slot) in (0_u32..).zip(&self.slots) {
+        for (index, slot) in (0_u32..).zip(&self.slots) {
             let head = bucket(point(arc, *slot), buckets);
-            links[buckets + place as usize] = links[head];
-            links[head] = place;
+            links[buckets + index as usize] = links[head];
+            links[head] = index;
         }
         self.arcs[arc] = links;
         self.points += self.slots.len();
     }
 
-    fn forget(&mut self) {
+    fn clear_ring(&mut self) {
         self.arcs.fill(Vec::new());
         self.points = 0;
     }
@@ -117,7 +116,7 @@ impl Balancer for BoundedHash {
             return Err(invalid("a load factor below 100 percent leaves work without a slot"));
         }
         if prior.is_some_and(|prior| !prior.body.is_empty()) {
-            return Err(invalid("the saved state has another length"));
+            return Err(invalid("the saved state has the wrong length"));
         }
         Ok(Self {
             slots: Vec::new(),
@@ -135,35 +134,35 @@ impl Balancer for BoundedHash {
 
     fn replace(&mut self, slots: Vec<Slot>, columns: Columns<'_>) {
         if slots != self.slots {
-            self.forget();
+            self.clear_ring();
             self.slots = slots;
         }
         self.in_flight = columns.column(0).iter().map(|count| in_flight(*count)).collect();
         self.total = self.in_flight.iter().sum();
     }
 
-    fn patch(&mut self, _: usize, place: usize, value: i64) {
-        self.set(place, in_flight(value));
+    fn patch(&mut self, _: usize, index: usize, value: i64) {
+        self.set(index, in_flight(value));
     }
 
     fn pick(&mut self, key: u64, _: u32) -> Option<Slot> {
         if self.slots.is_empty() {
             return None;
         }
-        let room = self.load_factor * (self.total + 1);
-        let room = room.div_ceil(100 * self.slots.len() as u64);
+        let bound = self.load_factor * (self.total + 1);
+        let bound = bound.div_ceil(100 * self.slots.len() as u64);
         let hash = hash(key);
         let arc = (((hash >> 32) * ARCS as u64) >> 32) as usize;
-        let place = match self.first(arc, hash & 0xffff_ffff, room) {
-            Some(place) => place,
-            None => self.first((arc + 1) % ARCS, 0, room)?,
+        let index = match self.first(arc, hash & 0xffff_ffff, bound) {
+            Some(index) => index,
+            None => self.first((arc + 1) % ARCS, 0, bound)?,
         };
-        self.set(place, (self.in_flight[place] + 1).min(IN_FLIGHT_MAX));
-        self.slots.get(place).copied()
+        self.set(index, (self.in_flight[index] + 1).min(IN_FLIGHT_MAX));
+        self.slots.get(index).copied()
     }
 
-    fn ended(&mut self, place: usize, _: u64, _: Outcome) {
-        self.set(place, self.in_flight[place].saturating_sub(1));
+    fn ended(&mut self, index: usize, _: u64, _: Outcome) {
+        self.set(index, self.in_flight[index].saturating_sub(1));
     }
 
     fn save(&self) -> Vec<u8> {

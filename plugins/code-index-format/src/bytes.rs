@@ -1,38 +1,38 @@
-//! Reading and writing the few shapes that all formats share.
+//! Encoding primitives shared by all formats: varints, counts, words and delta-coded IDs.
 
 use alloc::vec::Vec;
 use core::fmt;
 
-/// Why bytes are not of the format they should be.
+/// An encoding or decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FormatError {
-    /// They begin otherwise.
+    /// The magic number is wrong.
     Magic,
-    /// They end too early.
+    /// The input is truncated.
     Short,
-    /// Something follows the end.
+    /// The input has trailing bytes.
     Trailing,
-    /// A number does not fit where it stands.
+    /// A number is out of range or not canonically encoded.
     Number,
-    /// A list that must ascend does not.
+    /// A list is not strictly ascending.
     Order,
-    /// A word that is empty, too long or has other bytes.
+    /// A word is empty, too long or contains invalid bytes.
     Word,
-    /// Parts that do not belong together.
+    /// The parts are inconsistent with each other.
     Mismatch,
 }
 
 impl FormatError {
-    /// In words.
+    /// Returns a human-readable description.
     pub const fn reason(self) -> &'static str {
         match self {
             Self::Magic => "the bytes are of another format",
-            Self::Short => "the bytes end too early",
-            Self::Trailing => "bytes follow the end",
-            Self::Number => "a number does not fit where it stands",
+            Self::Short => "the input is truncated",
+            Self::Trailing => "the input has trailing bytes",
+            Self::Number => "a number is out of range",
             Self::Order => "a list does not ascend",
             Self::Word => "a word is empty, too long or has other bytes",
-            Self::Mismatch => "the parts do not belong together",
+            Self::Mismatch => "the parts are inconsistent",
         }
     }
 }
@@ -45,7 +45,7 @@ impl fmt::Display for FormatError {
 
 impl core::error::Error for FormatError {}
 
-/// Appends a number.
+/// Appends a LEB128 varint.
 #[inline]
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -60,7 +60,7 @@ pub(crate) fn put_count(out: &mut Vec<u8>, count: usize) {
     put_varint(out, count as u64);
 }
 
-/// The rest of what is being read.
+/// A cursor over the unread input.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
-    /// After the four bytes of a format.
+    /// Checks and skips the magic number.
     pub(crate) fn of(magic: &[u8; 4], bytes: &'a [u8]) -> Result<Self, FormatError> {
         match bytes.strip_prefix(magic) {
             Some(rest) => Ok(Self { rest }),
@@ -102,7 +102,7 @@ impl<'a> Reader<'a> {
             let (byte, rest) = self.rest.split_first().ok_or(FormatError::Short)?;
             self.rest = rest;
             let bits = u64::from(byte & 0x7f);
-            // The shortest form is the only one: no empty last byte, no bit beyond 64.
+            // Only the shortest encoding is valid: no zero last byte and no bits beyond 64.
             if (shift > 0 && *byte == 0) || (bits << shift) >> shift != bits {
                 return Err(FormatError::Number);
             }
@@ -114,8 +114,8 @@ impl<'a> Reader<'a> {
         Err(FormatError::Number)
     }
 
-    /// A number of items that follow; each has at least one byte, so that a lie about it
-    /// cannot make the reader allocate more than it was given.
+    /// Reads a list length. Each item takes at least one byte, so checking against the remaining
+    /// input stops a forged length from causing a large allocation.
     pub(crate) fn count(&mut self) -> Result<usize, FormatError> {
         let count = usize::try_from(self.varint()?).map_err(|_| FormatError::Number)?;
         if count > self.rest.len() { Err(FormatError::Short) } else { Ok(count) }
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether these bytes are a word.
+/// Checks that the bytes form a valid word.
 pub(crate) fn check_word(word: &[u8]) -> Result<(), FormatError> {
     let fits = (1..=crate::WORD_BYTES_MAX).contains(&word.len());
     if fits && word.iter().all(|byte| crate::is_word_byte(*byte)) {
@@ -147,8 +147,8 @@ pub(crate) fn check_word(word: &[u8]) -> Result<(), FormatError> {
     }
 }
 
-/// File ids ascend and are written as what they are above the one before, less one
-/// after the first, so that no two can be equal.
+/// Delta coding for strictly ascending file IDs. Each ID after the first is stored as the
+/// difference minus one, so duplicates cannot be represented.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ascending {
     next: u64,
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_one_form() {
+    fn varints_are_canonical() {
         for number in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, number);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_cannot_promise_more_than_there_is() {
+    fn count_is_bounded_by_input() {
         assert_eq!(Reader::new(&[3, 0, 0]).count(), Err(FormatError::Short));
         assert_eq!(Reader::new(&[2, 0, 0]).count(), Ok(2));
     }

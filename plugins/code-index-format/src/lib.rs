@@ -1,13 +1,12 @@
-//! The bytes that a code index is made of: what `code-indexer` takes and gives,
-//! what `code-searcher` takes, loads and gives, and the merge between them.
+//! Binary formats of the code index: the inputs and outputs of `code-indexer` and `code-searcher`,
+//! and the merge step between them.
 //!
-//! Plain Rust without a dependency, for guests and hosts alike. Every format begins
-//! with four bytes of its own. Numbers are LEB128 varints of at most ten bytes
-//! (`varint` below) unless a width is named; widths are little-endian. Lists of
-//! files ascend by id, lists of words by their bytes, and a reader refuses anything
-//! else, so that equal contents are equal bytes.
+//! The crate has no dependencies and works in guests and hosts. Every format starts with a
+//! four-byte magic number. Numbers are LEB128 varints of at most ten bytes, or little-endian where
+//! a width is given. Files are sorted by ID and words by their bytes. Readers reject any other
+//! order, so the encoding is canonical.
 //!
-//! | bytes | what | layout after the four |
+//! | magic | format | layout after the magic number |
 //! |---|---|---|
 //! | `QIT1` | [`task`] | count varint; a file: id u32, SHA-256 32 bytes |
 //! | `QIP1` | [`postings`] | count varint, a file: id delta varint, length varint; count varint, a word: [entry](postings) |
@@ -37,19 +36,19 @@ pub use query::{Query, decode_answer, encode_answer};
 pub use shard::{Shard, merge, shard_of};
 pub use task::{Input, decode_task, encode_task};
 
-/// A longer run of word bytes is not a word.
+/// Maximum word length. Longer runs of word bytes are skipped.
 pub const WORD_BYTES_MAX: usize = 64;
 
-/// A SHA-256.
+/// A SHA-256 digest.
 pub type Digest = [u8; 32];
 
-/// Whether a byte can stand in a word.
+/// Whether a byte can be part of a word.
 #[inline]
 pub const fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
-/// A digest as the 64 lower-case hexadecimal digits by which blobs are asked for.
+/// Formats a digest as the 64 lower-case hexadecimal digits that identify a blob.
 pub fn hex(digest: &Digest) -> alloc::string::String {
     let nibbles = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16)).collect()

@@ -1,11 +1,9 @@
-//! What indexing gives: which files were read, and for each word the files that
-//! have it.
+//! The indexer's output: the files that were read, and for each word the files that contain it.
 //!
-//! An **entry** is one word: length varint, its bytes, count varint, then for each
-//! file id delta varint (the id for the first, the id less the one before less one
-//! for the others) and count varint, at least 1. The list of files stands for
-//! itself, so that a file without a word is known to have been read, and one that
-//! was read twice is seen.
+//! An **entry** encodes one word: length varint, bytes, hit count varint, then for each file an ID
+//! delta varint (the first ID itself, then the difference minus one) and an occurrence count varint
+//! of at least 1. Files are also listed separately, which accounts for files without words and
+//! exposes files that were indexed twice.
 
 use alloc::vec::Vec;
 
@@ -13,25 +11,25 @@ use crate::bytes::{Ascending, FormatError, Reader, check_word, put_count, put_va
 
 const MAGIC: &[u8; 4] = b"QIP1";
 
-/// A file that was read.
+/// An indexed file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileEntry {
-    /// Its id.
+    /// File ID.
     pub id: u32,
-    /// Its length, bytes.
+    /// Length in bytes.
     pub len: u64,
 }
 
-/// How often a word stands in a file.
+/// The occurrences of a word in one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hit {
-    /// The file.
+    /// File ID.
     pub file: u32,
-    /// How often, at least once.
+    /// Number of occurrences, at least 1.
     pub count: u64,
 }
 
-/// Postings in the making.
+/// A postings encoder.
 #[derive(Clone, Debug)]
 pub struct Postings {
     out: Vec<u8>,
@@ -39,7 +37,7 @@ pub struct Postings {
 }
 
 impl Postings {
-    /// With these files, ascending, and room for as many words.
+    /// Starts postings for these files, in ascending order, and exactly this many words.
     pub fn begin(files: &[FileEntry], words: usize) -> Result<Self, FormatError> {
         let (mut out, mut order) = (MAGIC.to_vec(), Ascending::default());
         put_count(&mut out, files.len());
@@ -51,19 +49,19 @@ impl Postings {
         Ok(Self { out, words_left: words })
     }
 
-    /// Appends a word. Words must ascend; the reader refuses them otherwise.
+    /// Appends a word. The reader rejects words that are not in ascending order.
     pub fn word(&mut self, word: &[u8], hits: &[Hit]) -> Result<(), FormatError> {
         self.words_left = self.words_left.checked_sub(1).ok_or(FormatError::Mismatch)?;
         put_entry(&mut self.out, word, hits)
     }
 
-    /// The bytes, when all words have come.
+    /// Returns the encoding. Fails unless all declared words were appended.
     pub fn finish(self) -> Result<Vec<u8>, FormatError> {
         if self.words_left == 0 { Ok(self.out) } else { Err(FormatError::Mismatch) }
     }
 }
 
-/// Postings being read, word by word.
+/// A streaming postings decoder.
 #[derive(Clone, Debug)]
 pub struct PostingsReader<'a> {
     reader: Reader<'a>,
@@ -85,12 +83,12 @@ impl<'a> PostingsReader<'a> {
         Ok(Self { reader, files, words_left, last: &[] })
     }
 
-    /// The files that were read.
+    /// Returns the indexed files.
     pub fn files(&self) -> &[FileEntry] {
         &self.files
     }
 
-    /// The next word with its hits, which are put into `hits`; none at the end.
+    /// Returns the next word and stores its hits in `hits`, or returns `None` at the end.
     pub fn next(&mut self, hits: &mut Vec<Hit>) -> Result<Option<&'a [u8]>, FormatError> {
         if self.words_left == 0 {
             self.reader.end()?;
@@ -168,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn disorder_is_refused_by_writer_and_reader() {
+    fn invalid_postings_are_rejected() {
         let file = FileEntry { id: 2, len: 0 };
         assert_eq!(Postings::begin(&[file, file], 0).err(), Some(FormatError::Order));
         let mut postings = Postings::begin(&[file], 2).unwrap();
@@ -181,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_bytes_are_refused_wherever_the_cut_is() {
+    fn truncated_postings_are_rejected() {
         let mut postings = Postings::begin(&[FileEntry { id: 0, len: 9 }], 2).unwrap();
         postings.word(b"alpha", &[hit(0, 2)]).unwrap();
         postings.word(b"beta", &[hit(0, 200)]).unwrap();

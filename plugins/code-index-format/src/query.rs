@@ -1,4 +1,4 @@
-//! What is asked of a searcher, and what it answers.
+//! The searcher's request and response formats.
 
 use alloc::vec::Vec;
 
@@ -12,15 +12,14 @@ const ANSWER_MAGIC: &[u8; 4] = b"QIA1";
 /// Words to look up in an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
-    /// All shards of the index, in the order of their numbers. Only those that a word is
-    /// in are loaded.
+    /// All shards of the index, in shard order. Only those needed for the words are loaded.
     pub shards: Vec<Digest>,
-    /// The words.
+    /// The words to look up.
     pub words: Vec<Vec<u8>>,
 }
 
 impl Query {
-    /// Its bytes.
+    /// Encodes the query.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = QUERY_MAGIC.to_vec();
         put_count(&mut out, self.shards.len());
@@ -33,7 +32,7 @@ impl Query {
         out
     }
 
-    /// A query from its bytes. It has at least one shard, and its words are words.
+    /// Decodes a query, which must have at least one shard and only valid words.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut reader = Reader::of(QUERY_MAGIC, bytes)?;
         let mut query = Self::default();
@@ -48,7 +47,7 @@ impl Query {
     }
 }
 
-/// The bytes of an answer: the hits of each word, in the order of the query.
+/// Encodes a response: the hits for each word, in query order.
 pub fn encode_answer(answer: &[Vec<Hit>]) -> Result<Vec<u8>, FormatError> {
     let mut out = ANSWER_MAGIC.to_vec();
     put_count(&mut out, answer.len());
@@ -58,7 +57,7 @@ pub fn encode_answer(answer: &[Vec<Hit>]) -> Result<Vec<u8>, FormatError> {
     Ok(out)
 }
 
-/// An answer from its bytes.
+/// Decodes a response.
 pub fn decode_answer(bytes: &[u8]) -> Result<Vec<Vec<Hit>>, FormatError> {
     let mut reader = Reader::of(ANSWER_MAGIC, bytes)?;
     let count = reader.count()?;
@@ -87,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_answered_is_refused() {
+    fn invalid_queries_are_rejected() {
         let word = |word: &[u8]| Query { shards: vec![[0; 32]], words: vec![word.to_vec()] };
         assert_eq!(Query::decode(&word(b"a b").encode()), Err(FormatError::Word));
         assert_eq!(Query::decode(&word(b"").encode()), Err(FormatError::Word));

@@ -1,9 +1,8 @@
-//! An index shard: the words of one part of the index, searched where they lie.
+//! An index shard, which holds one partition of the words and is searched without decoding.
 //!
-//! Which shard a word is in, its hash decides (FNV-1a, 64 bits, modulo the number of
-//! shards), so that a searcher loads only what a query needs. The offsets count
-//! from the first entry; words ascend, so a lookup is a binary search over the
-//! bytes as loaded, and loading costs nothing beyond the bytes.
+//! Words are assigned to shards by 64-bit FNV-1a modulo the shard count, so a searcher loads only
+//! the shards that a query needs. Offsets are relative to the first entry. Words are sorted, so a
+//! lookup is a binary search over the raw bytes.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -14,16 +13,16 @@ use crate::postings::{FileEntry, Hit, PostingsReader, put_entry, read_hits};
 const MAGIC: &[u8; 4] = b"QIS1";
 const HEAD_LEN: usize = 16;
 
-/// Which of `shards` shards a word is in.
+/// Returns the number of the shard that holds `word`.
 pub fn shard_of(word: &[u8], shards: u32) -> u32 {
     let hash = word.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     });
-    // What is below a u32 is one.
+    // The remainder always fits a u32.
     u32::try_from(hash % u64::from(shards.max(1))).unwrap_or(0)
 }
 
-/// A shard over its bytes, owned or borrowed.
+/// A view of an encoded shard, over owned or borrowed bytes.
 #[derive(Clone, Debug)]
 pub struct Shard<B> {
     bytes: B,
@@ -33,7 +32,7 @@ pub struct Shard<B> {
 }
 
 impl<B: AsRef<[u8]>> Shard<B> {
-    /// Reads the head; entries are checked when they are looked up.
+    /// Parses the header. Entries are validated on lookup.
     pub fn open(bytes: B) -> Result<Self, FormatError> {
         let mut reader = Reader::of(MAGIC, bytes.as_ref())?;
         let (number, shards) = (reader.u32()?, reader.u32()?);
@@ -47,31 +46,31 @@ impl<B: AsRef<[u8]>> Shard<B> {
         Ok(Self { bytes, number, shards, words })
     }
 
-    /// Its number.
+    /// Returns this shard's number.
     pub fn number(&self) -> u32 {
         self.number
     }
 
-    /// How many shards the index has.
+    /// Returns the number of shards in the index.
     pub fn shards(&self) -> u32 {
         self.shards
     }
 
-    /// How many words are in it.
+    /// Returns the number of words in this shard.
     pub fn words(&self) -> usize {
         self.words
     }
 
-    /// The word at a place, and its hits.
-    pub fn entry(&self, place: usize) -> Result<(&[u8], Vec<Hit>), FormatError> {
-        let mut reader = self.at(place)?;
+    /// Returns the word at `index` and its hits.
+    pub fn entry(&self, index: usize) -> Result<(&[u8], Vec<Hit>), FormatError> {
+        let mut reader = self.at(index)?;
         let word = reader.word()?;
         let mut hits = Vec::new();
         read_hits(&mut reader, &mut hits)?;
         Ok((word, hits))
     }
 
-    /// The files that have this word, ascending; none when no file has it.
+    /// Returns the word's hits in file order, or an empty list if it is absent.
     pub fn find(&self, word: &[u8]) -> Result<Vec<Hit>, FormatError> {
         let (mut low, mut high) = (0, self.words);
         while low < high {
@@ -90,33 +89,33 @@ impl<B: AsRef<[u8]>> Shard<B> {
         Ok(Vec::new())
     }
 
-    fn at(&self, place: usize) -> Result<Reader<'_>, FormatError> {
+    fn at(&self, index: usize) -> Result<Reader<'_>, FormatError> {
         let table = self.bytes.as_ref().get(HEAD_LEN..).ok_or(FormatError::Short)?;
         let (offsets, entries) =
             table.split_at_checked(4 * self.words).ok_or(FormatError::Short)?;
         let mut offsets = Reader::new(offsets);
-        offsets.take(4 * place)?;
+        offsets.take(4 * index)?;
         let offset = usize::try_from(offsets.u32()?).map_err(|_| FormatError::Number)?;
         entries.get(offset..).map(Reader::new).ok_or(FormatError::Short)
     }
 }
 
-/// Merges postings into `shards` shards, and gives the files that they cover.
+/// Merges postings into `shards` shards, and returns them with the files that they cover.
 ///
-/// Every file must be in exactly one of the postings: the same file in two of them
-/// is [`FormatError::Order`], and means that work was applied twice.
+/// Each file must appear in exactly one input. A duplicate means that work was applied twice, and
+/// fails with [`FormatError::Order`].
 pub fn merge<'a>(
     postings: impl IntoIterator<Item = &'a [u8]>,
     shards: u32,
 ) -> Result<(Vec<Vec<u8>>, Vec<FileEntry>), FormatError> {
-    let mut index: Vec<BTreeMap<&'a [u8], Vec<Hit>>> = Vec::new();
-    index.resize_with(shards.max(1) as usize, BTreeMap::new);
+    let mut partitions: Vec<BTreeMap<&'a [u8], Vec<Hit>>> = Vec::new();
+    partitions.resize_with(shards.max(1) as usize, BTreeMap::new);
     let (mut files, mut hits) = (Vec::new(), Vec::new());
     for bytes in postings {
         let mut reader = PostingsReader::new(bytes)?;
         files.extend_from_slice(reader.files());
         while let Some(word) = reader.next(&mut hits)? {
-            let shard = &mut index[shard_of(word, shards) as usize];
+            let shard = &mut partitions[shard_of(word, shards) as usize];
             shard.entry(word).or_default().extend_from_slice(&hits);
         }
     }
@@ -124,7 +123,8 @@ pub fn merge<'a>(
     if files.windows(2).any(|pair| pair[0].id == pair[1].id) {
         return Err(FormatError::Order);
     }
-    let encoded = index.into_iter().zip(0..).map(|(words, number)| encode(number, shards, words));
+    let encoded =
+        partitions.into_iter().zip(0..).map(|(words, number)| encode(number, shards, words));
     Ok((encoded.collect::<Result<_, _>>()?, files))
 }
 
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_tasks_does_not_show() {
+    fn merge_is_order_independent() {
         let tasks: Vec<_> = (0..20).map(|file| postings(file, &[(b"w", 1), (b"z", 2)])).collect();
         let forward = merge(tasks.iter().map(Vec::as_slice), 3).unwrap();
         let backward = merge(tasks.iter().rev().map(Vec::as_slice), 3).unwrap();
@@ -189,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_applied_twice_is_refused() {
+    fn duplicate_file_is_rejected() {
         let task = postings(7, &[(b"alpha", 2)]);
         assert_eq!(merge([&task[..], &task[..]], 2), Err(FormatError::Order));
     }
 
     #[test]
-    fn broken_shards_are_refused_at_the_door_or_at_the_word() {
+    fn corrupt_shards_fail_on_open_or_lookup() {
         let (shards, _) = merge([&postings(1, &[(b"alpha", 2)])[..]], 1).unwrap();
         for len in 0..shards[0].len() {
             let cut = Shard::open(&shards[0][..len]).and_then(|shard| shard.find(b"alpha"));

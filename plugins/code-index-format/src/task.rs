@@ -1,4 +1,4 @@
-//! The input of an indexing task: which files, and where their contents are.
+//! The input of an indexing task: file IDs and the digests of their contents.
 
 use alloc::vec::Vec;
 
@@ -11,13 +11,13 @@ const INPUT_LEN: usize = 36;
 /// One file to index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Input {
-    /// What the index calls it.
+    /// The file's ID in the index.
     pub id: u32,
-    /// The blob of its contents.
+    /// Digest of the blob with the file's contents.
     pub digest: Digest,
 }
 
-/// The bytes of a task. At 36 bytes a file, 1,800 files fit into 64 KiB.
+/// Encodes a task. At 36 bytes per file, 1,800 files fit into 64 KiB.
 pub fn encode_task(files: &[Input]) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     put_count(&mut out, files.len());
@@ -28,7 +28,7 @@ pub fn encode_task(files: &[Input]) -> Vec<u8> {
     out
 }
 
-/// The files of a task, which must ascend by id.
+/// Decodes a task, whose file IDs must be strictly ascending.
 pub fn decode_task(bytes: &[u8]) -> Result<Vec<Input>, FormatError> {
     let mut reader = Reader::of(MAGIC, bytes)?;
     let count = reader.count()?;

@@ -1,5 +1,4 @@
-//! The indexing agent. What it takes and gives stands in `README.md` beside this
-//! file's folder.
+//! The indexing agent, which turns a list of files into postings. See `README.md`.
 
 mod words;
 
@@ -9,7 +8,7 @@ use quorate_sdk::{Fault, invalid};
 
 use crate::words::Words;
 
-/// A list of 29,000 files.
+/// Enough for a list of 29,000 files.
 const INPUT_BYTES_MAX: usize = 1 << 20;
 
 struct CodeIndexer;
@@ -27,7 +26,7 @@ impl Agent for CodeIndexer {
             return Err(invalid("this agent only indexes"));
         }
         let input = load(work.input, INPUT_BYTES_MAX)?;
-        let inputs = decode_task(&input).map_err(refusal)?;
+        let inputs = decode_task(&input).map_err(invalid_input)?;
         let mut words = Words::default();
         let mut files = Vec::with_capacity(inputs.len());
         for input in inputs {
@@ -39,7 +38,7 @@ impl Agent for CodeIndexer {
             words.end_file(input.id);
             files.push(FileEntry { id: input.id, len });
         }
-        reply(postings(&files, &words).map_err(own_error)?)
+        reply(postings(&files, &words).map_err(internal_error)?)
     }
 }
 
@@ -49,11 +48,11 @@ fn postings(files: &[FileEntry], words: &Words) -> Result<Vec<u8>, FormatError> 
     postings.finish()
 }
 
-fn refusal(error: FormatError) -> Fault {
+fn invalid_input(error: FormatError) -> Fault {
     invalid(error.reason())
 }
 
-fn own_error(error: FormatError) -> Fault {
+fn internal_error(error: FormatError) -> Fault {
     Fault::Internal(error.reason().into())
 }
 

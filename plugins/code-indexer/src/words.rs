@@ -1,8 +1,7 @@
-//! Counting words: one pass over the bytes, one table over all files of a task.
+//! Counts words in a single pass, using one hash table for all files of a task.
 //!
-//! A word's bytes are kept once, in one arena. A file's counts stand in the table
-//! while it is read and move to a list when it ends, so that the table never holds
-//! words times files.
+//! Each distinct word is stored once, in an arena. The table holds counts for the current file
+//! only, which move to a list when the file ends, so its size never reaches words × files.
 
 use code_index_format::{Hit, WORD_BYTES_MAX, is_word_byte};
 
@@ -11,28 +10,28 @@ struct Entry {
     hash: u32,
     start: usize,
     len: usize,
-    /// In the file being read.
+    /// Occurrences in the current file.
     count: u32,
 }
 
-/// The words of some files.
+/// Word counts for a set of files.
 #[derive(Default)]
 pub(crate) struct Words {
     arena: Vec<u8>,
     entries: Vec<Entry>,
-    /// Open addressing with linear probing; an entry's number plus one, or 0. Its length
-    /// is a power of two and at least twice the number of entries.
+    /// Open addressing with linear probing. Each cell is an entry index plus one, or 0 if empty.
+    /// The length is a power of two and at least twice the number of entries.
     table: Vec<usize>,
-    /// Numbers of the words that the current file has.
+    /// Indexes of the words in the current file.
     touched: Vec<usize>,
-    /// Of the files that have ended: which word, and how often it stands in which file.
+    /// Word index and hit for every word of every finished file.
     counts: Vec<(usize, Hit)>,
-    /// A word that the last chunk ended in; longer than a word may be when it is none.
+    /// The unfinished word at the end of the last chunk. Over-long if it must be skipped.
     pending: Vec<u8>,
 }
 
 impl Words {
-    /// Reads on in the current file. A word may go on in the next chunk.
+    /// Reads the next chunk of the current file. Words may span chunks.
     pub(crate) fn read(&mut self, chunk: &[u8]) {
         let mut rest = chunk;
         if !self.pending.is_empty() {
@@ -44,27 +43,27 @@ impl Words {
             }
             self.release();
         }
-        let mut place = 0;
-        while place < rest.len() {
-            if !WORD_BYTE[usize::from(rest[place])] {
-                place += 1;
+        let mut index = 0;
+        while index < rest.len() {
+            if !WORD_BYTE[usize::from(rest[index])] {
+                index += 1;
                 continue;
             }
-            let start = place;
+            let start = index;
             let mut hash = SEED;
-            while place < rest.len() && WORD_BYTE[usize::from(rest[place])] {
-                hash = mix(hash, rest[place]);
-                place += 1;
+            while index < rest.len() && WORD_BYTE[usize::from(rest[index])] {
+                hash = mix(hash, rest[index]);
+                index += 1;
             }
-            if place == rest.len() {
+            if index == rest.len() {
                 self.hold(&rest[start..]);
-            } else if place - start <= WORD_BYTES_MAX {
-                self.count(&rest[start..place], finish(hash));
+            } else if index - start <= WORD_BYTES_MAX {
+                self.count(&rest[start..index], finish(hash));
             }
         }
     }
 
-    /// Ends the current file; the next bytes are another's.
+    /// Finishes the current file.
     pub(crate) fn end_file(&mut self, file: u32) {
         self.release();
         for word in self.touched.drain(..) {
@@ -74,18 +73,17 @@ impl Words {
         }
     }
 
-    /// The number of words.
+    /// Returns the number of distinct words.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Gives the words in order of their bytes, each with its hits in the order in which
-    /// the files ended.
+    /// Visits the words in byte order, each with its hits in the order in which files finished.
     pub(crate) fn sorted<E>(
         &self,
         mut each: impl FnMut(&[u8], &[Hit]) -> Result<(), E>,
     ) -> Result<(), E> {
-        // Most comparisons end within eight bytes, and as numbers those need no loop.
+        // Most comparisons are decided by the first eight bytes, which compare as one integer.
         let mut order: Vec<(u64, usize)> =
             self.entries.iter().map(|entry| prefix(self.bytes(entry))).zip(0..).collect();
         order.sort_unstable_by(|left, right| {
@@ -99,28 +97,28 @@ impl Words {
         Ok(())
     }
 
-    /// All hits, those of one word together, and where each word's end.
+    /// Returns all hits grouped by word, and the end offset of each group.
     fn by_word(&self) -> (Vec<Hit>, Vec<usize>) {
-        let mut places = vec![0; self.entries.len()];
+        let mut offsets = vec![0; self.entries.len()];
         for (word, _) in &self.counts {
-            places[*word] += 1;
+            offsets[*word] += 1;
         }
         let mut start = 0;
-        for place in &mut places {
-            (*place, start) = (start, start + *place);
+        for index in &mut offsets {
+            (*index, start) = (start, start + *index);
         }
         let mut hits = vec![Hit { file: 0, count: 0 }; self.counts.len()];
         for (word, hit) in &self.counts {
-            hits[places[*word]] = *hit;
-            places[*word] += 1;
+            hits[offsets[*word]] = *hit;
+            offsets[*word] += 1;
         }
-        (hits, places)
+        (hits, offsets)
     }
 
     fn hold(&mut self, bytes: &[u8]) {
-        // One byte more than a word may have is enough to know that it is none.
-        let room = (WORD_BYTES_MAX + 1).saturating_sub(self.pending.len());
-        self.pending.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        // One byte over the limit is enough to know that the run is not a word.
+        let remaining = (WORD_BYTES_MAX + 1).saturating_sub(self.pending.len());
+        self.pending.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
     }
 
     fn release(&mut self) {
@@ -139,11 +137,11 @@ impl Words {
             self.grow();
         }
         let mask = self.table.len() - 1;
-        let mut place = hash as usize & mask;
+        let mut index = hash as usize & mask;
         loop {
-            let number = self.table[place];
+            let number = self.table[index];
             if number == 0 {
-                return self.add(word, hash, place);
+                return self.add(word, hash, index);
             }
             let entry = &self.entries[number - 1];
             if entry.hash == hash && self.bytes(entry) == word {
@@ -154,16 +152,16 @@ impl Words {
                 entry.count = entry.count.saturating_add(1);
                 return;
             }
-            place = (place + 1) & mask;
+            index = (index + 1) & mask;
         }
     }
 
-    fn add(&mut self, word: &[u8], hash: u32, place: usize) {
+    fn add(&mut self, word: &[u8], hash: u32, index: usize) {
         let start = self.arena.len();
         self.arena.extend_from_slice(word);
         self.touched.push(self.entries.len());
         self.entries.push(Entry { hash, start, len: word.len(), count: 1 });
-        self.table[place] = self.entries.len();
+        self.table[index] = self.entries.len();
     }
 
     fn grow(&mut self) {
@@ -171,11 +169,11 @@ impl Words {
         let mask = len - 1;
         self.table = vec![0; len];
         for (entry, number) in self.entries.iter().zip(1..) {
-            let mut place = entry.hash as usize & mask;
-            while self.table[place] != 0 {
-                place = (place + 1) & mask;
+            let mut index = entry.hash as usize & mask;
+            while self.table[index] != 0 {
+                index = (index + 1) & mask;
             }
-            self.table[place] = number;
+            self.table[index] = number;
         }
     }
 
@@ -189,7 +187,7 @@ impl Words {
     }
 }
 
-/// The first eight bytes as a number of the same order.
+/// Returns the first eight bytes as an order-preserving integer.
 fn prefix(word: &[u8]) -> u64 {
     let mut head = [0; 8];
     let len = word.len().min(8);
@@ -199,13 +197,13 @@ fn prefix(word: &[u8]) -> u64 {
 
 const SEED: u32 = 0x811c_9dc5;
 
-/// FNV-1a, 32 bits: one multiplication a byte, on the byte that the scan has in hand.
+/// One step of 32-bit FNV-1a, which is cheap enough to compute during the scan.
 #[inline]
 fn mix(hash: u32, byte: u8) -> u32 {
     (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
 }
 
-/// FNV's low bits are weak, and they are the ones that choose a place.
+/// Mixes in the high bits, because FNV's low bits are weak and they select the cell.
 #[inline]
 fn finish(hash: u32) -> u32 {
     hash ^ (hash >> 15)

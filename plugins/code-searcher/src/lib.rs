@@ -1,23 +1,21 @@
-//! The searching agent. What it takes and gives stands in `README.md` beside this
-//! file's folder.
+//! The search agent, which looks words up in index shards. See `README.md`.
 
-mod shelf;
+mod cache;
 
 use code_index_format::{FormatError, Query, encode_answer, shard_of};
 use quorate_sdk::agent::{Agent, Payload, Work, load, reply};
 use quorate_sdk::{Fault, invalid};
 
-use crate::shelf::Shelf;
+use crate::cache::ShardCache;
 
-/// A query of 100,000 words.
+/// Enough for a query of 100,000 words.
 const INPUT_BYTES_MAX: usize = 1 << 20;
 
-/// Hits in one answer; they take 8 MiB of the instance's memory, and as many again
-/// while they are encoded.
+/// Limit on hits per response. They take 8 MiB of memory, and as much again during encoding.
 const HITS_MAX: usize = 1 << 19;
 
 struct CodeSearcher {
-    shelf: Shelf,
+    cache: ShardCache,
 }
 
 impl Agent for CodeSearcher {
@@ -25,7 +23,7 @@ impl Agent for CodeSearcher {
     const CAPABILITIES: &'static [&'static str] = &["code-search"];
 
     fn start() -> Self {
-        Self { shelf: Shelf::default() }
+        Self { cache: ShardCache::default() }
     }
 
     fn handle(&mut self, work: Work) -> Result<Payload, Fault> {
@@ -33,35 +31,36 @@ impl Agent for CodeSearcher {
             return Err(invalid("this agent only searches"));
         }
         let input = load(work.input, INPUT_BYTES_MAX)?;
-        let query = Query::decode(&input).map_err(refusal)?;
-        let shards = u32::try_from(query.shards.len()).map_err(|_| refusal(FormatError::Number))?;
+        let query = Query::decode(&input).map_err(invalid_input)?;
+        let shards =
+            u32::try_from(query.shards.len()).map_err(|_| invalid_input(FormatError::Number))?;
         let mut answer = vec![Vec::new(); query.words.len()];
         let mut hits_left = HITS_MAX;
-        // Shard by shard, so that an index larger than the shelf is loaded once a query.
+        // Go shard by shard, so that each is loaded once per query even if the cache is too small.
         for (digest, number) in query.shards.iter().zip(0..) {
-            let asked: Vec<usize> = (0..query.words.len())
-                .filter(|place| shard_of(&query.words[*place], shards) == number)
+            let wanted: Vec<usize> = (0..query.words.len())
+                .filter(|index| shard_of(&query.words[*index], shards) == number)
                 .collect();
-            if asked.is_empty() {
+            if wanted.is_empty() {
                 continue;
             }
-            let shard = self.shelf.shard(digest)?;
+            let shard = self.cache.shard(digest)?;
             if (shard.number(), shard.shards()) != (number, shards) {
-                return Err(refusal(FormatError::Mismatch));
+                return Err(invalid_input(FormatError::Mismatch));
             }
-            for place in asked {
-                let hits = shard.find(&query.words[place]).map_err(refusal)?;
+            for index in wanted {
+                let hits = shard.find(&query.words[index]).map_err(invalid_input)?;
                 hits_left = hits_left
                     .checked_sub(hits.len())
-                    .ok_or_else(|| invalid("the answer has more hits than this agent gives"))?;
-                answer[place] = hits;
+                    .ok_or_else(|| invalid("too many hits; query fewer words"))?;
+                answer[index] = hits;
             }
         }
-        reply(encode_answer(&answer).map_err(refusal)?)
+        reply(encode_answer(&answer).map_err(invalid_input)?)
     }
 }
 
-fn refusal(error: FormatError) -> Fault {
+fn invalid_input(error: FormatError) -> Fault {
     invalid(error.reason())
 }
 

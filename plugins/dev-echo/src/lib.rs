@@ -1,4 +1,4 @@
-//! The agent that a local cluster begins with: it answers with what it is given.
+//! The default agent of a local development cluster, which returns its input.
 
 use quorate_sdk::Fault;
 use quorate_sdk::agent::{Agent, Payload, Work};

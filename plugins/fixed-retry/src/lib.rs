@@ -1,4 +1,4 @@
-//! The same pause after every failure; `README.md` is the document.
+//! Failure policy with a constant retry delay, as specified in `README.md`.
 
 use quorate_sdk::failure::{Action, Failure, FailurePolicy, Heard, is_over};
 use quorate_sdk::{Config, Fault, Snapshot};

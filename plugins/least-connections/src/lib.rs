@@ -1,5 +1,4 @@
-//! The least busy of a few drawn slots. What it promises stands in `README.md` beside
-//! this file's folder.
+//! Picks the least busy of a few randomly sampled slots, as specified in `README.md`.
 
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::{Choices, Config, Fault, Outcome, Slot, Snapshot};
@@ -30,19 +29,19 @@ impl Balancer for LeastConnections {
         self.slots = slots;
     }
 
-    fn patch(&mut self, _: usize, place: usize, value: i64) {
-        self.in_flight[place] = value.max(0);
+    fn patch(&mut self, _: usize, index: usize, value: i64) {
+        self.in_flight[index] = value.max(0);
     }
 
     fn pick(&mut self, _: u64, _: u32) -> Option<Slot> {
         let drawn = self.choices.draw(self.slots.len()).iter().copied();
-        let place = drawn.min_by_key(|place| self.in_flight[*place])?;
-        self.in_flight[place] = self.in_flight[place].saturating_add(1);
-        self.slots.get(place).copied()
+        let index = drawn.min_by_key(|index| self.in_flight[*index])?;
+        self.in_flight[index] = self.in_flight[index].saturating_add(1);
+        self.slots.get(index).copied()
     }
 
-    fn ended(&mut self, place: usize, _: u64, _: Outcome) {
-        self.in_flight[place] = (self.in_flight[place] - 1).max(0);
+    fn ended(&mut self, index: usize, _: u64, _: Outcome) {
+        self.in_flight[index] = (self.in_flight[index] - 1).max(0);
     }
 
     fn save(&self) -> Vec<u8> {

@@ -1,4 +1,4 @@
-//! Least used. What it promises stands in `README.md` beside this file's folder.
+//! Picks the slot with the fewest requests in flight, as specified in `README.md`.
 
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::{Config, Fault, Outcome, Slot, Snapshot, Tournament, invalid};
@@ -15,7 +15,7 @@ impl Balancer for LeastUsed {
 
     fn open(_: &Config, _: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         if prior.is_some_and(|prior| !prior.body.is_empty()) {
-            return Err(invalid("the saved state has another length"));
+            return Err(invalid("the saved state has the wrong length"));
         }
         Ok(Self { slots: Vec::new(), in_flight: Tournament::default() })
     }
@@ -30,19 +30,19 @@ impl Balancer for LeastUsed {
         self.slots = slots;
     }
 
-    fn patch(&mut self, _: usize, place: usize, value: i64) {
-        self.in_flight.set(place, value.max(0));
+    fn patch(&mut self, _: usize, index: usize, value: i64) {
+        self.in_flight.set(index, value.max(0));
     }
 
     fn pick(&mut self, _: u64, _: u32) -> Option<Slot> {
-        let place = self.in_flight.lowest();
-        let slot = *self.slots.get(place)?;
-        self.in_flight.set(place, self.in_flight.key(place).saturating_add(1));
+        let index = self.in_flight.lowest();
+        let slot = *self.slots.get(index)?;
+        self.in_flight.set(index, self.in_flight.key(index).saturating_add(1));
         Some(slot)
     }
 
-    fn ended(&mut self, place: usize, _: u64, _: Outcome) {
-        self.in_flight.set(place, (self.in_flight.key(place) - 1).max(0));
+    fn ended(&mut self, index: usize, _: u64, _: Outcome) {
+        self.in_flight.set(index, (self.in_flight.key(index) - 1).max(0));
     }
 
     fn save(&self) -> Vec<u8> {

@@ -1,5 +1,5 @@
-//! The requirement's score. What it promises stands in `README.md` beside this file's
-//! folder. The part of a score that readings give is kept, and so is who is lowest.
+//! Picks the slot with the lowest score of load, latency and failure rate, as specified in
+//! `README.md`. Caches the measured part of each score, and the minimum in a tournament tree.
 
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::{Config, Fault, Outcome, Slot, Snapshot, Tournament, invalid};
@@ -16,7 +16,7 @@ const CAPACITY_MAX: i64 = 1_000_000;
 const SINCE_MAX: i64 = 1_000_000;
 
 #[derive(Clone, Copy, Default)]
-struct Seat {
+struct Endpoint {
     load: i64,
     /// 3 · latency + 20 · failure.
     rest: i64,
@@ -26,7 +26,7 @@ struct Seat {
     since: i64,
 }
 
-impl Seat {
+impl Endpoint {
     fn set(&mut self, feature: usize, value: i64) {
         match feature {
             LOAD => {
@@ -48,7 +48,7 @@ impl Seat {
 
 struct LoadAware {
     slots: Vec<Slot>,
-    seats: Vec<Seat>,
+    endpoints: Vec<Endpoint>,
     scores: Tournament,
 }
 
@@ -59,9 +59,9 @@ impl Balancer for LoadAware {
 
     fn open(_: &Config, _: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         if prior.is_some_and(|prior| !prior.body.is_empty()) {
-            return Err(invalid("the saved state has another length"));
+            return Err(invalid("the saved state has the wrong length"));
         }
-        Ok(Self { slots: Vec::new(), seats: Vec::new(), scores: Tournament::default() })
+        Ok(Self { slots: Vec::new(), endpoints: Vec::new(), scores: Tournament::default() })
     }
 
     fn slots(&self) -> &[Slot] {
@@ -69,35 +69,35 @@ impl Balancer for LoadAware {
     }
 
     fn replace(&mut self, slots: Vec<Slot>, columns: Columns<'_>) {
-        self.seats = vec![Seat::default(); slots.len()];
+        self.endpoints = vec![Endpoint::default(); slots.len()];
         for feature in [LOAD, LATENCY_US, SUCCESS_PPM, CAPACITY] {
-            for (seat, value) in self.seats.iter_mut().zip(columns.column(feature)) {
-                seat.set(feature, *value);
+            for (endpoint, value) in self.endpoints.iter_mut().zip(columns.column(feature)) {
+                endpoint.set(feature, *value);
             }
         }
-        self.scores = Tournament::new(self.seats.iter().map(Seat::score).collect());
+        self.scores = Tournament::new(self.endpoints.iter().map(Endpoint::score).collect());
         self.slots = slots;
     }
 
-    fn patch(&mut self, feature: usize, place: usize, value: i64) {
-        let seat = &mut self.seats[place];
-        seat.set(feature, value);
-        self.scores.set(place, seat.score());
+    fn patch(&mut self, feature: usize, index: usize, value: i64) {
+        let endpoint = &mut self.endpoints[index];
+        endpoint.set(feature, value);
+        self.scores.set(index, endpoint.score());
     }
 
     fn pick(&mut self, _: u64, _: u32) -> Option<Slot> {
-        let place = self.scores.lowest();
-        let slot = *self.slots.get(place)?;
-        let seat = &mut self.seats[place];
-        seat.since = (seat.since + 1).min(SINCE_MAX);
-        self.scores.set(place, seat.score());
+        let index = self.scores.lowest();
+        let slot = *self.slots.get(index)?;
+        let endpoint = &mut self.endpoints[index];
+        endpoint.since = (endpoint.since + 1).min(SINCE_MAX);
+        self.scores.set(index, endpoint.score());
         Some(slot)
     }
 
-    fn ended(&mut self, place: usize, _: u64, _: Outcome) {
-        let seat = &mut self.seats[place];
-        seat.since = (seat.since - 1).max(0);
-        self.scores.set(place, seat.score());
+    fn ended(&mut self, index: usize, _: u64, _: Outcome) {
+        let endpoint = &mut self.endpoints[index];
+        endpoint.since = (endpoint.since - 1).max(0);
+        self.scores.set(index, endpoint.score());
     }
 
     fn save(&self) -> Vec<u8> {

@@ -1,34 +1,34 @@
-//! Peak-EWMA over d choices. What it promises, and every rounding, stands in
-//! `README.md` beside this file's folder. Here is what makes it fast: the penalty is
-//! kept with the estimate it follows from, ages are told by a shift, and five choices
-//! need no memory but the stack.
+//! Peak-EWMA over d random choices. `README.md` specifies the algorithm and its rounding.
+//!
+//! For speed, each penalty is cached with its estimate, decay is a bit shift, and sampling uses
+//! only the stack.
 
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::{Config, Fault, Outcome, Slot, Snapshot, SplitMix64, invalid};
 
 const CHOICES_MAX: usize = 16;
-/// Drawings of so many are made without a loop.
-const CHOICES_USUAL: usize = 5;
-/// The drawing where there are no more slots than choices.
-const EVERY_PLACE: [usize; CHOICES_MAX] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
+/// The default sample size, for which sampling is unrolled.
+const CHOICES_DEFAULT: usize = 5;
+/// The sample when there are no more slots than choices.
+const ALL_INDEXES: [usize; CHOICES_MAX] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 const IN_FLIGHT_MAX: u64 = 65_535;
 const ONE_PPM: u32 = 1_000_000;
 const SUCCESS_PPM_MIN: u32 = 62_500;
 const HALVINGS_MAX: u64 = 31;
-const SEAT_LEN: usize = 20;
+const RECORD_LEN: usize = 20;
 
 #[derive(Clone, Copy)]
-struct Seat {
+struct Endpoint {
     in_flight: u64,
     at: u64,
     /// Zero while unknown.
     latency_us: u32,
     success_ppm: u32,
-    /// 256 / success², for `success_ppm` as it stands.
+    /// Cached 256 / success² for the current `success_ppm`.
     penalty: u64,
 }
 
-impl Seat {
+impl Endpoint {
     fn new(latency_us: u32, success_ppm: u32, at: u64) -> Self {
         let penalty = penalty(success_ppm);
         Self { in_flight: 0, at, latency_us, success_ppm, penalty }
@@ -75,7 +75,7 @@ fn aged(success_ppm: u32, halvings: u64) -> u32 {
     ONE_PPM - ((ONE_PPM - success_ppm) >> halvings)
 }
 
-/// A length as a number of the contract; on the guest's target they are the same.
+/// Converts a length to `u32`, which is lossless on wasm32.
 fn number(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }
@@ -86,10 +86,10 @@ fn in_flight(value: i64) -> u64 {
 
 struct PeakEwma {
     slots: Vec<Slot>,
-    seats: Vec<Seat>,
+    endpoints: Vec<Endpoint>,
     choices: usize,
     half_life: u64,
-    /// A half-life in ticks is 2 to the power of this.
+    /// Log2 of the half-life in ticks.
     span_bits: u32,
     random: SplitMix64,
     tick: u64,
@@ -101,33 +101,34 @@ impl PeakEwma {
         ((self.tick - at) >> self.span_bits).min(HALVINGS_MAX)
     }
 
-    /// Draws distinct places by Floyd's algorithm.
+    /// Samples distinct indexes with Floyd's algorithm.
     #[inline(always)]
     fn draw(&mut self, drawn: &mut [usize]) {
         let first = self.slots.len() - drawn.len();
         for nth in 0..drawn.len() {
             let last = first + nth;
-            let place = self.random.below(number(last + 1)) as usize;
-            // Without a branch on what was drawn: no processor foresees it.
-            let seen = drawn[..nth].iter().fold(false, |seen, earlier| seen | (*earlier == place));
-            drawn[nth] = if seen { last } else { place };
+            let index = self.random.below(number(last + 1)) as usize;
+            // Branch-free, because random values defeat branch prediction.
+            let seen = drawn[..nth].iter().fold(false, |seen, earlier| seen | (*earlier == index));
+            drawn[nth] = if seen { last } else { index };
         }
     }
 
-    /// The place with the lowest price; of equal ones the lowest. Written without a branch on
-    /// prices, which are as good as random.
+    /// Returns the index with the lowest price, preferring the lower index on ties. Branch-free,
+    /// because prices are unpredictable.
     #[inline(always)]
-    fn best(&self, places: &[usize]) -> usize {
-        // One less than each, so that zero, which is unknown, becomes the highest.
-        let latencies = places.iter().map(|place| self.seats[*place].latency_us.wrapping_sub(1));
+    fn best(&self, indexes: &[usize]) -> usize {
+        // Subtract one so that zero (unknown) wraps to the maximum.
+        let latencies =
+            indexes.iter().map(|index| self.endpoints[*index].latency_us.wrapping_sub(1));
         let best_us = latencies.fold(u32::MAX, u32::min).wrapping_add(1).max(1);
         let (mut best, mut lowest) = (usize::MAX, u64::MAX);
-        for &place in places {
-            let seat = &self.seats[place];
-            let price = seat.price(self.halvings(seat.at), best_us);
+        for &index in indexes {
+            let endpoint = &self.endpoints[index];
+            let price = endpoint.price(self.halvings(endpoint.at), best_us);
             // No price reaches u64::MAX, so the first one always wins.
-            let wins = (price < lowest) | ((price == lowest) & (place < best));
-            best = if wins { place } else { best };
+            let wins = (price < lowest) | ((price == lowest) & (index < best));
+            best = if wins { index } else { best };
             lowest = if wins { price } else { lowest };
         }
         best
@@ -138,7 +139,7 @@ impl PeakEwma {
         self.random = SplitMix64::new(body.u64()?);
         self.tick = body.u64()?;
         let count = body.u32()? as usize;
-        if body.0.len() != count.checked_mul(SEAT_LEN)? {
+        if body.0.len() != count.checked_mul(RECORD_LEN)? {
             return None;
         }
         for _ in 0..count {
@@ -149,7 +150,7 @@ impl PeakEwma {
                 return None;
             }
             self.slots.push(slot);
-            self.seats.push(Seat::new(latency_us, success_ppm, at));
+            self.endpoints.push(Endpoint::new(latency_us, success_ppm, at));
         }
         Some(())
     }
@@ -169,7 +170,7 @@ impl Balancer for PeakEwma {
     fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let mut policy = Self {
             slots: Vec::new(),
-            seats: Vec::new(),
+            endpoints: Vec::new(),
             choices: usize::try_from(config.number("choices", 5, CHOICES_MAX as u64)?)
                 .unwrap_or(CHOICES_MAX),
             half_life: config.number("half-life", 64, 1_000_000)?,
@@ -178,7 +179,7 @@ impl Balancer for PeakEwma {
             tick: 0,
         };
         if let Some(prior) = prior {
-            policy.restore(&prior.body).ok_or_else(|| invalid("the saved state is broken"))?;
+            policy.restore(&prior.body).ok_or_else(|| invalid("the saved state is corrupt"))?;
         }
         policy.measure();
         Ok(policy)
@@ -189,25 +190,25 @@ impl Balancer for PeakEwma {
     }
 
     fn replace(&mut self, slots: Vec<Slot>, columns: Columns<'_>) {
-        let mut seats = Vec::with_capacity(slots.len());
+        let mut endpoints = Vec::with_capacity(slots.len());
         let mut old = 0;
         for (slot, count) in slots.iter().zip(columns.column(0)) {
             while self.slots.get(old).is_some_and(|known| known < slot) {
                 old += 1;
             }
-            let mut seat = match self.slots.get(old) {
-                Some(known) if known == slot => self.seats[old],
-                _ => Seat::new(0, ONE_PPM, self.tick),
+            let mut endpoint = match self.slots.get(old) {
+                Some(known) if known == slot => self.endpoints[old],
+                _ => Endpoint::new(0, ONE_PPM, self.tick),
             };
-            seat.in_flight = in_flight(*count);
-            seats.push(seat);
+            endpoint.in_flight = in_flight(*count);
+            endpoints.push(endpoint);
         }
-        (self.slots, self.seats) = (slots, seats);
+        (self.slots, self.endpoints) = (slots, endpoints);
         self.measure();
     }
 
-    fn patch(&mut self, _: usize, place: usize, value: i64) {
-        self.seats[place].in_flight = in_flight(value);
+    fn patch(&mut self, _: usize, index: usize, value: i64) {
+        self.endpoints[index].in_flight = in_flight(value);
     }
 
     fn pick(&mut self, _: u64, _: u32) -> Option<Slot> {
@@ -215,44 +216,44 @@ impl Balancer for PeakEwma {
         if count == 0 {
             return None;
         }
-        let place = if count <= self.choices {
-            self.best(&EVERY_PLACE[..count])
-        } else if self.choices == CHOICES_USUAL {
-            let mut drawn = [0; CHOICES_USUAL];
+        let index = if count <= self.choices {
+            self.best(&ALL_INDEXES[..count])
+        } else if self.choices == CHOICES_DEFAULT {
+            let mut drawn = [0; CHOICES_DEFAULT];
             self.draw(&mut drawn);
             self.best(&drawn)
         } else {
-            let mut drawn = EVERY_PLACE;
+            let mut drawn = ALL_INDEXES;
             let drawn = &mut drawn[..self.choices];
             self.draw(drawn);
             self.best(drawn)
         };
-        let seat = &mut self.seats[place];
-        seat.in_flight = (seat.in_flight + 1).min(IN_FLIGHT_MAX);
-        self.slots.get(place).copied()
+        let endpoint = &mut self.endpoints[index];
+        endpoint.in_flight = (endpoint.in_flight + 1).min(IN_FLIGHT_MAX);
+        self.slots.get(index).copied()
     }
 
-    fn ended(&mut self, place: usize, latency_us: u64, outcome: Outcome) {
-        let halvings = self.halvings(self.seats[place].at);
-        let seat = &mut self.seats[place];
-        seat.in_flight = seat.in_flight.saturating_sub(1);
+    fn ended(&mut self, index: usize, latency_us: u64, outcome: Outcome) {
+        let halvings = self.halvings(self.endpoints[index].at);
+        let endpoint = &mut self.endpoints[index];
+        endpoint.in_flight = endpoint.in_flight.saturating_sub(1);
         if outcome != Outcome::Unused {
-            seat.learn(halvings, latency_us, outcome);
+            endpoint.learn(halvings, latency_us, outcome);
             self.tick += 1;
-            seat.at = self.tick;
+            endpoint.at = self.tick;
         }
     }
 
     fn save(&self) -> Vec<u8> {
-        let mut body = Vec::with_capacity(SEAT_LEN * (self.slots.len() + 1));
+        let mut body = Vec::with_capacity(RECORD_LEN * (self.slots.len() + 1));
         body.extend_from_slice(&self.random.state.to_le_bytes());
         body.extend_from_slice(&self.tick.to_le_bytes());
         body.extend_from_slice(&number(self.slots.len()).to_le_bytes());
-        for (slot, seat) in self.slots.iter().zip(&self.seats) {
-            for word in [*slot, seat.latency_us, seat.success_ppm] {
+        for (slot, endpoint) in self.slots.iter().zip(&self.endpoints) {
+            for word in [*slot, endpoint.latency_us, endpoint.success_ppm] {
                 body.extend_from_slice(&word.to_le_bytes());
             }
-            body.extend_from_slice(&seat.at.to_le_bytes());
+            body.extend_from_slice(&endpoint.at.to_le_bytes());
         }
         body
     }

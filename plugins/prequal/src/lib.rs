@@ -1,5 +1,5 @@
-//! Prequal's rule over readings that the host gives. What it promises stands in
-//! `README.md` beside this file's folder. Hot or cold, a slot's rank is one number.
+//! Prequal's hot-cold rule over measurements from the host, as specified in `README.md`. A slot's
+//! rank is encoded as one integer, whether it is hot or cold.
 
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::{Choices, Config, Fault, Outcome, Slot, Snapshot};
@@ -11,12 +11,12 @@ const IN_FLIGHT_MAX: u64 = 65_535;
 const LATENCY_US_MAX: u64 = u32::MAX as u64;
 
 #[derive(Clone, Copy, Default)]
-struct Seat {
+struct Endpoint {
     in_flight: u64,
     latency_us: u64,
 }
 
-impl Seat {
+impl Endpoint {
     fn set(&mut self, feature: usize, value: i64) {
         let value = u64::try_from(value).unwrap_or(0);
         match feature {
@@ -37,21 +37,22 @@ impl Seat {
 
 struct Prequal {
     slots: Vec<Slot>,
-    seats: Vec<Seat>,
+    endpoints: Vec<Endpoint>,
     choices: Choices,
     quantile: u64,
-    /// `None` since the host last gave a reading.
+    /// Cached hot threshold, cleared whenever the host sends a measurement.
     threshold: Option<u64>,
 }
 
 impl Prequal {
-    /// The count at the quantile, in a pool that is not empty.
+    /// Computes the in-flight count at the quantile. The pool must not be empty.
     #[cold]
     fn measure(&mut self) -> u64 {
-        let mut counts: Vec<u64> = self.seats.iter().map(|seat| seat.in_flight).collect();
+        let mut counts: Vec<u64> =
+            self.endpoints.iter().map(|endpoint| endpoint.in_flight).collect();
         let number = self.quantile * counts.len() as u64 / 100;
-        let place = usize::try_from(number.saturating_sub(1)).unwrap_or(0);
-        let (_, threshold, _) = counts.select_nth_unstable(place);
+        let index = usize::try_from(number.saturating_sub(1)).unwrap_or(0);
+        let (_, threshold, _) = counts.select_nth_unstable(index);
         self.threshold = Some(*threshold);
         *threshold
     }
@@ -66,7 +67,7 @@ impl Balancer for Prequal {
     fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         Ok(Self {
             slots: Vec::new(),
-            seats: Vec::new(),
+            endpoints: Vec::new(),
             choices: Choices::open(config, 3, seed, prior)?,
             quantile: config.number("quantile", 40, 99)?,
             threshold: None,
@@ -78,17 +79,17 @@ impl Balancer for Prequal {
     }
 
     fn replace(&mut self, slots: Vec<Slot>, columns: Columns<'_>) {
-        self.seats = vec![Seat::default(); slots.len()];
+        self.endpoints = vec![Endpoint::default(); slots.len()];
         for feature in [IN_FLIGHT, LATENCY_US] {
-            for (seat, value) in self.seats.iter_mut().zip(columns.column(feature)) {
-                seat.set(feature, *value);
+            for (endpoint, value) in self.endpoints.iter_mut().zip(columns.column(feature)) {
+                endpoint.set(feature, *value);
             }
         }
         (self.slots, self.threshold) = (slots, None);
     }
 
-    fn patch(&mut self, feature: usize, place: usize, value: i64) {
-        self.seats[place].set(feature, value);
+    fn patch(&mut self, feature: usize, index: usize, value: i64) {
+        self.endpoints[index].set(feature, value);
         self.threshold = None;
     }
 
@@ -99,15 +100,15 @@ impl Balancer for Prequal {
             None => self.measure(),
         };
         let drawn = self.choices.draw(self.slots.len()).iter().copied();
-        let place = drawn.min_by_key(|place| self.seats[*place].rank(threshold))?;
-        let seat = &mut self.seats[place];
-        seat.in_flight = (seat.in_flight + 1).min(IN_FLIGHT_MAX);
-        self.slots.get(place).copied()
+        let index = drawn.min_by_key(|index| self.endpoints[*index].rank(threshold))?;
+        let endpoint = &mut self.endpoints[index];
+        endpoint.in_flight = (endpoint.in_flight + 1).min(IN_FLIGHT_MAX);
+        self.slots.get(index).copied()
     }
 
-    fn ended(&mut self, place: usize, _: u64, _: Outcome) {
-        let seat = &mut self.seats[place];
-        seat.in_flight = seat.in_flight.saturating_sub(1);
+    fn ended(&mut self, index: usize, _: u64, _: Outcome) {
+        let endpoint = &mut self.endpoints[index];
+        endpoint.in_flight = endpoint.in_flight.saturating_sub(1);
     }
 
     fn save(&self) -> Vec<u8> {

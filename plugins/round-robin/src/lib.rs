@@ -1,11 +1,11 @@
-//! Round robin. What it promises stands in `README.md` beside this file's folder.
+//! Round robin, as specified in `README.md`.
 
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::{Config, Fault, Outcome, Slot, Snapshot, invalid};
 
 struct RoundRobin {
     slots: Vec<Slot>,
-    /// The place of the next pick; `slots.len()` stands for the first.
+    /// Index of the next pick. `slots.len()` wraps to the first.
     next: usize,
     last: Option<Slot>,
 }
@@ -20,7 +20,7 @@ impl Balancer for RoundRobin {
         let last = match body.first_chunk() {
             None if body.is_empty() => None,
             Some(bytes) if body.len() == 4 => Some(Slot::from_le_bytes(*bytes)),
-            _ => return Err(invalid("the saved state has another length")),
+            _ => return Err(invalid("the saved state has the wrong length")),
         };
         Ok(Self { slots: Vec::new(), next: 0, last })
     }
@@ -37,9 +37,9 @@ impl Balancer for RoundRobin {
     fn patch(&mut self, _: usize, _: usize, _: i64) {}
 
     fn pick(&mut self, _: u64, _: u32) -> Option<Slot> {
-        let place = if self.next < self.slots.len() { self.next } else { 0 };
-        let slot = *self.slots.get(place)?;
-        self.next = place + 1;
+        let index = if self.next < self.slots.len() { self.next } else { 0 };
+        let slot = *self.slots.get(index)?;
+        self.next = index + 1;
         self.last = Some(slot);
         Some(slot)
     }
@@ -50,11 +50,11 @@ impl Balancer for RoundRobin {
         }
         let mut wanted = count as usize;
         while wanted > 0 {
-            let place = if self.next < self.slots.len() { self.next } else { 0 };
-            let run = &self.slots[place..self.slots.len().min(place + wanted)];
+            let index = if self.next < self.slots.len() { self.next } else { 0 };
+            let run = &self.slots[index..self.slots.len().min(index + wanted)];
             picked.extend_from_slice(run);
             wanted -= run.len();
-            self.next = place + run.len();
+            self.next = index + run.len();
             self.last = run.last().copied();
         }
     }

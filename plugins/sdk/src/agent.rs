@@ -1,4 +1,4 @@
-//! An agent as its author sees it: work in, payload or fault out.
+//! The [`Agent`] trait, and functions for reading and writing payloads.
 
 use crate::{Fault, invalid};
 
@@ -8,29 +8,45 @@ pub use crate::bindings::agent::quorate::host::{calls, clock, http, keys, log, o
 
 use crate::bindings::agent::quorate::host::blobs;
 
-/// Results up to this many bytes go inline; the contract allows 64 KiB in a task, and
-/// the rest is left to the envelope.
+/// Size limit for inline results. Tasks allow 64 KiB, and the rest is left for the envelope.
 pub const INLINE_BYTES_MAX: usize = 60 * 1024;
 
-/// One read or write of a blob, bytes; the host gives at most 1 MiB.
+/// Size of one blob read or write. The host returns at most 1 MiB per read.
 const CHUNK_BYTES: u32 = 256 * 1024;
 
-/// A worker. One instance does one piece of work at a time and may keep what it likes
-/// between them; the host may drop it at any time.
+/// Executes tasks and calls. An instance handles one work item at a time and may keep state between
+/// them, but the host may drop it at any time.
+///
+/// ```
+/// use quorate_sdk::Fault;
+/// use quorate_sdk::agent::{Agent, Payload, Work, load, reply};
+///
+/// struct Shout;
+///
+/// impl Agent for Shout {
+///     const NAME: &'static str = "shout";
+///     const CAPABILITIES: &'static [&'static str] = &["shout"];
+///
+///     fn start() -> Self { Self }
+///     fn handle(&mut self, work: Work) -> Result<Payload, Fault> {
+///         reply(load(work.input, 1 << 20)?.to_ascii_uppercase())
+///     }
+/// }
+/// ```
 pub trait Agent: Sized + 'static {
-    /// Its name.
+    /// The agent's name.
     const NAME: &'static str;
-    /// The names under which tasks and calls find it.
+    /// The capability names by which tasks and calls are routed to this agent.
     const CAPABILITIES: &'static [&'static str];
 
-    /// A new instance.
+    /// Creates an instance.
     fn start() -> Self;
 
-    /// Does one piece of work.
+    /// Executes one work item.
     fn handle(&mut self, work: Work) -> Result<Payload, Fault>;
 }
 
-/// The bytes of a payload that must fit into memory: at most `bytes_max`.
+/// Returns a payload's bytes. Fails if the payload is a blob larger than `bytes_max`.
 pub fn load(payload: Payload, bytes_max: usize) -> Result<Vec<u8>, Fault> {
     match payload {
         Payload::Inline(bytes) => Ok(bytes),
@@ -38,7 +54,7 @@ pub fn load(payload: Payload, bytes_max: usize) -> Result<Vec<u8>, Fault> {
     }
 }
 
-/// A whole blob of at most `bytes_max`.
+/// Reads a whole blob. Fails if it is larger than `bytes_max`.
 pub fn load_blob(digest: &str, bytes_max: usize) -> Result<Vec<u8>, Fault> {
     let mut bytes = Vec::new();
     let reader = blobs::Reader::open(digest)?;
@@ -58,7 +74,7 @@ pub fn load_blob(digest: &str, bytes_max: usize) -> Result<Vec<u8>, Fault> {
     }
 }
 
-/// Reads a blob from beginning to end, and gives its chunks to `each`.
+/// Streams a blob, passing each chunk to `each`.
 pub fn read_blob(digest: &str, mut each: impl FnMut(&[u8])) -> Result<(), Fault> {
     let reader = blobs::Reader::open(digest)?;
     loop {
@@ -70,7 +86,7 @@ pub fn read_blob(digest: &str, mut each: impl FnMut(&[u8])) -> Result<(), Fault>
     }
 }
 
-/// A result: inline where it is small, else written as a blob.
+/// Builds a result payload: inline if it is small, otherwise stored as a blob.
 pub fn reply(bytes: Vec<u8>) -> Result<Payload, Fault> {
     if bytes.len() <= INLINE_BYTES_MAX {
         return Ok(Payload::Inline(bytes));
@@ -83,7 +99,7 @@ pub fn reply(bytes: Vec<u8>) -> Result<Payload, Fault> {
     Ok(Payload::Blob((digest, bytes.len() as u64)))
 }
 
-/// What `describe` says of an agent.
+/// Builds the result of `describe`.
 #[doc(hidden)]
 pub fn descriptor<A: Agent>() -> contract::Descriptor {
     contract::Descriptor {
@@ -92,12 +108,12 @@ pub fn descriptor<A: Agent>() -> contract::Descriptor {
     }
 }
 
-/// Makes a component of a type that implements [`agent::Agent`](crate::agent::Agent).
+/// Exports a type that implements [`Agent`](crate::agent::Agent) as the component.
 #[macro_export]
 macro_rules! export_agent {
     ($agent:ty) => {
         std::thread_local! {
-            // The guest has one thread, so this is the instance.
+            // Guests are single-threaded, so this is the only instance.
             static QUORATE_AGENT: std::cell::RefCell<Option<$agent>> =
                 const { std::cell::RefCell::new(None) };
         }

@@ -1,8 +1,7 @@
-//! A balancer as its author sees it, and what stands between it and the contract.
+//! The [`Balancer`] trait and its adapter to the WIT interface.
 //!
-//! The author works with *places*: the pool's slots are ascending, and place i is
-//! the i-th of them. [`Pool`] checks what the host pushes, turns slots into places
-//! and refuses what does not fit before the author's code has seen any of it.
+//! A pool's slots are ascending, and a balancer refers to them by *index* in that list. The adapter
+//! validates the host's input and converts slots to indexes before calling the balancer.
 
 use core::cell::RefCell;
 
@@ -11,56 +10,78 @@ use crate::{Fault, Outcome, Slot, Snapshot, invalid};
 
 pub use crate::bindings::policy::exports::quorate::balancer::balancing as contract;
 
-/// Most picks in one batch.
+/// Maximum number of picks in one batch.
 pub const BATCH_MAX: u32 = 1024;
 
-/// A snapshot's body is at most this long, bytes.
+/// Size limit for a snapshot body.
 pub const SNAPSHOT_BYTES_MAX: usize = 1 << 20;
 
-/// Which endpoint should do this piece of work?
+/// A load-balancing policy, which picks the endpoint for each work item.
+///
+/// ```
+/// use quorate_sdk::balancer::{Balancer, Columns};
+/// use quorate_sdk::{Config, Fault, Outcome, Slot, Snapshot};
+///
+/// struct Lowest(Vec<Slot>);
+///
+/// impl Balancer for Lowest {
+///     const NAME: &'static str = "lowest";
+///     const STATE_SCHEMA: u32 = 1;
+///     const FEATURES: &'static [&'static str] = &[];
+///
+///     fn open(_: &Config, _seed: u64, _: Option<&Snapshot>) -> Result<Self, Fault> {
+///         Ok(Self(Vec::new()))
+///     }
+///     fn slots(&self) -> &[Slot] { &self.0 }
+///     fn replace(&mut self, slots: Vec<Slot>, _: Columns<'_>) { self.0 = slots }
+///     fn patch(&mut self, _feature: usize, _index: usize, _value: i64) {}
+///     fn pick(&mut self, _key: u64, _cost: u32) -> Option<Slot> { self.0.first().copied() }
+///     fn ended(&mut self, _index: usize, _latency_us: u64, _: Outcome) {}
+///     fn save(&self) -> Vec<u8> { Vec::new() }
+/// }
+/// ```
 pub trait Balancer: Sized + 'static {
-    /// Its name.
+    /// The policy's name.
     const NAME: &'static str;
-    /// The schema of what [`Balancer::save`] writes.
+    /// The snapshot schema that [`Balancer::save`] writes.
     const STATE_SCHEMA: u32;
-    /// The schemas that it opens from.
+    /// The snapshot schemas that [`Balancer::open`] accepts.
     const READS_SCHEMAS: &'static [u32] = &[Self::STATE_SCHEMA];
-    /// The columns it wants, by their names in the contract.
+    /// The feature columns to receive, by their names in the WIT interface.
     const FEATURES: &'static [&'static str];
-    /// Most picks in one batch. One that says 1 is asked for each call by itself, with its key.
+    /// Maximum batch size. With 1, the host requests each pick separately with its own key.
     const PICKS_MAX: u32 = BATCH_MAX;
-    /// The keys that its configuration may have.
+    /// The allowed configuration keys.
     const CONFIG_KEYS: &'static [&'static str] = &[];
 
-    /// An empty pool, in a predecessor's state where one is given; its schema is then one
-    /// of `READS_SCHEMAS`.
+    /// Creates an empty pool, restoring `prior` if given. Its schema is in `READS_SCHEMAS`.
     fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault>;
 
-    /// The slots as of the last `replace`.
+    /// Returns the slots from the last `replace`.
     fn slots(&self) -> &[Slot];
 
-    /// New slots, ascending, with their values.
+    /// Replaces the slots, which are ascending, and their feature values.
     fn replace(&mut self, slots: Vec<Slot>, columns: Columns<'_>);
 
-    /// A new value of one feature at one place.
-    fn patch(&mut self, feature: usize, place: usize, value: i64);
+    /// Updates one feature of the slot at `index`.
+    fn patch(&mut self, feature: usize, index: usize, value: i64);
 
-    /// The slot to use, or none in an empty pool. Equal choices go to the lowest.
+    /// Picks a slot, or `None` if the pool is empty. Ties go to the lowest slot.
     fn pick(&mut self, key: u64, cost: u32) -> Option<Slot>;
 
-    /// As many picks one after the other, appended to `picked`.
+    /// Makes `count` consecutive picks and appends them to `picked`.
     fn pick_batch(&mut self, first_key: u64, count: u32, picked: &mut Vec<Slot>) {
         picked.extend((0..count).map_while(|nth| self.pick(first_key.wrapping_add(nth.into()), 1)));
     }
 
-    /// How a pick of the slot at this place ended.
-    fn ended(&mut self, place: usize, latency_us: u64, outcome: Outcome);
+    /// Reports the outcome of a pick of the slot at `index`.
+    fn ended(&mut self, index: usize, latency_us: u64, outcome: Outcome);
 
-    /// The body of its snapshot.
+    /// Returns the snapshot body.
     fn save(&self) -> Vec<u8>;
 }
 
-/// The values that came with a `replace`.
+/// The feature values passed to [`Balancer::replace`].
 #[derive(Clone, Copy, Debug)]
 pub struct Columns<'a> {
     values: &'a [i64],
@@ -68,24 +89,30 @@ pub struct Columns<'a> {
 }
 
 impl<'a> Columns<'a> {
-    /// The column of one feature, one value a slot; empty where there is no such feature.
+    /// Returns one feature's value for each slot, or an empty slice for an unknown feature.
     pub fn column(self, feature: usize) -> &'a [i64] {
         let start = feature.saturating_mul(self.slots);
         self.values.get(start..start.saturating_add(self.slots)).unwrap_or(&[])
     }
 }
 
-/// The place of a slot among ascending slots.
+/// Returns the index of `slot` in an ascending list of slots.
 #[inline]
-pub fn place_of(slots: &[Slot], slot: Slot) -> Option<usize> {
-    // Most pools are 0, 1, 2, … without gaps, and then the slot is its own place.
+pub fn index_of(slots: &[Slot], slot: Slot) -> Option<usize> {
+    // Most pools are 0, 1, 2, … without gaps, so the slot is usually its own index.
     if slots.get(slot as usize) == Some(&slot) {
         return Some(slot as usize);
     }
     slots.binary_search(&slot).ok()
 }
 
-/// One open pool behind the contract.
+/// Former name of [`index_of`].
+#[deprecated(note = "renamed to `index_of`")]
+pub fn place_of(slots: &[Slot], slot: Slot) -> Option<usize> {
+    index_of(slots, slot)
+}
+
+/// Implements the WIT `pool` resource for a balancer.
 #[doc(hidden)]
 pub struct Pool<B> {
     inner: RefCell<Inner<B>>,
@@ -93,7 +120,7 @@ pub struct Pool<B> {
 
 struct Inner<B> {
     balancer: B,
-    /// Observations so far, the predecessors' included.
+    /// Number of observations, including those of predecessors.
     applied: u64,
 }
 
@@ -125,7 +152,7 @@ impl<B: Balancer> contract::GuestPool for Pool<B> {
             return Err(invalid("the slots do not ascend"));
         }
         if Some(columns.len()) != slots.len().checked_mul(B::FEATURES.len()) {
-            return Err(invalid("the columns do not have one value a slot"));
+            return Err(invalid("each column needs one value per slot"));
         }
         let columns = Columns { values: &columns, slots: slots.len() };
         self.inner.borrow_mut().balancer.replace(slots, columns);
@@ -138,15 +165,15 @@ impl<B: Balancer> contract::GuestPool for Pool<B> {
             return Err(invalid("the policy has no such feature"));
         }
         if slots.len() != values.len() {
-            return Err(invalid("there is not one value a slot"));
+            return Err(invalid("expected one value per slot"));
         }
         let balancer = &mut self.inner.borrow_mut().balancer;
-        if slots.iter().any(|slot| place_of(balancer.slots(), *slot).is_none()) {
+        if slots.iter().any(|slot| index_of(balancer.slots(), *slot).is_none()) {
             return Err(invalid("a slot is not in the pool"));
         }
         for (slot, value) in slots.iter().zip(values) {
-            if let Some(place) = place_of(balancer.slots(), *slot) {
-                balancer.patch(feature, place, value);
+            if let Some(index) = index_of(balancer.slots(), *slot) {
+                balancer.patch(feature, index, value);
             }
         }
         Ok(())
@@ -168,9 +195,9 @@ impl<B: Balancer> contract::GuestPool for Pool<B> {
         let inner = &mut *self.inner.borrow_mut();
         inner.applied = inner.applied.saturating_add(slots.len() as u64);
         for ((slot, latency_us), outcome) in slots.iter().zip(latency_us).zip(outcomes) {
-            // A slot that has left the pool has nothing to learn.
-            if let Some(place) = place_of(inner.balancer.slots(), *slot) {
-                inner.balancer.ended(place, latency_us, outcome);
+            // Ignore slots that have left the pool.
+            if let Some(index) = index_of(inner.balancer.slots(), *slot) {
+                inner.balancer.ended(index, latency_us, outcome);
             }
         }
     }
@@ -179,13 +206,13 @@ impl<B: Balancer> contract::GuestPool for Pool<B> {
         let inner = self.inner.borrow();
         let body = inner.balancer.save();
         if body.len() > SNAPSHOT_BYTES_MAX {
-            return Err(Fault::Internal("the state is larger than a snapshot may be".into()));
+            return Err(Fault::Internal("the state exceeds the snapshot size limit".into()));
         }
         Ok(Snapshot { schema: B::STATE_SCHEMA, applied: inner.applied, body })
     }
 }
 
-/// The contract's functions around a balancer.
+/// Implements the WIT interface for a balancer.
 #[doc(hidden)]
 pub struct Component<B>(core::marker::PhantomData<B>);
 
@@ -203,7 +230,7 @@ impl<B: Balancer> contract::Guest for Component<B> {
     }
 }
 
-/// Makes a component of a type that implements [`balancer::Balancer`](crate::balancer::Balancer).
+/// Exports a type that implements [`Balancer`](crate::balancer::Balancer) as the component.
 #[macro_export]
 macro_rules! export_balancer {
     ($balancer:ty) => {

@@ -1,4 +1,4 @@
-//! What wit-bindgen makes of the two worlds. The types that both share are made once.
+//! Bindings that wit-bindgen generates for the three worlds. Shared types are generated once.
 
 #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated from wit/")]
 

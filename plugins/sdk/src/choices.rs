@@ -1,13 +1,12 @@
-//! A few distinct places of a pool, drawn at random: what a policy looks at instead of
-//! all of them (Mitzenmacher, IEEE TPDS 12(10), 2001). How they are drawn stands in
-//! `plugins/least-connections/README.md`.
+//! Random sampling of a few distinct slots, for "power of d choices" policies (Mitzenmacher, IEEE
+//! TPDS 12(10), 2001). `plugins/least-connections/README.md` specifies the algorithm.
 
 use crate::{Config, Fault, Snapshot, SplitMix64, invalid};
 
-/// Most places in one drawing.
+/// Maximum sample size.
 pub const CHOICES_MAX: usize = 16;
 
-/// One drawing after the other, for a policy whose only own state is the generator.
+/// A sampler for policies whose only saved state is the random number generator.
 #[derive(Clone, Debug)]
 pub struct Choices {
     random: SplitMix64,
@@ -16,8 +15,8 @@ pub struct Choices {
 }
 
 impl Choices {
-    /// As many places a drawing as `choices` of the configuration says, else `default`. The
-    /// generator goes on from a predecessor's state, else it starts from the seed.
+    /// Creates a sampler whose sample size is the `choices` configuration key, or `default`. The
+    /// generator is restored from `prior` if given, and otherwise starts from `seed`.
     pub fn open(
         config: &Config,
         default: u64,
@@ -28,7 +27,7 @@ impl Choices {
         let state = match prior.map(|prior| <[u8; 8]>::try_from(prior.body.as_slice())) {
             None => seed,
             Some(Ok(state)) => u64::from_le_bytes(state),
-            Some(Err(_)) => return Err(invalid("the saved state has another length")),
+            Some(Err(_)) => return Err(invalid("the saved state has the wrong length")),
         };
         Ok(Self {
             random: SplitMix64::new(state),
@@ -37,8 +36,7 @@ impl Choices {
         })
     }
 
-    /// Distinct places below `count`, in the order drawn; all where there are no more than
-    /// wanted.
+    /// Samples distinct indexes below `count`. Returns all of them if the pool is small enough.
     #[inline]
     pub fn draw(&mut self, count: usize) -> &[usize] {
         if count == 0 {
@@ -46,7 +44,7 @@ impl Choices {
         }
         let first = self.below(count);
         if self.wanted == 2 && count > 2 {
-            // The usual drawing, without a loop: the second step is no place drawn before.
+            // Fast path for two choices: a non-zero offset cannot repeat the first index.
             let step = 1 + self.below(count - 1);
             let to_end = count - first;
             let second = if step < to_end { first + step } else { step - to_end };
@@ -54,7 +52,7 @@ impl Choices {
             return &self.drawn[..2];
         }
         let wanted = self.wanted.min(count);
-        // Steps from the first place: a uniform set of them by Floyd's algorithm.
+        // Sample a uniform set of offsets from the first index with Floyd's algorithm.
         self.drawn[0] = 0;
         for nth in 1..wanted {
             self.drawn[nth] = nth;
@@ -72,7 +70,7 @@ impl Choices {
         &self.drawn[..wanted]
     }
 
-    /// The body of the policy's snapshot.
+    /// Returns the policy's snapshot body.
     pub fn save(&self) -> Vec<u8> {
         self.random.state.to_le_bytes().to_vec()
     }
@@ -88,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_drawing_is_distinct_and_each_rank_reaches_every_place() {
+    fn samples_are_distinct_and_uniform() {
         for (count, wanted) in [(1, 2), (2, 2), (7, 2), (7, 6), (7, 16), (40, 3)] {
             let Ok(mut choices) = Choices::open(&Config::default(), wanted, 5, None) else {
                 panic!("{wanted} choices are refused")
@@ -100,7 +98,7 @@ mod tests {
                 drawn
                     .iter()
                     .enumerate()
-                    .for_each(|(rank, place)| reached[rank * count + place] += 1);
+                    .for_each(|(rank, index)| reached[rank * count + index] += 1);
                 drawn.sort_unstable();
                 drawn.dedup();
                 assert_eq!(drawn.len(), size);

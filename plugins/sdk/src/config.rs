@@ -1,18 +1,17 @@
-//! A policy's configuration: a flat JSON object of whole numbers, `{"choices": 2}`.
+//! Parses a policy's configuration: a flat JSON object of unsigned integers, `{"choices": 2}`.
 //!
-//! That is all a policy has needed so far, and a whole JSON reader would be larger
-//! than most policies. Keys are plain: a backslash in one is refused.
+//! A full JSON parser would be larger than most policies. Escape sequences in keys are rejected.
 
 use crate::{Fault, invalid};
 
-/// The members, in the order in which they stand.
+/// A parsed policy configuration.
 #[derive(Debug, Default)]
 pub struct Config {
     members: Vec<(String, u64)>,
 }
 
 impl Config {
-    /// Reads it and refuses any key but `keys`. No bytes at all are an empty object.
+    /// Parses a configuration, rejecting any key not in `keys`. Empty input is an empty object.
     pub fn parse(bytes: &[u8], keys: &[&str]) -> Result<Self, Fault> {
         if bytes.is_empty() {
             return Ok(Self::default());
@@ -27,9 +26,9 @@ impl Config {
         }
     }
 
-    /// The number under `key`, `default` where it is absent; it must be in `1..=max`.
+    /// Returns the value of `key`, or `default` if absent. Fails unless it is in `1..=max`.
     pub fn number(&self, key: &str, default: u64, max: u64) -> Result<u64, Fault> {
-        // Of two members with one key the last counts, as in most readers.
+        // The last duplicate key wins, as in most JSON parsers.
         let found = self.members.iter().rev().find(|(name, _)| name == key);
         let number = found.map_or(default, |(_, number)| *number);
         if (1..=max).contains(&number) {
@@ -39,7 +38,7 @@ impl Config {
         }
     }
 
-    /// As `number`, of 32 bits.
+    /// Like [`Self::number`], for `u32`.
     pub fn small(&self, key: &str, default: u32, max: u32) -> Result<u32, Fault> {
         let number = self.number(key, default.into(), max.into())?;
         Ok(u32::try_from(number).unwrap_or(max))
@@ -132,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn all_else_is_refused() {
+    fn malformed_configs_are_rejected() {
         for text in [
             " ",
             "{",

@@ -1,4 +1,4 @@
-//! A failure policy as its author sees it.
+//! The [`FailurePolicy`] trait and its adapter to the WIT interface.
 
 use core::cell::RefCell;
 
@@ -10,38 +10,38 @@ pub use crate::bindings::failure::exports::quorate::failure::judging::{
     Action, Cause, Failure, Heard,
 };
 
-/// What to make of a silence, and what to do after a failure.
+/// Detects failed nodes and decides how to recover from failed attempts.
 pub trait FailurePolicy: Sized + 'static {
-    /// Its name.
+    /// The policy's name.
     const NAME: &'static str;
-    /// The schema of what [`FailurePolicy::save`] writes, which is also the one that it reads.
+    /// The snapshot schema that the policy writes and reads.
     const STATE_SCHEMA: u32;
-    /// The keys that its configuration may have.
+    /// The allowed configuration keys.
     const CONFIG_KEYS: &'static [&'static str];
 
-    /// A policy, in a predecessor's state where one is given.
+    /// Creates a policy, restoring `prior` if given.
     fn open(config: &Config, seed: u64, prior: Option<&Snapshot>) -> Result<Self, Fault>;
 
-    /// How surely a node is dead, millionths.
+    /// Returns the probability that a node is dead, in millionths.
     fn assess(&mut self, heard: &Heard) -> u32;
 
-    /// What to do, in this order.
+    /// Returns the actions to take after a failure, in order.
     fn plan(&mut self, failure: &Failure) -> Vec<Action>;
 
-    /// Work of an endpoint went well.
+    /// Reports that work on an endpoint succeeded.
     fn succeeded(&mut self, endpoint: u64);
 
-    /// The body of its snapshot.
+    /// Returns the snapshot body.
     fn save(&self) -> Vec<u8>;
 }
 
-/// Whether no other attempt may be made: this was the last, or it may have run and must not twice.
+/// Whether a retry is forbidden: attempts are used up, or non-repeatable work may have run.
 pub fn is_over(failure: &Failure) -> bool {
     let may_have_run = failure.cause != Cause::Refused;
     failure.attempt >= failure.attempts_max || may_have_run && !failure.repeatable
 }
 
-/// One policy behind the contract.
+/// Implements the WIT resource for a failure policy.
 #[doc(hidden)]
 pub struct Judge<P>(RefCell<(P, u64)>);
 
@@ -91,7 +91,7 @@ impl<P: FailurePolicy> contract::GuestJudge for Judge<P> {
     }
 }
 
-/// The contract's functions around a failure policy.
+/// Implements the WIT interface for a failure policy.
 #[doc(hidden)]
 pub struct Component<P>(core::marker::PhantomData<P>);
 
@@ -108,7 +108,7 @@ impl<P: FailurePolicy> contract::Guest for Component<P> {
     }
 }
 
-/// Makes a component of a type that implements [`failure::FailurePolicy`](crate::failure::FailurePolicy).
+/// Exports a [`FailurePolicy`](crate::failure::FailurePolicy) implementation as the component.
 #[macro_export]
 macro_rules! export_failure_policy {
     ($policy:ty) => {

@@ -1,11 +1,11 @@
-//! What a component author needs: one trait to implement and one macro to call.
+//! SDK for writing Quorate plugins in Rust: implement one trait and call one macro.
 //!
-//! A balancer implements [`balancer::Balancer`] and calls [`export_balancer!`]; an
-//! agent implements [`agent::Agent`] and calls [`export_agent!`], a failure policy implements
-//! [`failure::FailurePolicy`] and calls [`export_failure_policy!`]. Everything that a
-//! contract in `wit/` demands beyond the decision itself is done here: checking
-//! what the host pushes, finding places of slots, counting observations, moving
-//! bytes. A balancer that uses this crate imports nothing but types.
+//! - Balancers implement [`balancer::Balancer`] and call [`export_balancer!`].
+//! - Agents implement [`agent::Agent`] and call [`export_agent!`].
+//! - Failure policies implement [`failure::FailurePolicy`] and call [`export_failure_policy!`].
+//!
+//! The SDK handles the rest of the WIT contract: validating input, mapping slots to indexes,
+//! counting observations and transferring bytes. Policies built with it import only types.
 
 #![warn(clippy::std_instead_of_core)]
 
@@ -25,13 +25,13 @@ pub use config::Config;
 pub use splitmix::SplitMix64;
 pub use tournament::Tournament;
 
-/// What the macros name; not for use by hand.
+/// Internal items used by the export macros.
 #[doc(hidden)]
 pub mod exported {
     pub use crate::bindings::{agent, failure, policy};
 }
 
-/// A refusal of the caller's input; asking again with the same input will not help.
+/// Creates a fault for invalid input, which is not retried.
 pub fn invalid(why: &str) -> Fault {
     Fault::Invalid(why.into())
 }

@@ -1,19 +1,19 @@
-//! The generator that the balancer contract names: SplitMix64.
+//! SplitMix64, the random number generator that the balancer contract specifies.
 
-/// A stream of random numbers that the seed decides.
+/// A deterministic pseudorandom number generator.
 #[derive(Clone, Debug)]
 pub struct SplitMix64 {
-    /// Where the stream stands; the seed at first.
+    /// The generator's state, initially the seed.
     pub state: u64,
 }
 
 impl SplitMix64 {
-    /// The stream of this seed.
+    /// Creates a generator from a seed.
     pub const fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 bits.
     #[inline]
     pub fn draw(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -22,9 +22,8 @@ impl SplitMix64 {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`: the upper 64 bits of the 128-bit product of one draw and
-    /// `bound`. WebAssembly has no such product; with 32 bits of `bound` the two halves
-    /// of the draw give it exactly.
+    /// Returns a number below `bound`: the upper 64 bits of the product of one output and `bound`.
+    /// WebAssembly has no 128-bit multiply, but two half products are exact for a 32-bit bound.
     #[inline]
     pub fn below(&mut self, bound: u32) -> u32 {
         let draw = self.draw();
@@ -40,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_products_are_the_whole_one() {
+    fn below_matches_128_bit_product() {
         let mut halves = SplitMix64::new(1_234_567);
         let mut whole = halves.clone();
         assert_eq!(whole.clone().draw(), 6_457_827_717_110_365_317, "Vigna's reference value");

@@ -1,23 +1,22 @@
-//! The place of the lowest of many keys, kept while single keys change.
+//! Tracks the index of the minimum key while individual keys change.
 //!
-//! A tournament tree (Knuth, TAOCP 3, 5.4.1): the leaves are places, each inner
-//! node is the winner of its two children, the root is the answer. A change replays
-//! one path, so a pick among n costs log n comparisons where a scan costs n.
+//! In a tournament tree (Knuth, TAOCP 3, 5.4.1), each inner node holds the winner of its two
+//! children, and the root holds the minimum. An update replays one path, so a pick costs log n
+//! comparisons instead of n.
 
-/// Keys at places `0..len`, and who is lowest; of equal keys, the lowest place.
+/// A tournament tree over keys at indexes `0..len`. The lowest index wins ties.
 #[derive(Clone, Debug, Default)]
 pub struct Tournament {
     keys: Vec<i64>,
-    /// `winners[1]` is the root; node i has children 2i and 2i + 1. The leaves are not
-    /// stored: below the last row the place itself stands.
+    /// `winners[1]` is the root, and node i has children 2i and 2i + 1. Leaves are implicit.
     winners: Vec<usize>,
 }
 
 impl Tournament {
-    /// A tree over these keys.
+    /// Builds a tree over these keys.
     pub fn new(mut keys: Vec<i64>) -> Self {
         let leaves = keys.len().next_power_of_two();
-        // Empty places lose against every key, also an equal one, since they are further right.
+        // Padding loses even to an equal key, because its indexes are higher.
         keys.resize(leaves, i64::MAX);
         let mut tree = Self { keys, winners: vec![0; leaves] };
         for node in (1..leaves).rev() {
@@ -26,25 +25,25 @@ impl Tournament {
         tree
     }
 
-    /// The key at a place.
+    /// Returns the key at `index`.
     #[inline]
-    pub fn key(&self, place: usize) -> i64 {
-        self.keys.get(place).copied().unwrap_or(i64::MAX)
+    pub fn key(&self, index: usize) -> i64 {
+        self.keys.get(index).copied().unwrap_or(i64::MAX)
     }
 
-    /// Puts another key at a place.
+    /// Replaces the key at `index`.
     #[inline]
-    pub fn set(&mut self, place: usize, key: i64) {
-        let Some(old) = self.keys.get_mut(place) else { return };
+    pub fn set(&mut self, index: usize, key: i64) {
+        let Some(old) = self.keys.get_mut(index) else { return };
         *old = key;
-        let mut node = (place + self.keys.len()) / 2;
+        let mut node = (index + self.keys.len()) / 2;
         while node > 0 {
             self.play(node);
             node /= 2;
         }
     }
 
-    /// The lowest place with the lowest key; 0 in an empty tree.
+    /// Returns the index of the minimum key, or 0 if the tree is empty.
     #[inline]
     pub fn lowest(&self) -> usize {
         if self.keys.len() > 1 { self.winners[1] } else { 0 }
@@ -65,19 +64,19 @@ mod tests {
     use crate::SplitMix64;
 
     #[test]
-    fn it_agrees_with_a_scan() {
+    fn lowest_matches_linear_scan() {
         for len in [0_u32, 1, 2, 3, 7, 8, 9, 100] {
             let mut random = SplitMix64::new(len.into());
             let mut keys: Vec<i64> = (0..len).map(|_| random.below(6).into()).collect();
             let mut tree = Tournament::new(keys.clone());
             for _ in 0..500 {
-                let scanned = (0..keys.len()).min_by_key(|place| keys[*place]);
+                let scanned = (0..keys.len()).min_by_key(|index| keys[*index]);
                 assert_eq!(tree.lowest(), scanned.unwrap_or(0));
                 if len > 0 {
-                    let place = random.below(len) as usize;
-                    keys[place] = random.below(6).into();
-                    tree.set(place, keys[place]);
-                    assert_eq!(tree.key(place), keys[place]);
+                    let index = random.below(len) as usize;
+                    keys[index] = random.below(6).into();
+                    tree.set(index, keys[index]);
+                    assert_eq!(tree.key(index), keys[index]);
                 }
             }
         }

@@ -1,15 +1,15 @@
-//! Softmax over learned values. What it promises stands in `README.md` beside this file's
-//! folder. Weights are kept, and all of them made anew only when the best value changed.
+//! Softmax over learned values, as specified in `README.md`. Weights are cached, and are all
+//! recomputed only when the best value changes.
 
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::reward::{learned, reward};
 use quorate_sdk::{Config, Fault, Outcome, Slot, Snapshot, SplitMix64, invalid};
 
 const TEMPERATURE_MAX: u64 = 1_000_000;
-const SEAT_LEN: usize = 8;
+const RECORD_LEN: usize = 8;
 
-/// 2^32 · 2^(−1/256), 2^32 · 2^(−1/128), … 2^32 · 2^(−1/2): what each bit of a number of
-/// steps leaves of a weight.
+/// 2^32 · 2^(−1/256), 2^32 · 2^(−1/128), … 2^32 · 2^(−1/2): the factor that each bit of the step
+/// count applies to a weight.
 const LEFT: [u64; 8] = [
     4_283_353_945,
     4_271_771_996,
@@ -24,19 +24,19 @@ const LEFT: [u64; 8] = [
 struct Softmax {
     slots: Vec<Slot>,
     values: Vec<i32>,
-    /// One a slot, out of 2^32, and their sum; as of no time at all while `stale`.
+    /// One weight per slot, scaled by 2^32, and their sum. Invalid while `stale`.
     weights: Vec<u64>,
     total: u64,
     best: i32,
     stale: bool,
-    /// A million times the temperature in thousandths.
-    heat: u64,
+    /// The temperature in thousandths, times one million.
+    temperature: u64,
     random: SplitMix64,
 }
 
 impl Softmax {
     fn weight(&self, value: i32) -> u64 {
-        let steps = u64::from(self.best.abs_diff(value)) * 369_330 / self.heat;
+        let steps = u64::from(self.best.abs_diff(value)) * 369_330 / self.temperature;
         if steps >> 8 > 32 {
             return 1;
         }
@@ -58,13 +58,13 @@ impl Softmax {
 
     fn restore(&mut self, body: &[u8]) -> Option<()> {
         let (state, rest) = body.split_first_chunk()?;
-        let (count, seats) = rest.split_first_chunk()?;
+        let (count, endpoints) = rest.split_first_chunk()?;
         self.random = SplitMix64::new(u64::from_le_bytes(*state));
-        if (u32::from_le_bytes(*count) as usize).checked_mul(SEAT_LEN) != Some(seats.len()) {
+        if (u32::from_le_bytes(*count) as usize).checked_mul(RECORD_LEN) != Some(endpoints.len()) {
             return None;
         }
-        for seat in seats.chunks_exact(SEAT_LEN) {
-            let (slot, value) = seat.split_first_chunk()?;
+        for endpoint in endpoints.chunks_exact(RECORD_LEN) {
+            let (slot, value) = endpoint.split_first_chunk()?;
             self.slots.push(Slot::from_le_bytes(*slot));
             self.values.push(i32::from_le_bytes(*value.first_chunk()?));
         }
@@ -86,11 +86,11 @@ impl Balancer for Softmax {
             total: 0,
             best: 0,
             stale: true,
-            heat: 1_000_000 * config.number("temperature", 1_000, TEMPERATURE_MAX)?,
+            temperature: 1_000_000 * config.number("temperature", 1_000, TEMPERATURE_MAX)?,
             random: SplitMix64::new(seed),
         };
         if let Some(prior) = prior {
-            policy.restore(&prior.body).ok_or_else(|| invalid("the saved state is broken"))?;
+            policy.restore(&prior.body).ok_or_else(|| invalid("the saved state is corrupt"))?;
         }
         Ok(policy)
     }
@@ -130,24 +130,24 @@ impl Balancer for Softmax {
         None
     }
 
-    fn ended(&mut self, place: usize, latency_us: u64, outcome: Outcome) {
+    fn ended(&mut self, index: usize, latency_us: u64, outcome: Outcome) {
         let Some(reward) = reward(latency_us, outcome) else { return };
-        let before = self.values[place];
+        let before = self.values[index];
         let value = learned(before, reward.into());
-        self.values[place] = value;
+        self.values[index] = value;
         if before == self.best || value > self.best {
             self.stale = true;
         } else if !self.stale {
             let weight = self.weight(value);
-            self.total = self.total - self.weights[place] + weight;
-            self.weights[place] = weight;
+            self.total = self.total - self.weights[index] + weight;
+            self.weights[index] = weight;
         }
     }
 
     fn save(&self) -> Vec<u8> {
         let count = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
         let mut body = [&self.random.state.to_le_bytes()[..], &count.to_le_bytes()].concat();
-        body.reserve_exact(SEAT_LEN * self.slots.len());
+        body.reserve_exact(RECORD_LEN * self.slots.len());
         for (slot, value) in self.slots.iter().zip(&self.values) {
             body.extend_from_slice(&slot.to_le_bytes());
             body.extend_from_slice(&value.to_le_bytes());

@@ -1,36 +1,36 @@
-//! Smooth weighted round-robin. What it promises stands in `README.md` beside this
-//! file's folder. The sum of the weights is kept, so that a pick is one pass.
+//! Smooth weighted round-robin, as specified in `README.md`. The sum of the weights is cached, so a
+//! pick takes one pass.
 
 use quorate_sdk::balancer::{Balancer, Columns};
 use quorate_sdk::{Config, Fault, Outcome, Slot, Snapshot, invalid};
 
 const WEIGHT_MAX: i64 = 1_000_000;
-const SEAT_LEN: usize = 12;
+const RECORD_LEN: usize = 12;
 
 #[derive(Clone, Copy, Default)]
-struct Seat {
+struct Endpoint {
     weight: i64,
     credit: i64,
 }
 
 struct Weighted {
     slots: Vec<Slot>,
-    seats: Vec<Seat>,
-    /// The sum of the weights as they count; `None` since the host last set one.
+    endpoints: Vec<Endpoint>,
+    /// Cached sum of the effective weights, cleared whenever the host changes one.
     total: Option<i64>,
-    /// What each weight counts as at least: 1 where all are 0.
+    /// The minimum effective weight: 1 if all weights are 0, otherwise 0.
     least: i64,
 }
 
 impl Weighted {
-    /// Sums the weights and fits the credits to them.
+    /// Sums the weights and clamps the credits to that sum.
     #[cold]
     fn settle(&mut self) -> i64 {
-        let sum: i64 = self.seats.iter().map(|seat| seat.weight).sum();
+        let sum: i64 = self.endpoints.iter().map(|endpoint| endpoint.weight).sum();
         self.least = i64::from(sum == 0);
-        let total = sum + self.least * self.seats.len() as i64;
-        for seat in &mut self.seats {
-            seat.credit = seat.credit.clamp(-total, total);
+        let total = sum + self.least * self.endpoints.len() as i64;
+        for endpoint in &mut self.endpoints {
+            endpoint.credit = endpoint.credit.clamp(-total, total);
         }
         self.total = Some(total);
         total
@@ -44,16 +44,16 @@ impl Balancer for Weighted {
 
     fn open(_: &Config, _: u64, prior: Option<&Snapshot>) -> Result<Self, Fault> {
         let body = prior.map_or(&[][..], |prior| &prior.body);
-        let (rows, rest) = body.as_chunks::<SEAT_LEN>();
-        let mut policy = Self { slots: Vec::new(), seats: Vec::new(), total: None, least: 0 };
+        let (rows, rest) = body.as_chunks::<RECORD_LEN>();
+        let mut policy = Self { slots: Vec::new(), endpoints: Vec::new(), total: None, least: 0 };
         for [a, b, c, d, credit @ ..] in rows {
             policy.slots.push(Slot::from_le_bytes([*a, *b, *c, *d]));
-            policy.seats.push(Seat { weight: 0, credit: i64::from_le_bytes(*credit) });
+            policy.endpoints.push(Endpoint { weight: 0, credit: i64::from_le_bytes(*credit) });
         }
         if rest.is_empty() && policy.slots.is_sorted_by(|left, right| left < right) {
             Ok(policy)
         } else {
-            Err(invalid("the saved state is broken"))
+            Err(invalid("the saved state is corrupt"))
         }
     }
 
@@ -62,20 +62,21 @@ impl Balancer for Weighted {
     }
 
     fn replace(&mut self, slots: Vec<Slot>, columns: Columns<'_>) {
-        let mut seats = Vec::with_capacity(slots.len());
+        let mut endpoints = Vec::with_capacity(slots.len());
         let mut old = 0;
         for (slot, weight) in slots.iter().zip(columns.column(0)) {
             while self.slots.get(old).is_some_and(|known| known < slot) {
                 old += 1;
             }
-            let credit = if self.slots.get(old) == Some(slot) { self.seats[old].credit } else { 0 };
-            seats.push(Seat { weight: (*weight).clamp(0, WEIGHT_MAX), credit });
+            let credit =
+                if self.slots.get(old) == Some(slot) { self.endpoints[old].credit } else { 0 };
+            endpoints.push(Endpoint { weight: (*weight).clamp(0, WEIGHT_MAX), credit });
         }
-        (self.slots, self.seats, self.total) = (slots, seats, None);
+        (self.slots, self.endpoints, self.total) = (slots, endpoints, None);
     }
 
-    fn patch(&mut self, _: usize, place: usize, value: i64) {
-        self.seats[place].weight = value.clamp(0, WEIGHT_MAX);
+    fn patch(&mut self, _: usize, index: usize, value: i64) {
+        self.endpoints[index].weight = value.clamp(0, WEIGHT_MAX);
         self.total = None;
     }
 
@@ -85,25 +86,25 @@ impl Balancer for Weighted {
             None => self.settle(),
         };
         let (mut best, mut highest) = (0, i64::MIN);
-        for (place, seat) in self.seats.iter_mut().enumerate() {
-            let gain = seat.weight.max(self.least);
-            seat.credit += gain;
-            // Without a branch on credits, which no processor foresees.
-            let wins = (gain > 0) & (seat.credit > highest);
-            best = if wins { place } else { best };
-            highest = if wins { seat.credit } else { highest };
+        for (index, endpoint) in self.endpoints.iter_mut().enumerate() {
+            let gain = endpoint.weight.max(self.least);
+            endpoint.credit += gain;
+            // Branch-free, because credits defeat branch prediction.
+            let wins = (gain > 0) & (endpoint.credit > highest);
+            best = if wins { index } else { best };
+            highest = if wins { endpoint.credit } else { highest };
         }
-        self.seats.get_mut(best)?.credit -= total;
+        self.endpoints.get_mut(best)?.credit -= total;
         self.slots.get(best).copied()
     }
 
     fn ended(&mut self, _: usize, _: u64, _: Outcome) {}
 
     fn save(&self) -> Vec<u8> {
-        let mut body = Vec::with_capacity(SEAT_LEN * self.slots.len());
-        for (slot, seat) in self.slots.iter().zip(&self.seats) {
+        let mut body = Vec::with_capacity(RECORD_LEN * self.slots.len());
+        for (slot, endpoint) in self.slots.iter().zip(&self.endpoints) {
             body.extend_from_slice(&slot.to_le_bytes());
-            body.extend_from_slice(&seat.credit.to_le_bytes());
+            body.extend_from_slice(&endpoint.credit.to_le_bytes());
         }
         body
     }

@@ -1,8 +1,8 @@
-"""Passages of a page: what a reader would see as one piece of text."""
+"""Splits an HTML page into passages of visible text."""
 
 from html.parser import HTMLParser
 
-# What ends a passage, and what nobody reads.
+# Tags that end a passage, and tags whose content is skipped.
 BLOCKS = {"p", "li", "h1", "h2", "h3", "h4", "td", "div", "br", "blockquote", "title"}
 UNSEEN = {"script", "style", "template"}
 

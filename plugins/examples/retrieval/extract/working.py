@@ -1,4 +1,4 @@
-"""Takes the text out of a page: one passage a line."""
+"""An agent that extracts a page's text, one passage per line."""
 
 from componentize_py_types import Err
 from wit_world.exports.working import Descriptor, Payload, Payload_Inline, Work

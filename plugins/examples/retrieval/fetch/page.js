@@ -1,9 +1,9 @@
-// A page as it is kept: its tag on the first line, then its body.
+// Encodes a cached page: its ETag on the first line, then its body.
 
-// An engine without TextDecoder and TextEncoder: a component has only the language itself.
+// Components have only the core language, without TextDecoder or TextEncoder.
 export const decode = (bytes) => {
   let text = "";
-  // In parts: a call has no room for a million arguments.
+  // Convert in chunks, because a call cannot take a million arguments.
   for (let at = 0; at < bytes.length; at += 8192)
     text += String.fromCharCode(...bytes.subarray(at, at + 8192));
   return decodeURIComponent(escape(text));
@@ -11,12 +11,12 @@ export const decode = (bytes) => {
 export const encode = (text) =>
   Uint8Array.from(unescape(encodeURIComponent(text)), (c) => c.charCodeAt(0));
 
-// A value has at most 64 KiB.
+// Size limit of a stored value.
 const VALUE_BYTES_MAX = 65536;
 
 export const header = (headers, name) => headers.find(([known]) => known === name)?.[1];
 
-// Nothing is kept of a page without a tag, or too large for a key.
+// Pages without an ETag, or too large for a value, are not cached.
 export const kept = (tag, body) => {
   if (!tag) return undefined;
   const head = encode(`${tag}\n`);

@@ -1,4 +1,4 @@
-// Fetches a page, and remembers it: a page that has not changed is not sent again.
+// Fetches a page and caches it by ETag, so an unchanged page is not downloaded again.
 
 import http from "quorate:host/http@0.1.0";
 import keys from "quorate:host/keys@0.1.0";
@@ -10,7 +10,7 @@ const WITHIN_MS = 10_000;
 export const working = {
   describe: () => ({ name: "fetch", capabilities: ["fetch"] }),
 
-  // A URL in, the page out.
+  // Takes a URL and returns the page.
   handle({ input }) {
     if (input.tag !== "inline") throw { tag: "invalid", val: "send the URL inline" };
     const url = decode(input.val).trim();

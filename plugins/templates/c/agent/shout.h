@@ -2,5 +2,5 @@
 
 #include <stddef.h>
 
-// Makes ASCII letters large, in place.
+// Converts ASCII letters to upper case, in place.
 void shout(char *text, size_t length);

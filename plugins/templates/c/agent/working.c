@@ -1,5 +1,5 @@
-// An agent that shouts: text in, upper case out. wit/working.wit says what a node calls.
-// The build makes agent.h; what a node hands over is ours to free, what we return is its.
+// An agent that converts text to upper case. Implements wit/working.wit.
+// The build generates agent.h. This code frees its arguments, and the host owns its results.
 
 #include <stdlib.h>
 
@@ -24,7 +24,7 @@ bool exports_working_handle(exports_working_work_t *work, exports_working_payloa
     agent_string_set(&line, "shouting");
     log_write(LOG_LEVEL_INFO, &line);
 
-    // The text goes back in the memory that it came in.
+    // Reuse the input buffer for the result.
     *ret = work->input;
     work->input.val.inline_ = (agent_list_u8_t){NULL, 0};
     exports_working_work_free(work);

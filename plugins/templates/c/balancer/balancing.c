@@ -1,5 +1,5 @@
-// What a node calls, as wit/balancing.wit has it. The decision is in fewest.c.
-// The build makes policy.h; what a node hands over is ours to free, what we return is its.
+// Implements wit/balancing.wit. The algorithm is in fewest.c.
+// The build generates policy.h. This code frees its arguments, and the host owns its results.
 
 #include <stdlib.h>
 
@@ -101,7 +101,7 @@ void exports_balancing_method_pool_observe(exports_balancing_pool_t *self,
     exports_balancing_list_outcome_free(outcomes);
 }
 
-// Empty: the node counts what is in flight, and tells it again.
+// The snapshot is empty, because the node sends the in-flight counts again.
 bool exports_balancing_method_pool_save(exports_balancing_pool_t *self,
                                         exports_balancing_snapshot_t *ret,
                                         exports_balancing_fault_t *err) {

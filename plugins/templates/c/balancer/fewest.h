@@ -1,4 +1,4 @@
-// Fewest in flight: each pick goes to the endpoint that has the least to do.
+// Picks the endpoint with the fewest requests in flight.
 
 #pragma once
 
@@ -6,15 +6,15 @@
 #include <stddef.h>
 #include <stdint.h>
 
-// A pool's slots, ascending, and how much each of them has in flight.
+// A pool's slots in ascending order, with their in-flight counts.
 typedef struct {
     size_t length;
     uint32_t *slots;
     int64_t *in_flight;
 } fewest_t;
 
-// The lowest of equals; false where there are no slots.
+// Picks a slot, preferring the lowest on ties. Returns false if the pool is empty.
 bool fewest_pick(fewest_t *pool, uint32_t *slot);
 
-// Where a slot's number is; NULL where the slot has left the pool.
+// Returns a pointer to a slot's count, or NULL if the slot has left the pool.
 int64_t *fewest_of(fewest_t *pool, uint32_t slot);

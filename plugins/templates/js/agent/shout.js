@@ -1,7 +1,7 @@
-// An engine without TextDecoder and TextEncoder: a component has only the language itself.
+// Components have only the core language, without TextDecoder or TextEncoder.
 const decode = (bytes) => {
   let text = "";
-  // In parts: a call has no room for a million arguments.
+  // Convert in chunks, because a call cannot take a million arguments.
   for (let at = 0; at < bytes.length; at += 8192)
     text += String.fromCharCode(...bytes.subarray(at, at + 8192));
   return decodeURIComponent(escape(text));

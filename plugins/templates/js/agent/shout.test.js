@@ -3,7 +3,7 @@ import test from "node:test";
 
 import { shout } from "./shout.js";
 
-test("it shouts", () => {
+test("converts text to upper case", () => {
   const bytes = (text) => new TextEncoder().encode(text);
   assert.deepEqual(shout(bytes("hello, größe")), bytes("HELLO, GRÖSSE"));
 });

@@ -1,4 +1,4 @@
-// An agent that shouts: text in, upper case out. wit/working.wit says what a node calls.
+// An agent that converts text to upper case. Implements wit/working.wit.
 
 import log from "quorate:host/log@0.1.0";
 

@@ -1,4 +1,4 @@
-// What a node calls, as wit/balancing.wit has it. The decision is in fewest.js.
+// Implements wit/balancing.wit. The algorithm is in fewest.js.
 
 import { Fewest } from "./fewest.js";
 
@@ -35,7 +35,7 @@ class Pool {
     this.fewest.ended(slots);
   }
 
-  // Empty: the node counts what is in flight, and tells it again.
+  // The snapshot is empty, because the node sends the in-flight counts again.
   save() {
     return { schema: 1, applied: 0, body: [] };
   }

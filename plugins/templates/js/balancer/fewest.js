@@ -1,23 +1,23 @@
-// Fewest in flight: each pick goes to the endpoint that has the least to do.
+// Picks the endpoint with the fewest requests in flight.
 
-// Looked up once, when the component is built, and not in its first pick.
+// Resolved at build time, so that the first pick does not pay for the lookup.
 const { min } = Math;
 
 export class Fewest {
-  // The pool's slots, the lowest first, and how much each of them has in flight.
+  // The pool's slots in ascending order, with their in-flight counts.
   slots = [];
   inFlight = [];
 
-  // The lowest of equals; null where there are no slots.
+  // Picks a slot, preferring the lowest on ties. Returns null if the pool is empty.
   pick() {
     if (this.slots.length === 0) return null;
-    // The engine's own loops: one written here would take ten times as long.
+    // Use built-in loops: a JavaScript loop would take ten times as long.
     const place = this.inFlight.indexOf(min.apply(null, this.inFlight));
     this.inFlight[place] += 1;
     return this.slots[place];
   }
 
-  // How much some slots have in flight now; both lists are in order, so as many are all of them.
+  // Updates in-flight counts. Both lists are sorted, so equal lengths mean a full update.
   update(slots, inFlight) {
     if (slots.length === this.slots.length) {
       this.inFlight = inFlight;
@@ -28,7 +28,7 @@ export class Fewest {
     }
   }
 
-  // Picks of these slots have ended. A slot may have left the pool.
+  // Records finished picks. A slot may have left the pool.
   ended(slots) {
     for (let i = 0; i < slots.length; i++) {
       const place = this.slots.indexOf(slots[i]);

@@ -4,5 +4,5 @@ from shout import shout
 
 
 class TestShout(unittest.TestCase):
-    def test_it_shouts(self):
+    def test_converts_to_upper_case(self):
         self.assertEqual(shout("hello"), "HELLO")

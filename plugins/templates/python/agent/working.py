@@ -1,4 +1,4 @@
-"""An agent that shouts: text in, upper case out. wit/working.wit says what a node calls."""
+"""An agent that converts text to upper case. Implements wit/working.wit."""
 
 from componentize_py_types import Err
 from wit_world.exports.working import Descriptor, Payload, Payload_Inline, Work

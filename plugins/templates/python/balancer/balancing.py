@@ -1,4 +1,4 @@
-"""What a node calls, as wit/balancing.wit has it. The decision is in fewest.py."""
+"""Implements wit/balancing.wit. The algorithm is in fewest.py."""
 
 from componentize_py_types import Err
 from wit_world.exports.balancing import Descriptor
@@ -50,5 +50,5 @@ class Pool:
             self.fewest.ended(slot)
 
     def save(self) -> Snapshot:
-        """Empty: the node counts what is in flight, and tells it again."""
+        """Returns an empty snapshot, because the node sends the in-flight counts again."""
         return Snapshot(schema=1, applied=0, body=b"")

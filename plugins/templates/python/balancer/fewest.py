@@ -1,13 +1,13 @@
-"""Fewest in flight: each pick goes to the endpoint that has the least to do."""
+"""Picks the endpoint with the fewest requests in flight."""
 
 
 class Fewest:
     def __init__(self) -> None:
-        # How much each slot of the pool has in flight, the lowest slot first.
+        # In-flight count of each slot, in ascending slot order.
         self.in_flight: dict[int, int] = {}
 
     def pick(self) -> int | None:
-        """The lowest of equals; none where there are no slots."""
+        """Picks a slot, preferring the lowest on ties. Returns None if the pool is empty."""
         if not self.in_flight:
             return None
         slot = min(self.in_flight, key=lambda slot: self.in_flight[slot])
@@ -15,6 +15,6 @@ class Fewest:
         return slot
 
     def ended(self, slot: int) -> None:
-        """A pick of this slot has ended. The slot may have left the pool since."""
+        """Records a finished pick. The slot may have left the pool."""
         if self.in_flight.get(slot, 0) > 0:
             self.in_flight[slot] -= 1

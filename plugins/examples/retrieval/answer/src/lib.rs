@@ -1,5 +1,5 @@
-//! Answers a question from pages: has others fetch and read them, and gives the passages that
-//! say most about it.
+//! Answers a question from web pages: calls other agents to fetch them and extract their text, then
+//! returns the most relevant passages.
 
 mod rank;
 
@@ -9,7 +9,7 @@ use quorate::host::{calls, output};
 
 wit_bindgen::generate!({ path: "wit", world: "agent", generate_all });
 
-/// How many passages make an answer.
+/// Number of passages in an answer.
 const PASSAGES: usize = 3;
 
 struct Plugin;
@@ -23,8 +23,8 @@ impl Guest for Plugin {
         }
     }
 
-    /// The question on the first line, then a URL on each: passages come out, the best first, each
-    /// behind its page.
+    /// Takes a question on the first line and one URL per further line. Returns passages, best
+    /// first, each prefixed with its URL.
     fn handle(work: Work) -> Result<Payload, Fault> {
         let Payload::Inline(input) = work.input else {
             return Err(Fault::Invalid("send the question inline".into()));
@@ -52,7 +52,7 @@ impl Guest for Plugin {
     }
 }
 
-/// Has another agent do something, whichever the cluster chooses.
+/// Calls an agent that has this capability.
 fn ask(capability: &str, body: Vec<u8>) -> Result<Vec<u8>, Fault> {
     calls::call(&calls::Request {
         capability: capability.into(),

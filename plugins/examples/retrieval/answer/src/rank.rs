@@ -1,9 +1,8 @@
-//! Which passages say most about a question: BM25 (Robertson and Zaragoza 2009) with k1 = 1.2 and
-//! b = 0.75.
+//! Ranks passages by relevance with BM25 (Robertson and Zaragoza 2009), k1 = 1.2 and b = 0.75.
 
 use std::collections::BTreeMap;
 
-/// A page, and a passage of it.
+/// A page and one of its passages.
 pub type Passage = (String, String);
 
 const K1: f64 = 1.2;
@@ -17,7 +16,7 @@ fn words(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Those that say something about it, the best first; of equals the one that came first.
+/// Returns the matching passages, best first. Ties keep their input order.
 pub fn best<'a>(question: &str, passages: &'a [Passage], most: usize) -> Vec<&'a Passage> {
     let texts: Vec<Vec<String>> = passages.iter().map(|(_page, text)| words(text)).collect();
     let mean = texts.iter().map(Vec::len).sum::<usize>().max(1) as f64 / texts.len().max(1) as f64;

@@ -1,4 +1,4 @@
-//! An agent that shouts: text in, upper case out.
+//! An agent that converts text to upper case.
 
 use exports::quorate::agent::working::{Descriptor, Guest, Payload, Work};
 use quorate::common::types::Fault;
@@ -18,7 +18,7 @@ impl Guest for Plugin {
     }
 
     fn handle(work: Work) -> Result<Payload, Fault> {
-        // What a panic says goes to the node's log; else only its place would.
+        // Send panic messages to the node's log, which would otherwise show only the location.
         std::panic::set_hook(Box::new(|panic| log::write(log::Level::Error, &panic.to_string())));
         let Payload::Inline(input) = work.input else {
             return Err(Fault::Invalid("send the text inline".into()));

@@ -1,30 +1,30 @@
-//! Fewest in flight: each pick goes to the endpoint that has the least to do.
+//! Picks the endpoint with the fewest requests in flight.
 
 use std::collections::BTreeMap;
 
-/// How much each slot of the pool has in flight.
+/// In-flight count of each slot in the pool.
 #[derive(Default)]
 pub struct Fewest(BTreeMap<u32, i64>);
 
 impl Fewest {
-    /// The slots from now on.
+    /// Replaces the pool's slots.
     pub fn replace(&mut self, slots: Vec<u32>, in_flight: Vec<i64>) {
         self.0 = slots.into_iter().zip(in_flight).collect();
     }
 
-    /// The node has counted anew.
+    /// Applies updated counts from the node.
     pub fn set(&mut self, slot: u32, in_flight: i64) {
         self.0.insert(slot, in_flight);
     }
 
-    /// The lowest of equals; none where there are no slots.
+    /// Picks a slot, preferring the lowest on ties. Returns `None` if the pool is empty.
     pub fn pick(&mut self) -> Option<u32> {
         let (slot, in_flight) = self.0.iter_mut().min_by_key(|(_, n)| **n)?;
         *in_flight += 1;
         Some(*slot)
     }
 
-    /// A pick of this slot has ended. The slot may have left the pool since.
+    /// Records a finished pick. The slot may have left the pool.
     pub fn ended(&mut self, slot: u32) {
         if let Some(in_flight) = self.0.get_mut(&slot) {
             *in_flight = (*in_flight - 1).max(0);

@@ -1,4 +1,4 @@
-//! What a node calls, as `wit/balancing.wit` has it. The decision is in `fewest.rs`.
+//! Implements `wit/balancing.wit`. The algorithm is in `fewest.rs`.
 
 mod fewest;
 
@@ -65,7 +65,7 @@ impl GuestPool for RefCell<Fewest> {
         }
     }
 
-    /// Empty: the node counts what is in flight, and tells it again.
+    /// The snapshot is empty, because the node sends the in-flight counts again.
     fn save(&self) -> Result<Snapshot, Fault> {
         Ok(Snapshot {
             schema: 1,
