@@ -41,7 +41,6 @@ struct BoundedHash {
     /// Each arc's buckets as linked lists of slot indexes: first the head of each bucket, then the
     /// successor of each index. Empty until a key needs the arc.
     arcs: Vec<Vec<u32>>,
-    /// Total points in all built arcs.
     points: usize,
 }
 

@@ -45,7 +45,6 @@ impl fmt::Display for FormatError {
 
 impl core::error::Error for FormatError {}
 
-/// Appends a LEB128 varint.
 #[inline]
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -55,12 +54,10 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number.to_le_bytes()[0]);
 }
 
-/// Appends the number of items in a list.
 pub(crate) fn put_count(out: &mut Vec<u8>, count: usize) {
     put_varint(out, count as u64);
 }
 
-/// A cursor over the unread input.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -137,7 +134,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Checks that the bytes form a valid word.
 pub(crate) fn check_word(word: &[u8]) -> Result<(), FormatError> {
     let fits = (1..=crate::WORD_BYTES_MAX).contains(&word.len());
     if fits && word.iter().all(|byte| crate::is_word_byte(*byte)) {

@@ -106,7 +106,6 @@ impl<'a> PostingsReader<'a> {
     }
 }
 
-/// Appends one word with its hits.
 pub(crate) fn put_entry(out: &mut Vec<u8>, word: &[u8], hits: &[Hit]) -> Result<(), FormatError> {
     check_word(word)?;
     put_count(out, word.len());
@@ -114,7 +113,6 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, word: &[u8], hits: &[Hit]) -> Result<
     put_hits(out, hits)
 }
 
-/// Appends hits.
 pub(crate) fn put_hits(out: &mut Vec<u8>, hits: &[Hit]) -> Result<(), FormatError> {
     let mut order = Ascending::default();
     put_count(out, hits.len());
@@ -125,7 +123,6 @@ pub(crate) fn put_hits(out: &mut Vec<u8>, hits: &[Hit]) -> Result<(), FormatErro
     Ok(())
 }
 
-/// Reads hits and appends them.
 pub(crate) fn read_hits(reader: &mut Reader<'_>, hits: &mut Vec<Hit>) -> Result<(), FormatError> {
     let count = reader.count()?;
     let mut order = Ascending::default();

@@ -14,7 +14,6 @@ struct Entry {
     count: u32,
 }
 
-/// Word counts for a set of files.
 #[derive(Default)]
 pub(crate) struct Words {
     arena: Vec<u8>,
@@ -63,7 +62,6 @@ impl Words {
         }
     }
 
-    /// Finishes the current file.
     pub(crate) fn end_file(&mut self, file: u32) {
         self.release();
         for word in self.touched.drain(..) {
@@ -73,7 +71,6 @@ impl Words {
         }
     }
 
-    /// Returns the number of distinct words.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }

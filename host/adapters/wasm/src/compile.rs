@@ -88,7 +88,6 @@ impl std::ops::Add for CompileCounts {
     }
 }
 
-/// Compiles for one engine.
 pub(crate) struct Compiler {
     state: Arc<CompileState>,
     counts: Mutex<CompileCounts>,
@@ -100,7 +99,6 @@ struct CachedComponent {
     component: Component,
 }
 
-/// The reason that optimized code is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotOptimized {
     /// Optimization has not finished.
@@ -121,7 +119,6 @@ pub(crate) struct CompileState {
     cached: Mutex<VecDeque<CachedComponent>>,
     /// Components with unoptimized code that are awaiting optimization.
     quick: Mutex<BTreeSet<Digest>>,
-    /// Callers waiting for each queued or running job.
     waiters: Mutex<BTreeMap<Digest, Vec<SyncSender<CompileResult>>>>,
 }
 
@@ -319,7 +316,6 @@ impl CompileState {
         found.map(|cached| cached.component.clone()).ok_or(NotOptimized::Evicted)
     }
 
-    /// Records whether optimized code will follow.
     pub(crate) fn set_optimization_pending(&self, digest: Digest, will_follow: bool) {
         let mut quick = locked(&self.quick);
         if will_follow {

@@ -49,12 +49,10 @@ impl Metering {
     }
 }
 
-/// Creates the engine for policies.
 pub(crate) fn policy(limits: &PolicyLimits) -> Result<Engine, HostError> {
     make(base(Metering::of_policy(limits)), &limits.shape)
 }
 
-/// Creates the engine for agents.
 pub(crate) fn agent(limits: &AgentLimits) -> Result<Engine, HostError> {
     let mut config = base(Metering::of_agent(limits));
     config.async_stack_size(FIBER_BYTES);

@@ -9,7 +9,6 @@ use crate::contract::{InterfaceName, same_contract};
 use crate::error::AdmitError;
 use crate::limits::ShapeLimits;
 
-/// Size of a WebAssembly page.
 const PAGE_BYTES: u64 = 64 << 10;
 
 /// The imports, exports and sizes of a component.
@@ -94,7 +93,6 @@ impl Outline {
         self.bodies.iter().map(square).fold(0, u64::saturating_add)
     }
 
-    /// Parses a component and checks it against `limits`.
     pub(crate) fn read_within(bytes: &[u8], limits: &ShapeLimits) -> Result<Self, AdmitError> {
         if bytes.len() > limits.component_bytes_max {
             let (got, limit) = (bytes.len(), limits.component_bytes_max);
@@ -189,7 +187,6 @@ impl Needs {
         ]
     }
 
-    /// Checks the needs against the per-instance limits.
     pub(crate) fn check(self, limits: &ShapeLimits) -> Result<(), AdmitError> {
         match self.figures(limits).into_iter().find(|(_what, needs, has)| needs > has) {
             Some((what, needs, has)) => Err(AdmitError::NeedsTooMuch { what, needs, has }),

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use wasmtime::{Engine, EngineWeak};
 
-/// Advances an engine's epoch while any guard exists.
 pub(crate) struct Ticker {
     shared: Arc<TickerState>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -77,7 +76,6 @@ impl Drop for Ticker {
 }
 
 impl TickGuard {
-    /// Returns the number of ticks so far.
     #[inline]
     pub(crate) fn ticks(&self) -> u64 {
         self.0.ticks.load(Ordering::Relaxed)

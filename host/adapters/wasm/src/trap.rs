@@ -6,7 +6,6 @@ use wasmtime::{Trap, WasmBacktrace};
 /// Length limit for error text, part of which the guest controls.
 const REASON_BYTES_MAX: usize = 512;
 
-/// The cause of an aborted guest call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Abort {
     /// Fuel or wall time ran out.

@@ -42,7 +42,6 @@ type Connector = HttpsConnector<HttpConnector>;
 // RENAME: HttpEgress
 pub struct Web {
     client: Client<Connector, Body>,
-    /// Whether this machine has root certificates.
     has_roots: bool,
 }
 

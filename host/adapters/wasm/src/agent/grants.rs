@@ -112,7 +112,6 @@ impl Grants {
         self.0 & grant.bit() != 0
     }
 
-    /// Rejects an import that is unknown or not granted.
     pub(crate) fn check(self, import: &str) -> Result<(), AdmitError> {
         if same_contract(import, TYPES) {
             return Ok(());

@@ -34,7 +34,6 @@ pub(crate) const EXPORT: &str = "quorate:agent/working@0.1.0";
 /// Limit on reply parts and progress reports per second. Each is an input to the event loop.
 const OUTPUTS_PER_SECOND_MAX: u32 = 1_000;
 
-/// Maximum length of an agent or capability name.
 const NAME_BYTES_MAX: usize = 128;
 
 const CAPABILITIES_MAX: usize = 64;
@@ -73,7 +72,6 @@ pub struct AgentDescriptor {
     pub capabilities: CapabilitySet,
 }
 
-/// Host-side state of one agent store.
 pub(crate) struct AgentState {
     pub(crate) env: Arc<dyn AgentEnv>,
     pub(crate) limits: AgentLimits,
@@ -87,7 +85,6 @@ pub(crate) struct AgentState {
     pub(crate) listener: Option<Listener>,
     pub(crate) is_call: bool,
     pub(crate) trace: TraceId,
-    /// Reply bytes already streamed.
     pub(crate) streamed_bytes: u64,
     output_rate: RateLimiter,
 }
@@ -192,7 +189,6 @@ impl AgentComponent {
         self.shared.memory.is_half_free()
     }
 
-    /// Checks that instances fit a pool with these limits.
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
         engine::check_needs(self.newest().0.instance_pre().component(), shape)
     }
@@ -301,7 +297,6 @@ impl AgentState {
         if may { Ok(()) } else { Err(1_000 - now_ms % 1_000) }
     }
 
-    /// Resets the per-work state.
     pub(crate) fn start_work(&mut self, is_call: bool, trace: TraceId, listener: Option<Listener>) {
         (self.is_call, self.trace, self.listener, self.streamed_bytes) =
             (is_call, trace, listener, 0);

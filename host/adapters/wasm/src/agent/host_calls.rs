@@ -19,9 +19,7 @@ use crate::agent::bindings::quorate::host::{calls, http, keys, output};
 
 /// The store's key size limit, minus space for the agent's prefix.
 const KEY_BYTES_MAX: usize = 512;
-/// Maximum number of keys per listing.
 const KEYS_MAX: u32 = 1_000;
-/// Maximum length of a progress note.
 const NOTE_BYTES_MAX: usize = 256;
 const CALL_MS_MAX: u32 = 300_000;
 const WEB_MS_MAX: u32 = 60_000;

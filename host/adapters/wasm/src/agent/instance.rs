@@ -120,7 +120,6 @@ pub struct AgentInstance {
     instantiations: u64,
 }
 
-/// A store and its instance.
 struct LiveInstance {
     store: Store<AgentState>,
     agent: Agent,

@@ -31,7 +31,6 @@ const TAG_BYTES: usize = 32;
 const KEY_BYTES: usize = 64;
 const KEY_NAME: &str = "seal.key";
 const SUFFIX: &str = "cwasm";
-/// Extension of a file that is still being written.
 const UNFINISHED: &str = "new";
 
 /// Several times the number of components that a node runs. The oldest files are evicted first.
@@ -168,7 +167,6 @@ impl CompileCache {
         self.directory.join(format!("{wasm}-{}.{SUFFIX}", key.0.short()))
     }
 
-    /// Evicts the oldest files until the count and size limits hold.
     fn evict(&self) -> io::Result<()> {
         let mut files = files(&self.directory, SUFFIX)?;
         files.sort_unstable();

@@ -48,7 +48,6 @@ pub struct CompilerProgram {
     pub arguments: Vec<OsString>,
 }
 
-/// A compilation failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CompileError {
     /// The compiler rejected the component.

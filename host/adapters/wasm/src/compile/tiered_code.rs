@@ -13,7 +13,6 @@ use crate::compile::{CompileState, Compiler, NotOptimized};
 pub(crate) struct TieredCode<F> {
     digest: Digest,
     state: Arc<CompileState>,
-    /// Whether optimized code is still expected.
     optimization_pending: AtomicBool,
     /// Incremented when the code is replaced.
     version: AtomicU32,
@@ -42,7 +41,6 @@ impl<F: Clone> TieredCode<F> {
         self.version.load(Ordering::Relaxed)
     }
 
-    /// Returns the latest code and its version.
     pub(crate) fn newest(&self, link: impl FnOnce(&Component) -> wasmtime::Result<F>) -> (F, u32) {
         let mut linked = self.linked.lock().unwrap_or_else(PoisonError::into_inner);
         if self.optimization_pending.load(Ordering::Relaxed) {

@@ -18,9 +18,7 @@ use crate::inspect::Outline;
 use crate::limit_classes::{agent_shapes, classify};
 use crate::limits::{AgentLimits, Class};
 
-/// Timeout for one work item.
 const WORK_MS_MAX: u64 = 10_000;
-/// Replies are truncated to this length in the report.
 const SHOWN_BYTES_MAX: usize = 60;
 
 /// Checks an agent by sending `input` to its first capability. Requires a tokio runtime with timers

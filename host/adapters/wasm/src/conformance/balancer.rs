@@ -20,7 +20,6 @@ const SLOTS: usize = 100;
 /// The largest pool size in the node's benchmarks.
 const SLOTS_MAX: usize = 10_000;
 const PICKS: u64 = 200;
-/// Picks in flight at once.
 const IN_FLIGHT: usize = 10;
 /// Invalid JSON, an unknown key, and invalid UTF-8.
 const INVALID_CONFIGS: [&[u8]; 3] = [b"{", b"{\"no-such-key\": 1}", b"\xff"];
@@ -167,7 +166,6 @@ impl Trial<'_> {
         self.component.open(self.config, SEED).map_err(|error| told(&error))
     }
 
-    /// Opens an instance with a pool of this many slots.
     fn filled(&self, slots: usize) -> Result<ComponentBalancer, String> {
         let mut policy = self.open()?;
         fill(&mut policy, &slots_of(slots))?;
@@ -328,12 +326,9 @@ fn picked(policy: &mut ComponentBalancer) -> Result<Vec<Slot>, String> {
     Ok(picked?.into_iter().flatten().collect())
 }
 
-/// The result of a sequence of picks.
 struct PickRun {
     picked: Vec<Slot>,
-    /// Total over all picks.
     fuel: u64,
-    /// Cost of the most expensive pick.
     fuel_max: u64,
 }
 

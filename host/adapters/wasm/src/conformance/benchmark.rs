@@ -152,7 +152,6 @@ pub fn pace_balancer(component: &[u8], slots: usize) -> Result<Vec<PolicyPace>, 
     Ok(runners.into_iter().map(pace).collect())
 }
 
-/// Returns the nanoseconds per pick over one round.
 fn time_picks(policy: &mut dyn Balancer, at_once: u32) -> Result<f64, String> {
     let mut picked = Vec::new();
     time(at_once, |picks| {

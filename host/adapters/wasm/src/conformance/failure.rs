@@ -66,7 +66,6 @@ fn nodes(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, Str
     Ok(format!("{suspicion:?} millionths for silences of 0, 90, 150, 1,000 ms and for ever"))
 }
 
-/// Returns the policy's plans for a fixed sequence of failures.
 fn plans(policy: &mut ComponentFailurePolicy) -> Result<Vec<Vec<Action>>, Fault> {
     let mut plans = Vec::new();
     for number in 0..FAILURES {

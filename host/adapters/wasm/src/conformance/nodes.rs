@@ -13,7 +13,6 @@ use crate::compile::subprocess::CompilerProgram;
 
 /// The size of the smallest fault-tolerant cluster.
 const NODES: usize = 3;
-/// Limit on the output read from each process.
 const ANSWER_BYTES_MAX: u64 = 4096;
 
 /// Returns a digest of a policy's outputs and fuel use for fixed inputs. Agents need not be

@@ -14,37 +14,37 @@ use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldK
 const PACKAGES: [&str; 5] = ["common", "host", "balancer", "agent", "failure"];
 
 /// The definitions of types and functions as text, by name.
-type Definitions = BTreeMap<String, String>;
+type Items = BTreeMap<String, String>;
 
 fn own() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn read(packages: &Path) -> Definitions {
+fn read(packages: &Path) -> Items {
     let mut resolve = Resolve::default();
     // The oldest contract has no failure package.
     for package in PACKAGES.map(|name| packages.join(name)).iter().filter(|path| path.exists()) {
         resolve.push_path(package).unwrap();
     }
-    let mut definitions = Definitions::new();
+    let mut items = Items::new();
     // A component names each import and export by package and version.
     for (_id, package) in &resolve.packages {
-        definitions.insert(format!("package {}", package.name), String::new());
+        items.insert(format!("package {}", package.name), String::new());
     }
     for (_id, interface) in &resolve.interfaces {
         let Some(name) = &interface.name else { continue };
         let package = &resolve.packages[interface.package.unwrap()].name.name;
         for (of, id) in &interface.types {
-            definitions.insert(format!("{package}/{name}.{of}"), definition(&resolve, *id));
+            items.insert(format!("{package}/{name}.{of}"), definition(&resolve, *id));
         }
         for (of, function) in &interface.functions {
-            definitions.insert(format!("{package}/{name}.{of}"), signature(&resolve, function));
+            items.insert(format!("{package}/{name}.{of}"), signature(&resolve, function));
         }
     }
     for (_id, world) in &resolve.worlds {
         for key in world.imports.keys() {
             let import = resolve.name_world_key(key);
-            definitions.insert(format!("import {import} of world {}", world.name), String::new());
+            items.insert(format!("import {import} of world {}", world.name), String::new());
         }
         let exports = world.exports.iter().map(|(key, item)| match (key, item) {
             (WorldKey::Interface(id), WorldItem::Interface { .. }) => {
@@ -53,9 +53,9 @@ fn read(packages: &Path) -> Definitions {
             (key, _other) => format!("{key:?}"),
         });
         let exports: Vec<String> = exports.collect();
-        definitions.insert(format!("world {}", world.name), exports.join(", "));
+        items.insert(format!("world {}", world.name), exports.join(", "));
     }
-    definitions
+    items
 }
 
 fn signature(resolve: &Resolve, function: &Function) -> String {
@@ -68,7 +68,6 @@ fn signature(resolve: &Resolve, function: &Function) -> String {
     format!("({}) -> {result}", parameters.join(", "))
 }
 
-/// Formats a type by name, or by definition if it is anonymous.
 fn text(resolve: &Resolve, of: &Type) -> String {
     let Type::Id(id) = of else { return format!("{of:?}") };
     match &resolve.types[*id].name {
@@ -119,7 +118,7 @@ fn definition(resolve: &Resolve, id: TypeId) -> String {
 }
 
 /// Lists the incompatible changes between the published and current definitions.
-fn incompatibilities(published: &Definitions, now: &Definitions) -> Vec<String> {
+fn incompatibilities(published: &Items, now: &Items) -> Vec<String> {
     let mut incompatibilities = Vec::new();
     for (name, was) in published {
         match now.get(name) {
@@ -161,10 +160,10 @@ fn published_wit_is_unchanged() {
 
 #[test]
 fn changed_records_and_new_exports_are_incompatible() {
-    let definitions = |pairs: &[(&str, &str)]| -> Definitions {
+    let items = |pairs: &[(&str, &str)]| -> Items {
         pairs.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect()
     };
-    let published = definitions(&[
+    let published = items(&[
         ("world policy", "balancing"),
         ("balancer/balancing.pick", "()"),
         ("host/log.line", "record { a }"),

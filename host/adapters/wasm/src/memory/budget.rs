@@ -26,7 +26,6 @@ impl MemoryBudget {
 pub(crate) struct Reservation {
     budget: Arc<MemoryBudget>,
     bytes: usize,
-    /// Whether a request has exceeded the remaining budget.
     pub(crate) was_denied: bool,
 }
 

@@ -4,7 +4,6 @@ use wasmtime::ResourceLimiter;
 
 use crate::memory::budget::Reservation;
 
-/// Per-store memory accounting.
 #[derive(Debug)]
 pub(crate) struct MemoryLimiter {
     memory_bytes: usize,
@@ -26,7 +25,6 @@ impl MemoryLimiter {
         Self { reservation: Some(reservation), ..self }
     }
 
-    /// Whether the shared budget has denied an allocation.
     pub(crate) fn was_denied(&self) -> bool {
         self.reservation.as_ref().is_some_and(|reservation| reservation.was_denied)
     }

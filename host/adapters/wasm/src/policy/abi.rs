@@ -11,7 +11,6 @@ use wasmtime::component::{Component, InstancePre, ResourceAny};
 
 use crate::memory::limiter::MemoryLimiter;
 
-/// A policy's descriptor before validation.
 pub(crate) struct RawDescriptor {
     pub(crate) name: String,
     pub(crate) state_schema: u32,
@@ -19,6 +18,8 @@ pub(crate) struct RawDescriptor {
     pub(crate) features: Vec<String>,
     pub(crate) max_batch: u32,
 }
+
+pub(crate) type GuestStore = Store<MemoryLimiter>;
 
 /// The outer error is a trap, and the inner one is a fault that the policy returned.
 pub(crate) type GuestResult<T> = wasmtime::Result<Result<T, Fault>>;
@@ -28,18 +29,17 @@ pub(crate) type Patch<'a> = (u32, &'a [Slot], &'a [i64]);
 
 /// A policy instance of any ABI version.
 pub(crate) trait PolicyAbi: Send {
-    fn describe(&mut self, store: &mut Store<MemoryLimiter>) -> wasmtime::Result<RawDescriptor>;
-    /// Opens a pool, restoring `prior` if given.
+    fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor>;
     fn open(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         config: &[u8],
         seed: u64,
         prior: Option<&Snapshot>,
     ) -> GuestResult<ResourceAny>;
     fn replace(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         revision: u64,
         slots: &[Slot],
@@ -47,47 +47,40 @@ pub(crate) trait PolicyAbi: Send {
     ) -> GuestResult<()>;
     fn patch(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         patch: Patch<'_>,
     ) -> GuestResult<()>;
     fn pick(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         key: u64,
         cost: u32,
     ) -> wasmtime::Result<Option<Slot>>;
     fn pick_batch(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         first_key: u64,
         count: u32,
     ) -> wasmtime::Result<Vec<Slot>>;
     fn observe(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         ended: &[Observation],
     ) -> wasmtime::Result<()>;
-    fn save(
-        &mut self,
-        store: &mut Store<MemoryLimiter>,
-        pool: ResourceAny,
-    ) -> GuestResult<Snapshot>;
+    fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot>;
 }
 
 /// A component that was type-checked against its ABI version and can be instantiated.
 pub(crate) trait PolicyFactory: Send + Sync {
-    fn instantiate(&self, store: &mut Store<MemoryLimiter>)
-    -> wasmtime::Result<Box<dyn PolicyAbi>>;
+    fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn PolicyAbi>>;
     fn component(&self) -> &Component;
 }
 
-/// One version of the balancer ABI.
 pub(crate) struct AbiVersion {
-    /// The interface that its policies export.
     pub(crate) export: &'static str,
     pub(crate) fit: fn(InstancePre<MemoryLimiter>) -> wasmtime::Result<Box<dyn PolicyFactory>>,
 }

@@ -87,7 +87,6 @@ impl ComponentBalancer {
         }
     }
 
-    /// Calls into the guest with the given fuel.
     #[inline]
     fn enter<R>(
         &mut self,

@@ -25,7 +25,6 @@ pub(crate) struct CpuShare(Mutex<Window>);
 
 #[derive(Debug, Default)]
 struct Window {
-    /// The window's first tick.
     started: u64,
     /// Ticks in this window at which the policy was running.
     samples: u64,

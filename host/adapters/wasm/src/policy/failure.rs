@@ -19,7 +19,6 @@ use crate::trap::{Abort, reason};
 pub(crate) const WORLD: &str = "quorate:failure/failure-policy@0.0.1";
 pub(crate) const EXPORT: &str = "quorate:failure/judging@0.0.1";
 
-/// Maximum number of actions in one plan.
 const ACTIONS_MAX: usize = 8;
 
 /// An admitted failure policy.

@@ -41,7 +41,6 @@ pub struct GuardedBalancer {
     last_was_fallback: bool,
     /// Whether an instance has failed, losing its state, since the last decision.
     failed_since_decision: bool,
-    /// The value of the previous field at the last decision.
     failed_before_decision: bool,
 }
 
@@ -181,7 +180,6 @@ impl GuardedBalancer {
         }
     }
 
-    /// Returns the version of the compiled code in use.
     #[cfg(test)]
     pub(crate) const fn code(&self) -> u32 {
         self.code

@@ -27,7 +27,6 @@ use crate::trap::{Abort, reason};
 const WORLD: &str = "quorate:balancer/policy@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
 
-/// Maximum length of a policy name.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Largest batch that the host requests.
@@ -148,7 +147,6 @@ impl PolicyComponent {
         self.digest
     }
 
-    /// Checks that instances fit a pool with these limits.
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
         engine::check_needs(self.newest().0.component(), shape)
     }
@@ -250,7 +248,6 @@ pub(crate) struct BalancerInstance {
 }
 
 impl PolicyRuntime {
-    /// Creates a store that is ready for instantiation.
     pub(crate) fn instance(&self) -> wasmtime::Result<PolicyStore> {
         let _hold = self.ticker.as_ref().map(Ticker::hold);
         let timeout_ticks = self.limits.net.map(ticks);

@@ -42,111 +42,107 @@ impl Fixture {
 
 #[test]
 fn entry_survives_reopen() {
-    let fixture = Fixture::new();
-    let (cache, _file) = fixture.filled("a");
-    assert!(fixture.loads(&cache));
-    assert!(fixture.loads(&CompileCache::open(&fixture.path("a")).unwrap()));
-    assert!(cache.load(&fixture.engine, &fixture.key, Digest([1; 32])).is_none(), "never stored");
+    let env = Fixture::new();
+    let (cache, _file) = env.filled("a");
+    assert!(env.loads(&cache));
+    assert!(env.loads(&CompileCache::open(&env.path("a")).unwrap()));
+    assert!(cache.load(&env.engine, &env.key, Digest([1; 32])).is_none(), "never stored");
 }
 
 #[test]
 fn corrupt_entry_is_rejected_and_removed() {
-    let fixture = Fixture::new();
-    let (cache, file) = fixture.filled("a");
+    let env = Fixture::new();
+    let (cache, file) = env.filled("a");
     let whole = std::fs::read(&file).unwrap();
     for index in [0, LABEL.len(), LABEL.len() + TAG_BYTES, whole.len() - 1] {
         let mut flipped = whole.clone();
         flipped[index] ^= 1;
         std::fs::write(&file, &flipped).unwrap();
-        assert!(!fixture.loads(&cache), "byte {index}");
+        assert!(!env.loads(&cache), "byte {index}");
         assert!(!file.exists(), "byte {index}");
     }
     for length in [0, LABEL.len(), LABEL.len() + TAG_BYTES - 1, whole.len() - 1] {
         std::fs::write(&file, &whole[..length]).unwrap();
-        assert!(!fixture.loads(&cache), "{length} bytes of it");
+        assert!(!env.loads(&cache), "{length} bytes of it");
     }
     std::fs::write(&file, &whole).unwrap();
-    assert!(fixture.loads(&cache), "the intact file loads");
+    assert!(env.loads(&cache), "the intact file loads");
 }
 
 #[test]
 fn foreign_or_renamed_entry_is_rejected() {
-    let fixture = Fixture::new();
-    let (ours, ours_file) = fixture.filled("ours");
-    let (_theirs, theirs_file) = fixture.filled("theirs");
+    let env = Fixture::new();
+    let (ours, ours_file) = env.filled("ours");
+    let (_theirs, theirs_file) = env.filled("theirs");
     std::fs::copy(&theirs_file, &ours_file).unwrap();
-    assert!(!fixture.loads(&ours), "authenticated with another key");
+    assert!(!env.loads(&ours), "authenticated with another key");
 
-    let (ours, ours_file) = fixture.filled("ours");
+    let (ours, ours_file) = env.filled("ours");
     let other = Digest([8; 32]);
-    std::fs::rename(&ours_file, ours.path(&fixture.key, other)).unwrap();
-    assert!(
-        ours.load(&fixture.engine, &fixture.key, other).is_none(),
-        "renamed to another component"
-    );
+    std::fs::rename(&ours_file, ours.path(&env.key, other)).unwrap();
+    assert!(ours.load(&env.engine, &env.key, other).is_none(), "renamed to another component");
 }
 
 #[test]
 fn files_are_private_and_insecure_modes_are_rejected() {
-    let fixture = Fixture::new();
-    let (_cache, file) = fixture.filled("a");
+    let env = Fixture::new();
+    let (_cache, file) = env.filled("a");
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&file), 0o600);
-    assert_eq!(mode(&fixture.path("a").join(KEY_NAME)), 0o600);
-    assert_eq!(mode(&fixture.path("a")), 0o700);
+    assert_eq!(mode(&env.path("a").join(KEY_NAME)), 0o600);
+    assert_eq!(mode(&env.path("a")), 0o700);
 
-    std::fs::set_permissions(fixture.path("a").join(KEY_NAME), Permissions::from_mode(0o644))
-        .unwrap();
-    let refused = CompileCache::open(&fixture.path("a")).unwrap_err();
+    std::fs::set_permissions(env.path("a").join(KEY_NAME), Permissions::from_mode(0o644)).unwrap();
+    let refused = CompileCache::open(&env.path("a")).unwrap_err();
     assert!(
         matches!(refused, CacheError::InsecureMode { mode: 0o644, wanted: 0o600, .. }),
         "{refused}"
     );
     assert!(refused.to_string().contains("644"), "{refused}");
 
-    std::fs::set_permissions(fixture.path("a"), Permissions::from_mode(0o777)).unwrap();
-    let refused = CompileCache::open(&fixture.path("a")).unwrap_err();
+    std::fs::set_permissions(env.path("a"), Permissions::from_mode(0o777)).unwrap();
+    let refused = CompileCache::open(&env.path("a")).unwrap_err();
     assert!(matches!(refused, CacheError::InsecureMode { mode: 0o777, .. }), "{refused}");
 }
 
 #[test]
 fn short_key_is_rejected() {
-    let fixture = Fixture::new();
-    fixture.filled("a");
-    std::fs::write(fixture.path("a").join(KEY_NAME), b"short").unwrap();
-    let refused = CompileCache::open(&fixture.path("a")).unwrap_err();
+    let env = Fixture::new();
+    env.filled("a");
+    std::fs::write(env.path("a").join(KEY_NAME), b"short").unwrap();
+    let refused = CompileCache::open(&env.path("a")).unwrap_err();
     assert!(matches!(refused, CacheError::BadKeyLength { got: 5, .. }), "{refused}");
 }
 
 #[test]
 fn oldest_files_are_evicted_above_count_limit() {
-    let fixture = Fixture::new();
-    let (cache, file) = fixture.filled("a");
+    let env = Fixture::new();
+    let (cache, file) = env.filled("a");
     let long_ago = SystemTime::UNIX_EPOCH;
     File::options().write(true).open(&file).unwrap().set_modified(long_ago).unwrap();
     for number in 0..FILES_MAX {
-        std::fs::write(fixture.path("a").join(format!("{number}.{SUFFIX}")), b"").unwrap();
+        std::fs::write(env.path("a").join(format!("{number}.{SUFFIX}")), b"").unwrap();
     }
     cache.evict().unwrap();
     assert!(!file.exists(), "the oldest left");
-    let left = std::fs::read_dir(fixture.path("a")).unwrap().count();
+    let left = std::fs::read_dir(env.path("a")).unwrap().count();
     assert_eq!(left, FILES_MAX + 1, "the bound, and the key");
 }
 
 #[test]
 fn size_limit_evicts_and_open_removes_partial_files() {
-    let fixture = Fixture::new();
-    let (cache, file) = fixture.filled("a");
+    let env = Fixture::new();
+    let (cache, file) = env.filled("a");
     // A sparse file uses no disk space.
-    let sparse = fixture.path("a").join(format!("large.{SUFFIX}"));
+    let sparse = env.path("a").join(format!("large.{SUFFIX}"));
     File::create(&sparse).unwrap().set_len(BYTES_MAX).unwrap();
     let long_ago = SystemTime::UNIX_EPOCH;
     File::options().write(true).open(&file).unwrap().set_modified(long_ago).unwrap();
     cache.evict().unwrap();
     assert!(sparse.exists() && !file.exists(), "the older left");
 
-    let unfinished = fixture.path("a").join(format!("7.0.{UNFINISHED}"));
+    let unfinished = env.path("a").join(format!("7.0.{UNFINISHED}"));
     std::fs::write(&unfinished, b"half").unwrap();
-    CompileCache::open(&fixture.path("a")).unwrap();
+    CompileCache::open(&env.path("a")).unwrap();
     assert!(!unfinished.exists());
 }

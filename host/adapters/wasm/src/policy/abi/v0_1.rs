@@ -1,10 +1,9 @@
 //! Adapter for version 0.1 of the balancer ABI.
 
 use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
-use wasmtime::Store;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
-use super::{GuestResult, Patch, PolicyAbi, PolicyFactory, RawDescriptor};
+use super::{GuestResult, GuestStore, Patch, PolicyAbi, PolicyFactory, RawDescriptor};
 use crate::memory::limiter::MemoryLimiter;
 use crate::policy::bindings::policy::exports::quorate::balancer::balancing::{self, GuestPool};
 use crate::policy::bindings::policy::{Policy, PolicyPre};
@@ -16,10 +15,7 @@ pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> wasmtime::Result<Box<dyn P
 }
 
 impl PolicyFactory for FactoryV1 {
-    fn instantiate(
-        &self,
-        store: &mut Store<MemoryLimiter>,
-    ) -> wasmtime::Result<Box<dyn PolicyAbi>> {
+    fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn PolicyAbi>> {
         let policy = self.0.instantiate(store)?;
         Ok(Box::new(AdapterV1 { policy, ended: Ended::default() }))
     }
@@ -50,7 +46,7 @@ impl AdapterV1 {
 }
 
 impl PolicyAbi for AdapterV1 {
-    fn describe(&mut self, store: &mut Store<MemoryLimiter>) -> wasmtime::Result<RawDescriptor> {
+    fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor> {
         let raw = self.policy.quorate_balancer_balancing().call_describe(store)?;
         Ok(RawDescriptor {
             name: raw.name,
@@ -63,7 +59,7 @@ impl PolicyAbi for AdapterV1 {
 
     fn open(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         config: &[u8],
         seed: u64,
         prior: Option<&Snapshot>,
@@ -84,7 +80,7 @@ impl PolicyAbi for AdapterV1 {
 
     fn replace(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         revision: u64,
         slots: &[Slot],
@@ -95,7 +91,7 @@ impl PolicyAbi for AdapterV1 {
 
     fn patch(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         (feature, slots, values): Patch<'_>,
     ) -> GuestResult<()> {
@@ -105,7 +101,7 @@ impl PolicyAbi for AdapterV1 {
     #[inline]
     fn pick(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         key: u64,
         cost: u32,
@@ -115,7 +111,7 @@ impl PolicyAbi for AdapterV1 {
 
     fn pick_batch(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         first_key: u64,
         count: u32,
@@ -125,7 +121,7 @@ impl PolicyAbi for AdapterV1 {
 
     fn observe(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         ended: &[Observation],
     ) -> wasmtime::Result<()> {
@@ -134,11 +130,7 @@ impl PolicyAbi for AdapterV1 {
         self.pool().call_observe(store, pool, slots, latencies_us, outcomes)
     }
 
-    fn save(
-        &mut self,
-        store: &mut Store<MemoryLimiter>,
-        pool: ResourceAny,
-    ) -> GuestResult<Snapshot> {
+    fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
         let saved = self.pool().call_save(store, pool)?;
         let snapshot = |saved: balancing::Snapshot| Snapshot {
             schema: saved.schema,

@@ -1,10 +1,9 @@
 //! Adapter for a test-only version 0.2, which shows that a new ABI version needs just one file.
 
 use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
-use wasmtime::Store;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
-use super::{GuestResult, Patch, PolicyAbi, PolicyFactory, RawDescriptor};
+use super::{GuestResult, GuestStore, Patch, PolicyAbi, PolicyFactory, RawDescriptor};
 use crate::memory::limiter::MemoryLimiter;
 
 mod bindings {
@@ -24,10 +23,7 @@ pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> wasmtime::Result<Box<dyn P
 }
 
 impl PolicyFactory for FactoryV2 {
-    fn instantiate(
-        &self,
-        store: &mut Store<MemoryLimiter>,
-    ) -> wasmtime::Result<Box<dyn PolicyAbi>> {
+    fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn PolicyAbi>> {
         Ok(Box::new(AdapterV2(self.0.instantiate(store)?)))
     }
 
@@ -45,7 +41,7 @@ impl AdapterV2 {
 }
 
 impl PolicyAbi for AdapterV2 {
-    fn describe(&mut self, store: &mut Store<MemoryLimiter>) -> wasmtime::Result<RawDescriptor> {
+    fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor> {
         let raw = self.0.quorate_balancer_balancing().call_describe(store)?;
         Ok(RawDescriptor {
             name: raw.name,
@@ -58,7 +54,7 @@ impl PolicyAbi for AdapterV2 {
 
     fn open(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         config: &[u8],
         seed: u64,
         prior: Option<&Snapshot>,
@@ -69,7 +65,7 @@ impl PolicyAbi for AdapterV2 {
 
     fn replace(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         revision: u64,
         slots: &[Slot],
@@ -80,7 +76,7 @@ impl PolicyAbi for AdapterV2 {
 
     fn patch(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         (feature, slots, values): Patch<'_>,
     ) -> GuestResult<()> {
@@ -89,7 +85,7 @@ impl PolicyAbi for AdapterV2 {
 
     fn pick(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         key: u64,
         cost: u32,
@@ -100,7 +96,7 @@ impl PolicyAbi for AdapterV2 {
 
     fn pick_batch(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         first_key: u64,
         count: u32,
@@ -110,7 +106,7 @@ impl PolicyAbi for AdapterV2 {
 
     fn observe(
         &mut self,
-        store: &mut Store<MemoryLimiter>,
+        store: &mut GuestStore,
         pool: ResourceAny,
         ended: &[Observation],
     ) -> wasmtime::Result<()> {
@@ -129,11 +125,7 @@ impl PolicyAbi for AdapterV2 {
         self.pool().call_observe(store, pool, &ended)
     }
 
-    fn save(
-        &mut self,
-        store: &mut Store<MemoryLimiter>,
-        pool: ResourceAny,
-    ) -> GuestResult<Snapshot> {
+    fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
         let saved = self.pool().call_save(store, pool)?;
         let snapshot = |saved: balancing::Snapshot| Snapshot {
             schema: saved.schema,

@@ -15,7 +15,6 @@ pub(super) struct Native {
     pub(super) current: bool,
 }
 
-/// The latest endpoint table.
 #[derive(Default)]
 pub(super) struct Table {
     pub(super) revision: u64,
