@@ -19,7 +19,7 @@ use quorate_benches::usage::{Usage, mebibytes};
 use quorate_benches::{Table, percentile, runs_once};
 use quorate_dispatch::{Guarded, PolicyRef, Pool, Versions};
 use quorate_policy::{Outcome, Snapshot};
-use quorate_types::door::Pending;
+use quorate_types::service::Pending;
 use quorate_types::{Digest, Payload, TraceId};
 use quorate_wasm::{
     AgentComponent, AgentEnv, AgentHost, AgentLimits, CompileCache, Grants, PolicyHost,

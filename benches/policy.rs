@@ -22,7 +22,7 @@ use quorate_policy::native::NAMES;
 use quorate_policy::{Balancer, Feature, Outcome, Slot, by_name};
 use quorate_types::PolicyEpoch;
 use quorate_types::rng::Rng;
-use quorate_wasm::pace::BareCall;
+use quorate_wasm::conformance::benchmark::BareCall;
 use quorate_wasm::{PolicyComponent, PolicyHost, PolicyLimits, builtin};
 
 const SEED: u64 = 7;

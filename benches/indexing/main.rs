@@ -19,7 +19,7 @@ use bytes::Bytes;
 use code_index_format::{Input, encode_task};
 use criterion::Criterion;
 use quorate_benches::{Case, Report, runs_once};
-use quorate_types::door::Pending;
+use quorate_types::service::Pending;
 use quorate_types::{Digest, Payload, Refusal, TraceId};
 use quorate_wasm::{
     AgentEnv, AgentHost, AgentInstance, AgentLimits, Grant, Grants, Work, WorkKind, builtin,

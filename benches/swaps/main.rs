@@ -19,8 +19,8 @@ use cluster::args::{list, number, runs_once};
 use cluster::percentile::percentile;
 use cluster::table::Table;
 use quorate_client::PolicySource;
-use quorate_types::door::Steer;
 use quorate_types::rollout::Plan;
+use quorate_types::service::Steer;
 
 fn main() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();

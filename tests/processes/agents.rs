@@ -10,7 +10,7 @@ use crate::harness::{
 };
 use quorate_cli::local::LocalCluster;
 use quorate_client::{CallRequest, Client, PolicySource, PolicyTerms};
-use quorate_types::door::Consistency;
+use quorate_types::service::Consistency;
 use quorate_types::{EventKind, Payload, TaskId, TaskSpec, TaskState};
 
 /// An agent that reports progress, waits, and returns one letter.
@@ -155,7 +155,7 @@ async fn crashing_agent_is_restarted_and_reported() {
 
 /// The errors that hostile agents cause.
 const LATE: &str = "deadline: 1 attempts at an agent";
-const TRAPPED: &str = "trapped and was ended";
+const TRAPPED: &str = "trapped and was stopped";
 
 /// Each hostile agent's name, code, imports and expected error.
 const ATTACKS: [(&str, &str, &[&str], &str); 7] = [

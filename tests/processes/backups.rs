@@ -9,9 +9,9 @@ use crate::harness::{TIMEOUT, client, create_sharded_cluster, quorate, until};
 use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
 use quorate_node::storage::look_at_backup;
-use quorate_types::door::Consistency;
 use quorate_types::kv::{KvWatch, Revision, Subject};
 use quorate_types::problem::ProblemKind;
+use quorate_types::service::Consistency;
 use quorate_types::{Payload, TaskId, TaskSpec, Token};
 use serde_json::Value;
 

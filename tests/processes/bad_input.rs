@@ -9,9 +9,9 @@ use crate::guests::{self, PolicyGuest};
 use crate::harness::{self, QUORATE, TIMEOUT, agent, client, create_cluster};
 use quorate_cli::local::{LocalAgent, LocalCluster};
 use quorate_client::{CallRequest, Client, ClientError, PolicySource, PolicyTerms};
-use quorate_types::door::Consistency;
 use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::rollout::Plan;
+use quorate_types::service::Consistency;
 use quorate_types::view::TaskView;
 use quorate_types::{Payload, Retry, TaskSpec, TaskState, Timeouts};
 

@@ -16,8 +16,8 @@ use crate::mounts::signal;
 use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
 use quorate_types::Time;
-use quorate_types::door::Consistency;
 use quorate_types::history::{Asked, End, History};
+use quorate_types::service::Consistency;
 use serde_json::Value;
 
 const NAMESPACE: &str = "default";

@@ -9,9 +9,9 @@ use std::time::Duration;
 use quorate_cli::Launch;
 use quorate_cli::local::{Layout, LocalCluster};
 use quorate_client::{Client, ClientOptions};
-use quorate_types::door::{Consistency, TaskFilter};
 use quorate_types::http::Register;
 use quorate_types::rng::Rng;
+use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 use tokio::sync::watch;
 

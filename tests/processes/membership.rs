@@ -13,7 +13,7 @@ use crate::harness::{
 use quorate_cli::local::LocalCluster;
 use quorate_cli::ports;
 use quorate_client::Client;
-use quorate_types::door::Consistency;
+use quorate_types::service::Consistency;
 use quorate_types::{NodeId, TaskId, TaskSpec};
 use serde_json::Value;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::{Node, NodeConfig, new_key, peer_id_of};
-use quorate_types::door::Consistency;
+use quorate_types::service::Consistency;
 use quorate_types::view::CallSpec;
 use quorate_types::{Faults, Reply, Request, Submission, TaskSpec};
 

@@ -12,8 +12,8 @@ use crate::harness::{
 };
 use quorate_cli::local::LocalCluster;
 use quorate_client::{CallRequest, Client, ClientError, PolicySource, PolicyTerms};
-use quorate_types::door::Consistency;
 use quorate_types::rollout::{Plan, Stage, Turn};
+use quorate_types::service::Consistency;
 use quorate_types::view::PolicyView;
 use quorate_types::{PolicyEpoch, TaskId, TaskSpec, TaskState};
 

@@ -5,8 +5,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
-use quorate_types::door::{AgentFilter, Consistency};
 use quorate_types::http::{Agents, Beat, DEADLINE_MS_MAX, Leases, Register, Registered, Take};
+use quorate_types::service::{AgentFilter, Consistency};
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Reply, Request};
 
 use crate::failure::{Answer, Failure};

@@ -7,11 +7,11 @@ use axum::extract::{Path, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
-use quorate_types::door::{Consistency, Steer};
 use quorate_types::http::{
     ApplyPolicy, ArmView, Cluster, DEADLINE_MS_MAX, Decisions, Members, Policies, Trial,
 };
 use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::service::{Consistency, Steer};
 use quorate_types::view::{NodeView, PolicyView};
 use quorate_types::{Digest, Reply, Request};
 

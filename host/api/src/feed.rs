@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use axum::http::HeaderMap;
-use quorate_types::door::Source;
+use quorate_types::service::Source;
 use quorate_types::{Door, Refusal};
 use tokio::sync::OwnedSemaphorePermit;
 

@@ -5,12 +5,12 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
-use quorate_types::door::Consistency;
 use quorate_types::http::{KvBatch, KvGot, KvOutcome, KvOutcomes, KvPage, TxnDone};
 use quorate_types::kv::{
     Act, Done, Expect, KvAnswer, KvFound, KvRead, KvRequest, KvWatch, Op, Subject, Txn, Value,
 };
 use quorate_types::limits::{KV_ACTS_MAX, KV_VALUE_BYTES_MAX};
+use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Refusal, Reply, Request};
 

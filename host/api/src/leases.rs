@@ -6,9 +6,9 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_types::Request;
-use quorate_types::door::Consistency;
 use quorate_types::http::{Grant, KvLeases, Renewed};
 use quorate_types::kv::{Act, Done, KvFound, KvRead, LeaseId};
+use quorate_types::service::Consistency;
 
 use crate::failure::{Answer, Failure};
 use crate::kv::{act, key_of, limit, namespace, read};

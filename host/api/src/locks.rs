@@ -11,12 +11,12 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_types::Refusal;
-use quorate_types::door::Consistency;
 use quorate_types::http::{Acquire, DEADLINE_MS_MAX, Proclaim, SeatGot};
 use quorate_types::kv::{
     Act, Done, KvFound, KvRead, KvWatch, LeaseId, Revision, SeatAct, SeatInfo, SeatKind, SeatStand,
     Subject, Value, What,
 };
+use quorate_types::service::Consistency;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

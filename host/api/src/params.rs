@@ -6,8 +6,8 @@ use std::str::FromStr;
 
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
-use quorate_types::door::Consistency;
-use quorate_types::nearest::nearest;
+use quorate_types::service::Consistency;
+use quorate_types::suggest::nearest;
 
 use crate::failure::Failure;
 

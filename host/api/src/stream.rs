@@ -19,11 +19,11 @@ use axum::response::{IntoResponse, Response};
 use bytes::BytesMut;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use quorate_types::door::Consistency;
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{Act, KvRead, KvRequest, KvWatch, LeaseId};
 use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
-use quorate_types::link::{
+use quorate_types::service::Consistency;
+use quorate_types::stream_protocol::{
     Asked, BEAT, BEAT_EVERY, LinkError, PROTOCOL, Said, put_frame, read_frame, take_frame,
 };
 use quorate_types::{GroupId, Refusal, Reply, Request, Submission, TaskSpec, TraceId};

@@ -5,13 +5,13 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
-use quorate_types::door::{Consistency, TaskFilter};
 use quorate_types::http::{
     Complete, Fail, ProgressAnswer, Renew, Renewed, SubmitMany, SubmitOutcome, SubmittedMany,
     TaskAnswer, WhyAnswer,
 };
 use quorate_types::limits::{INLINE_BYTES_MAX, SUBMIT_BATCH_MAX};
-use quorate_types::nearest::nearest;
+use quorate_types::service::{Consistency, TaskFilter};
+use quorate_types::suggest::nearest;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::Submitted;
 use quorate_types::{

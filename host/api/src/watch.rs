@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::sse::Event as Sent;
-use quorate_types::door::{Consistency, Source};
 use quorate_types::http::TaskAnswer;
 use quorate_types::problem::ProblemKind;
+use quorate_types::service::{Consistency, Source};
 use quorate_types::{Event, EventKind, Refusal, TaskId, TaskState};
 use tokio::sync::OwnedSemaphorePermit;
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use quorate_types::door::{Consistency, TaskFilter};
 use quorate_types::history::{Asked, End, History};
+use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{Digest, Index, Payload, TaskId, TaskState, Time};
 use tokio::task::JoinSet;
 use tokio::time::sleep;

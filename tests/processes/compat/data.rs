@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use quorate_client::{CallRequest, Client};
 use quorate_node::storage::look_at_backup;
-use quorate_types::door::Consistency::{Linearizable, Stale};
 use quorate_types::http::Register;
 use quorate_types::kv::{KvWatch, Revision, SeatKind, Subject, What};
+use quorate_types::service::Consistency::{Linearizable, Stale};
 use quorate_types::view::TaskView;
 use quorate_types::{Digest, Payload, TaskSpec, TaskState};
 use serde_json::json;

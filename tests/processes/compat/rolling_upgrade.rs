@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{CallRequest, Client};
 use quorate_ledger::FEATURE_LEVEL_KNOWN;
-use quorate_types::door::Consistency::Linearizable;
 use quorate_types::http::Register;
+use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 
 use crate::harness::{

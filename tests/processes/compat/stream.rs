@@ -4,9 +4,9 @@ use std::fmt::Debug;
 
 use bytes::BytesMut;
 use quorate_types::cbor;
-use quorate_types::door::Consistency;
 use quorate_types::kv::{Change, Changes, KvWatch, SeatKind, Subject, What};
-use quorate_types::link::{Asked, BEAT, PATH, PROTOCOL, Said, put_frame, take_frame};
+use quorate_types::service::Consistency;
+use quorate_types::stream_protocol::{Asked, BEAT, PATH, PROTOCOL, Said, put_frame, take_frame};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

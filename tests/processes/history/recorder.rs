@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{ClientError, Link};
 use quorate_types::Time;
-use quorate_types::door::Consistency;
 use quorate_types::history::{Asked, End, History};
 use quorate_types::kv::{Expect, Op, OpDone};
 use quorate_types::problem::ProblemKind;
 use quorate_types::rng::Rng;
+use quorate_types::service::Consistency;
 use tokio::task::JoinSet;
 
 use super::caller::Caller;

@@ -6,7 +6,7 @@
 use quorate_types::{Disk, DiskFile};
 
 use crate::atomic_file::{open_if_there, verify_checksum, with_checksum, write_whole};
-use crate::data_dir::JOIN_ANEW;
+use crate::data_dir::REJOIN_HINT;
 use crate::disk_error::{DiskError, failed};
 
 const FILE: &str = "life";
@@ -21,7 +21,7 @@ pub enum LifeError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The file is corrupt.
-    #[error("`life` is corrupt: {reason}. Restore it from a copy. Otherwise, {JOIN_ANEW}")]
+    #[error("`life` is corrupt: {reason}. Restore it from a copy. Otherwise, {REJOIN_HINT}")]
     // RENAME: Corrupt
     Damaged {
         /// The check that failed.

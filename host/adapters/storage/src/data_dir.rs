@@ -25,8 +25,7 @@ const TEMPORARY: &str = "identity.tmp";
 const FILE_BYTES_MAX: usize = 4096;
 /// Instructions for replacing a node whose directory cannot be repaired and must not be voted from.
 /// All such errors share this text.
-// RENAME: REJOIN_HINT
-pub const JOIN_ANEW: &str = "move the data directory aside and rejoin as a new node with an empty \
+pub const REJOIN_HINT: &str = "move the data directory aside and rejoin as a new node with an empty \
     one: configure an unused ID, `join = true` under [node], and a key and port that no member \
     uses, then start the node. On any other node, run \
     `quorate cluster member replace OLD NEW@ADDRESS --peer PEER` (`quorate node key FILE` prints \
@@ -35,7 +34,7 @@ pub const JOIN_ANEW: &str = "move the data directory aside and rejoin as a new n
 /// Returns the rejoin instructions with the old node's ID filled in.
 // RENAME: rejoin_hint
 pub fn join_anew(old: &NodeId) -> String {
-    JOIN_ANEW.replace("OLD", &old.0.to_string())
+    REJOIN_HINT.replace("OLD", &old.0.to_string())
 }
 
 /// 16 random bytes, chosen at creation, that distinguish a data directory from any replacement.
@@ -86,7 +85,7 @@ pub enum DataDirError {
         id: String,
     },
     /// The identity file is corrupt.
-    #[error("`identity` is corrupt: {reason}. Restore it from a copy. Otherwise, {JOIN_ANEW}")]
+    #[error("`identity` is corrupt: {reason}. Restore it from a copy. Otherwise, {REJOIN_HINT}")]
     // RENAME: Corrupt
     Damaged {
         /// The check that failed.
@@ -95,7 +94,7 @@ pub enum DataDirError {
     /// The directory has data but no identity file.
     #[error(
         "`identity` is missing but `{found}` exists, so the owner of this data is unknown. \
-         Restore `identity` from a copy. Otherwise, {JOIN_ANEW}"
+         Restore `identity` from a copy. Otherwise, {REJOIN_HINT}"
     )]
     Orphan {
         /// A data file that exists.

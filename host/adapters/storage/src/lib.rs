@@ -34,7 +34,7 @@ pub use backup::{
 };
 pub use blobs::{BlobError, Blobs};
 pub use boot_counter::{LifeError, begin_life, lives};
-pub use data_dir::{DataDir, DataDirError, DirectoryId, FORMAT, Identity, JOIN_ANEW, join_anew};
+pub use data_dir::{DataDir, DataDirError, DirectoryId, FORMAT, Identity, REJOIN_HINT, join_anew};
 pub use disk_error::{DiskError, is_full};
 pub use log::{
     Anew, Log, LogCounts, LogError, LogOptions, LogSurvey, OnDone, OpenError, Recovered,

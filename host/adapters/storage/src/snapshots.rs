@@ -30,7 +30,7 @@ use crc32fast::Hasher;
 use quorate_types::{Disk, DiskFile, GroupId, Index, Term};
 
 use crate::atomic_file::{make_dir, open_if_there, write_whole};
-use crate::data_dir::JOIN_ANEW;
+use crate::data_dir::REJOIN_HINT;
 use crate::disk_error::{DiskError, failed};
 use crate::record::Record;
 
@@ -99,7 +99,7 @@ pub enum SnapshotError {
     /// The snapshot failed verification.
     #[error(
         "`{file}` is corrupt at byte {offset}: {reason}. On start, the node fetches another \
-         member's snapshot. If that is not possible, {JOIN_ANEW}"
+         member's snapshot. If that is not possible, {REJOIN_HINT}"
     )]
     // RENAME: Corrupt
     Damaged {

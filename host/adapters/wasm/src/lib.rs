@@ -44,7 +44,6 @@ pub use compile::CompileCounts;
 pub use compile::cache::CompileCache;
 pub use compile::subprocess::{CompilerProgram, compile_order};
 pub use componentize::{ModuleError, componentize};
-pub use conformance::{self as check, benchmark as pace};
 pub use error::{AdmitError, CacheError, HostError, OpenError};
 pub use inspect::Outline;
 pub use limit_classes::{AgentHosts, PolicyHosts};

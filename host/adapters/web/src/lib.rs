@@ -19,8 +19,8 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use quorate_types::Refusal;
+use quorate_types::http_egress::{WEB_BYTES_MAX, WebRequest, WebResponse};
 use quorate_types::text::told;
-use quorate_types::web::{WEB_BYTES_MAX, WebRequest, WebResponse};
 
 /// Headers that agents may not set, because they could reroute a request or change its framing.
 const RESERVED_HEADERS: [&str; 8] = [

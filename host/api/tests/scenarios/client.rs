@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use quorate_client::{CallRequest, Client, ClientError, ClientOptions, PolicySource};
-use quorate_types::door::{Consistency, TaskFilter};
 use quorate_types::http::Register;
 use quorate_types::problem::ProblemKind;
 use quorate_types::rollout::Plan;
+use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{Digest, EventKind, Payload, Refusal, TaskId, TaskState};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use quorate_api::ApiOptions;
 use quorate_client::{Client, ClientError, ClientOptions, Link};
-use quorate_types::door::Consistency;
 use quorate_types::kv::{
     Act, Compare, Done, Expect, KvWatch, LeaseId, Op, OpDone, Revision, SeatAct, SeatKind,
     SeatStand, Subject, Txn, What,
 };
 use quorate_types::limits::KV_OPEN_MAX;
 use quorate_types::problem::ProblemKind;
+use quorate_types::service::Consistency;
 use quorate_types::{Refusal, Request};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

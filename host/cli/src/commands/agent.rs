@@ -1,8 +1,8 @@
 //! `quorate agent`: lists, upgrades, rolls back and removes agents.
 
 use quorate_types::AgentId;
-use quorate_types::door::Consistency;
 use quorate_types::http::Agents;
+use quorate_types::service::Consistency;
 use quorate_types::view::AgentView;
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use crate::args::AgentCommand;
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, notice};
 use quorate_client::{PolicySource, PolicyTerms};
-use quorate_node::check::{agent_name, world_of};
+use quorate_node::conformance::{agent_name, world_of};
 use quorate_types::plugin::agent_slot;
 
 #[derive(Serialize)]

@@ -24,7 +24,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use quorate_client::{Client, ClientOptions};
-use quorate_types::door::Consistency;
+use quorate_types::service::Consistency;
 
 use crate::args::{AuditCommand, Cli, Command, Global};
 use crate::context::{self, Context};

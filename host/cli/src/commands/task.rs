@@ -2,11 +2,11 @@
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use quorate_types::door::{Consistency, TaskFilter};
 use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::progress::Progress;
+use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::Payload;
 use quorate_types::view::{Decision, Submitted, TaskView, Why};
-use quorate_types::word::Progress;
 use quorate_types::{TaskId, TaskSpec, TaskState};
 use serde::Serialize;
 

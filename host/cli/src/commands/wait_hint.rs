@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use quorate_client::ClientError;
-use quorate_types::door::Consistency;
 use quorate_types::problem::ProblemKind;
+use quorate_types::service::Consistency;
 use quorate_types::view::{AgentView, TaskView};
 use quorate_types::{TaskSpec, TaskState};
 

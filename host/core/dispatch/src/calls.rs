@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::cbor::DecodeError;
-use quorate_types::clocks::Clocks;
+use quorate_types::deadlines::Clocks;
 use quorate_types::time::micros;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, PolicyEpoch, Refusal, Time, Wanted};

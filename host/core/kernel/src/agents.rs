@@ -18,8 +18,8 @@ mod versions;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_types::progress::Word;
 use quorate_types::rng::Rng;
-use quorate_types::word::Word;
 use quorate_types::{EventKind, GroupId, Incarnation, NodeId, Refusal, Reply, TaskState, Time};
 
 pub(crate) use self::calls::CallKey;

@@ -9,8 +9,8 @@ use quorate_ledger::{Ledger, Outcome};
 use quorate_policy::Snapshot;
 use quorate_proof::council::Signer;
 use quorate_types::plugin::{PluginOrigin, Seal, Trust};
+use quorate_types::progress::Word;
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::word::Word;
 use quorate_types::{
     CallId, CapabilitySet, Digest, EventKind, Faults, GroupId, Incarnation, Index, Lane, Layout,
     NodeId, Payload, Refusal, Reply, Request, TaskId, Term, Time, TraceId, WireEvent,

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use quorate_types::door::{AgentFilter, Steer};
 use quorate_types::kv::LeaseId;
 use quorate_types::member::MemberRequest;
 use quorate_types::plugin::LibraryChange;
 use quorate_types::rollout::Plan;
+use quorate_types::service::{AgentFilter, Steer};
 use quorate_types::{
     AgentId, CapabilitySet, Digest, GroupId, Incarnation, LoadReading, NodeId, PolicyEpoch,
     Refusal, TaskId, Token,

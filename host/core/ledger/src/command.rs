@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::finding::{Found, Witness};
+use quorate_types::attestation::{Found, Witness};
 use quorate_types::kv::{KvRequest, LeaseId};
 use quorate_types::plugin::{LibraryChange, PluginOrigin};
 use quorate_types::rollout::Plan;

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use quorate_types::finding::Found;
+use quorate_types::attestation::Found;
 use quorate_types::{Digest, Index, NodeId, Payload, TaskId, Time, Token, cbor};
 
 use crate::command::{AgentAdoption, Command, ShardCommand, SystemCommand};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use quorate_types::door::TaskFilter;
-use quorate_types::finding::{Finding, Found};
+use quorate_types::attestation::{Finding, Found};
 use quorate_types::kv::{Changes, KvFound, KvRead, KvWatch, LeaseId, Revision};
 use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::plugin::{AuditEntry, Library, Trust};
+use quorate_types::service::TaskFilter;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{LeaseGrant, LeaseView, TaskPage, TaskView};
 use quorate_types::{

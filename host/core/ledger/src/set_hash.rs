@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-use quorate_types::finding::{Finding, Witness};
+use quorate_types::attestation::{Finding, Witness};
 use quorate_types::kv::{LeaseId, Value};
 use quorate_types::plugin::Version;
 use quorate_types::view::Decision;

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_types::door::{AgentFilter, TaskFilter};
-use quorate_types::finding::{Finding, Found};
+use quorate_types::attestation::{Finding, Found};
 use quorate_types::kv::{KvFound, KvRead};
 use quorate_types::rollout::RolloutView;
+use quorate_types::service::{AgentFilter, TaskFilter};
 use quorate_types::view::{AgentView, LeaseGrant, LeaseView, PolicyView, TaskPage, TaskView, Why};
 use quorate_types::{
     AgentId, CapabilitySet, Digest, Faults, GroupId, Layout, NodeId, PolicyEpoch, Refusal, TaskId,

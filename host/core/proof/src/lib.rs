@@ -18,7 +18,4 @@ pub mod decision;
 pub mod frame_auth;
 pub mod members;
 pub mod plugin_signature;
-
-#[doc(hidden)]
-pub use self::{attestation as finding, frame_auth as link};
 pub use plugin_signature::{BadSeal, open, publisher_of, seal};

@@ -5,7 +5,7 @@
 use std::fmt;
 
 use crate::comparison::{Comparison, Standing};
-use crate::figures::{Figures, latency, share};
+use crate::stats::{Figures, latency, share};
 
 /// A chart with one panel per comparison. `to_string` returns the SVG file.
 #[derive(Clone, Copy, Debug)]

@@ -5,8 +5,8 @@ use quorate_policy::{Balancer, Fault, native};
 use serde::Serialize;
 
 use crate::engine::{RunError, run};
-use crate::figures::{Figures, Spread};
 use crate::scenario::{Scenario, Setup};
+use crate::stats::{Figures, Spread};
 
 type Open = dyn Fn(u64) -> Result<Box<dyn Balancer>, String> + Sync;
 

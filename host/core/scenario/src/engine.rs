@@ -12,8 +12,8 @@ use crate::arrivals::{Arrival, Arrivals, CALLERS};
 use crate::caller::Caller;
 use crate::distributions::uniform;
 use crate::endpoint::{Admission, Endpoint};
-use crate::figures::Record;
 use crate::scenario::{Conditions, FaultKind};
+use crate::stats::Record;
 
 /// The callers' timeout: fifty times the mean service time.
 const TIMEOUT_US: u64 = 1_000_000;

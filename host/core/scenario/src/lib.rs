@@ -22,15 +22,15 @@ pub mod comparison;
 mod distributions;
 mod endpoint;
 mod engine;
-pub mod figures;
 pub mod replay;
 pub mod scenario;
+pub mod stats;
 #[cfg(test)]
 mod tests;
 
 pub use chart::Chart;
 pub use comparison::{Comparison, Entrant, Standing};
 pub use engine::RunError;
-pub use figures::{Figures, Spread};
 pub use replay::{Replay, ReplayError, Took};
 pub use scenario::{Scenario, Setup};
+pub use stats::{Figures, Spread};

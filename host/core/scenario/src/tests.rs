@@ -11,8 +11,8 @@ use quorate_types::rng::Rng;
 use crate::arrivals::{Arrivals, WORK_US};
 use crate::comparison::{Comparison, Entrant};
 use crate::engine::{RunError, run};
-use crate::figures::Record;
 use crate::scenario::{Conditions, Scenario, Setup};
+use crate::stats::Record;
 
 #[derive(Debug, Default)]
 struct PickCounts {

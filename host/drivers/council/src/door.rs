@@ -10,8 +10,8 @@ use quorate_crank::queue::Queue;
 use quorate_types::council::{
     Amend, CouncilReply, CouncilRequest, DECISIONS_MAX, Decided, Decisions, Motion,
 };
-use quorate_types::door::Pending;
 use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::service::Pending;
 use quorate_types::{Digest, Disk, Refusal, cbor};
 
 use crate::archive::Archive;

@@ -17,7 +17,7 @@ use quorate_kernel::{
 };
 use quorate_raft::{ProposeError, Raft, ReadError};
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::word::Word;
+use quorate_types::progress::Word;
 use quorate_types::{Disk, GroupId, Lane, Payload, Refusal, Time, Wire};
 
 use crate::blobs::BlobExchange;

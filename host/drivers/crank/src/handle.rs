@@ -15,9 +15,9 @@ use quorate_kernel::io::Input;
 use quorate_kernel::{AskId, Counts, Figure};
 use quorate_ledger::Views;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
-use quorate_types::door::{Borrowed, Pending, Source};
 use quorate_types::kv::{self, Changes, KvWatch};
 use quorate_types::metrics::Page;
+use quorate_types::service::{Borrowed, Pending, Source};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     CallId, Digest, Disk, Door, Event, Layout, Refusal, Reply, Request, Revision, Wire,

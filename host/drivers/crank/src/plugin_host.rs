@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use quorate_kernel::{Fit, Preparation, Unfit, WorkFault, WorkOrder};
 use quorate_types::Payload;
-use quorate_types::door::Pending;
-use quorate_types::word::Listener;
+use quorate_types::progress::Listener;
+use quorate_types::service::Pending;
 
 /// Runs a node's agents and prepares its plugins.
 // RENAME: PluginHost

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use quorate_kernel::{CRASHES_MAX, CRASHES_WITHIN, RestartRule, Supervisor};
 use quorate_raft::Profile;
-use quorate_types::layout::SHARDS_MAX;
 use quorate_types::quorum::{VotersError, check_voters};
+use quorate_types::sharding::SHARDS_MAX;
 use quorate_types::{CapabilitySet, Layout, NodeId};
 use quorate_wasm::{AgentLimits, Grant, Grants};
 use serde::Deserialize;

@@ -28,14 +28,13 @@ mod state_file;
 pub mod storage;
 
 pub use config::{ConfigError, NodeConfig};
-pub use disaster_recovery as anew;
 pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use error::StartError;
 pub use node::{Node, builtin_balancers};
 pub use quorate_crank::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{
-    Class, CompilerProgram, Grant, Outline, PolicyHost, PolicyLimits, builtin::World, check,
-    compile_order, componentize, pace,
+    Class, CompilerProgram, Grant, Outline, PolicyHost, PolicyLimits, builtin::World,
+    compile_order, componentize, conformance,
 };
 pub use secrets::{new_key, peer_id_of, read_token};

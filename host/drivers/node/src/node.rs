@@ -14,7 +14,7 @@ use quorate_proof::council::Signer;
 use quorate_raft::{Profile, RaftOptions};
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
-use quorate_types::door::Borrowed;
+use quorate_types::service::Borrowed;
 use quorate_types::text::told;
 use quorate_types::{Digest, Door, Era, Faults, GroupId, NodeId, Time};
 use quorate_wasm::{AgentHosts, CompileCache, CompilerProgram, PolicyHosts, builtin};

@@ -15,7 +15,7 @@ use quorate_raft::{log_committed, log_vote};
 use quorate_storage::{
     Blobs, DataDir, LogOptions, LogSurvey, RecoveredGroup, SegmentState, Snapshots, lives,
 };
-use quorate_types::door::Borrowed;
+use quorate_types::service::Borrowed;
 use quorate_types::{GroupId, Index, NodeId, Term};
 use serde::Serialize;
 

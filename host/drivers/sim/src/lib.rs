@@ -36,7 +36,6 @@ mod world;
 pub use config::bug_names::{UnknownFault, enabled_bugs, plant};
 pub use config::{NODES_MAX, PROFILES, Plan};
 pub use invariant::{Law, Violation};
-pub use linearizability as linear;
 pub use quorate_raft::Profile;
 pub use runner::batch::{Budget, Failure, Summary, run_many};
 pub use runner::injected_bugs::{BUGS, Bug, Detection, RECORD};

@@ -154,7 +154,7 @@ fn with_each<T: Sync>(all: &[T], op: impl Fn(&T) + Sync) {
 }
 
 /// The remedy when a bug is not detected at its recorded seed.
-const RERECORD: &str = "the seed's run has changed; run `quorate sim planted --record`";
+const RERECORD: &str = "the seed's run has changed; run `quorate sim injected-bugs --record`";
 
 /// Checks that a bug is detected at its recorded seed, and that the seed passes without the bug.
 fn check_detected(bug: &Bug) -> Result<String, String> {

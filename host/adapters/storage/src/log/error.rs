@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_types::{GroupId, Index};
 
-use crate::data_dir::JOIN_ANEW;
+use crate::data_dir::REJOIN_HINT;
 use crate::disk_error::DiskError;
 
 /// A fatal write error. The log accepts nothing more until a restart reads the disk again.
@@ -24,7 +24,7 @@ pub enum OpenError {
     /// Data that was durable is unreadable.
     #[error(
         "`{file}` is corrupt at byte {offset}: {reason}. On start, the node fetches its log from \
-         the other voters. If that is not possible, {JOIN_ANEW}"
+         the other voters. If that is not possible, {REJOIN_HINT}"
     )]
     // RENAME: Corrupt
     Damaged {
@@ -36,7 +36,7 @@ pub enum OpenError {
         reason: &'static str,
     },
     /// A live segment is missing.
-    #[error("`{file}` is missing. Restore it. If it is lost, {JOIN_ANEW}")]
+    #[error("`{file}` is missing. Restore it. If it is lost, {REJOIN_HINT}")]
     Missing {
         /// The file.
         file: String,
@@ -44,7 +44,7 @@ pub enum OpenError {
     /// A segment has another segment's file name.
     #[error(
         "`{file}` holds segment {found}: log files were swapped or overwritten. Restore their \
-         original names and contents. If that is not possible, {JOIN_ANEW}"
+         original names and contents. If that is not possible, {REJOIN_HINT}"
     )]
     Misplaced {
         /// The file.
@@ -53,7 +53,9 @@ pub enum OpenError {
         found: u64,
     },
     /// A group's entries have a gap.
-    #[error("the log of group {group} has a gap between entries {after} and {before}: {JOIN_ANEW}")]
+    #[error(
+        "the log of group {group} has a gap between entries {after} and {before}: {REJOIN_HINT}"
+    )]
     Hole {
         /// The group.
         group: GroupId,

@@ -2,9 +2,9 @@
 //! time, and tests with fakes.
 
 use bytes::Bytes;
-use quorate_types::door::Pending;
+use quorate_types::http_egress::{WebRequest, WebResponse};
 use quorate_types::kv::{Expect, Revision};
-use quorate_types::web::{WebRequest, WebResponse};
+use quorate_types::service::Pending;
 use quorate_types::{Digest, Refusal, TraceId};
 
 /// Severity of an agent's log line.

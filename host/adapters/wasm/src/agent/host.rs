@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::FutureExt as _;
+use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
 use quorate_types::text::clipped;
-use quorate_types::word::Listener;
 use quorate_types::{CapabilitySet, Digest, TraceId};
 use wasmtime::component::{Component, Linker, ResourceTable};
 use wasmtime::{Engine, Store};

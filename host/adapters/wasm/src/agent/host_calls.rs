@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_types::Refusal;
-use quorate_types::door::Pending;
+use quorate_types::http_egress::{WEB_BYTES_MAX, WebRequest};
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, KV_VALUE_BYTES_MAX};
+use quorate_types::progress::{Progress, Word};
+use quorate_types::service::Pending;
 use quorate_types::text::clipped;
-use quorate_types::web::{WEB_BYTES_MAX, WebRequest};
-use quorate_types::word::{Progress, Word};
 
 use super::env::AgentCall;
 use super::host::AgentState;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use quorate_types::door::Pending;
 use quorate_types::kv::{Expect, Revision};
+use quorate_types::service::Pending;
 use quorate_types::text::{clipped, told};
 use quorate_types::{Digest, Index, Payload, Refusal, TraceId};
 

@@ -9,8 +9,8 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use quorate_types::door::Pending;
-use quorate_types::word::{Listener, Progress, Word};
+use quorate_types::progress::{Listener, Progress, Word};
+use quorate_types::service::Pending;
 use quorate_types::{Digest, Payload, Refusal, TraceId};
 use quorate_wasm::{
     AgentEnv, AgentFault, AgentHost, AgentHosts, AgentInstance, AgentLimits, Grants, Level,

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use code_index_format::{Input, Query, Shard, decode_answer, encode_task, merge, shard_of};
-use quorate_types::door::Pending;
 use quorate_types::rng::Rng;
+use quorate_types::service::Pending;
 use quorate_types::{Digest, Payload, Refusal, TraceId};
 use quorate_wasm::{
     AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits, Grant, Grants, Work, WorkKind,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_wasm::builtin::{World, all};
-use quorate_wasm::check::{Check, check_agent, check_balancer, check_failure, world_of};
+use quorate_wasm::conformance::{Check, check_agent, check_balancer, check_failure, world_of};
 
 use crate::guests::{self, PolicyGuest};
 

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
-use quorate_types::door::{Consistency, TaskFilter};
+use quorate_types::progress::Progress;
+use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
     PolicyView, Submitted, TaskPage, TaskView, Why,
 };
-use quorate_types::word::Progress;
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, Event, EventKind, Faults, GroupId, Incarnation,
     Index, LoadReading, NodeId, Payload, PolicyEpoch, Refusal, Reply, Request, Revision,

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::door::{Borrowed, Pending, Source};
 use quorate_types::kv::{Act, Changes, KvWatch};
+use quorate_types::service::{Borrowed, Pending, Source};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     AgentId, Digest, Door, Event, GroupId, Index, Layout, Payload, PolicyEpoch, Refusal, Reply,

@@ -4,9 +4,11 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use quorate_node::anew::recover::{RecoverError, Survivor, recover as recover_dir, survey};
-use quorate_node::anew::restore::{RestoreError, restore as restore_dir};
-use quorate_node::anew::{Begun, LayOutError};
+use quorate_node::disaster_recovery::recover::{
+    RecoverError, Survivor, recover as recover_dir, survey,
+};
+use quorate_node::disaster_recovery::restore::{RestoreError, restore as restore_dir};
+use quorate_node::disaster_recovery::{Begun, LayOutError};
 use quorate_node::{FileDiskError, NodeConfig};
 use tokio::runtime::Runtime;
 

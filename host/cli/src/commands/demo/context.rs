@@ -225,7 +225,7 @@ impl Demo {
     /// Logs the cluster's view of the first few lost tasks, to help diagnosis.
     pub(crate) async fn explain(&self, lost: &[TaskId]) {
         for task in lost.iter().take(3) {
-            match self.client.task(*task, quorate_types::door::Consistency::Linearizable).await {
+            match self.client.task(*task, quorate_types::service::Consistency::Linearizable).await {
                 Ok(read) => tracing::error!(%task, state = %read.task.state, "task lost"),
                 Err(error) => tracing::error!(%task, %error, "task lost"),
             }

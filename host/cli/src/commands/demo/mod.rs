@@ -25,7 +25,7 @@ use bytes::Bytes;
 use code_index_format::Shard;
 use quorate_client::{Client, ClientOptions};
 use quorate_types::NodeId;
-use quorate_types::door::Consistency;
+use quorate_types::service::Consistency;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 

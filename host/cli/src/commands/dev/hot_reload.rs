@@ -9,11 +9,11 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use notify::{EventKind, RecommendedWatcher, RecursiveMode, Watcher as _};
 use quorate_client::{Client, PolicySource};
-use quorate_node::check::{agent_name, pick_fuel};
+use quorate_node::conformance::{agent_name, pick_fuel};
 use quorate_types::Digest;
-use quorate_types::door::Consistency;
 use quorate_types::plugin::agent_slot;
 use quorate_types::rollout::Plan;
+use quorate_types::service::Consistency;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use crate::commands::policy::decisions;

@@ -6,7 +6,7 @@ use std::io::{Read as _, Write as _};
 use anyhow::Context as _;
 use bytes::Bytes;
 use quorate_node::World;
-use quorate_node::check::{
+use quorate_node::conformance::{
     Check, answers, check_agent, check_balancer, check_failure, check_nodes, world_of,
 };
 use quorate_types::Digest;

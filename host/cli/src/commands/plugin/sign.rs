@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context as _;
-use quorate_node::check::{agent_name, world_of};
+use quorate_node::conformance::{agent_name, world_of};
 use quorate_node::{Class, Outline};
 use quorate_types::Digest;
 use quorate_types::plugin::Manifest;

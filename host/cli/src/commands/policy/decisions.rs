@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_client::{Client, ClientOptions};
-use quorate_scenario::figures::latency;
+use quorate_scenario::stats::latency;
 use quorate_scenario::{Entrant, Replay};
 use quorate_types::replay::{Recorded, Seen};
 use serde::Serialize;

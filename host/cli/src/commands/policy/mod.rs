@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_client::{ClientError, PolicySource, PolicyTerms};
 use quorate_scenario::Entrant;
 use quorate_types::council::Mandate;
-use quorate_types::door::{Consistency, Steer};
 use quorate_types::http::ArmView;
 use quorate_types::plugin::Release;
 use quorate_types::problem::ProblemKind;
 use quorate_types::rollout::{RolloutView, Stage, Step, Turn, share_text};
+use quorate_types::service::{Consistency, Steer};
 use quorate_types::view::PolicyView;
 use quorate_types::{Digest, PolicyEpoch, Time};
 

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_node::{Class, PolicyHost, PolicyLimits};
-use quorate_scenario::figures::{latency, share};
+use quorate_scenario::stats::{latency, share};
 use quorate_scenario::{Chart, Comparison, Entrant, Figures, Scenario, Setup, Standing};
 
 use crate::args::sim::SimPolicyArgs;

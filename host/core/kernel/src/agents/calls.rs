@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::clocks::Clocks;
+use quorate_types::deadlines::Clocks;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Payload, Time};

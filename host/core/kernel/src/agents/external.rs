@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_types::clocks::Clocks;
+use quorate_types::deadlines::Clocks;
 use quorate_types::{AgentId, Incarnation, Refusal, Reply, Time, Token};
 
 use super::running_tasks::LeaseKey;

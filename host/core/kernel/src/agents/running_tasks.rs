@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::clocks::Clocks;
-use quorate_types::word::Progress;
+use quorate_types::deadlines::Clocks;
+use quorate_types::progress::Progress;
 use quorate_types::{Request, TaskId, Time, Token};
 
 use crate::io::{WorkFault, WorkId};

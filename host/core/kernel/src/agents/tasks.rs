@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use quorate_proof::finding;
-use quorate_types::finding::{Failure, Found};
+use quorate_proof::attestation;
+use quorate_types::attestation::{Failure, Found};
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::text::clipped;
 use quorate_types::view::{LeaseGrant, LeaseView};
@@ -234,7 +234,7 @@ fn attested(cx: &Ctx<'_>, task: TaskId, token: Token, result: Found) -> Request 
     let Some(claim) = cx.view.finding(task, token, &result) else {
         return unsigned(task, token, result);
     };
-    let signed = finding::sign(&cx.config.signer, task, claim, result.is_err());
+    let signed = attestation::sign(&cx.config.signer, task, claim, result.is_err());
     Request::Vouch(task, token, result, signed.signature)
 }
 

@@ -24,13 +24,13 @@ use quorate_dispatch::NativeSource;
 use quorate_ledger::{Command, Ledger, NodeDown, Outcome, SystemCommand};
 use quorate_membership::Membership;
 use quorate_proof::council::Signer;
-use quorate_types::door::Consistency;
 use quorate_types::member::peer_of_key;
 use quorate_types::plugin::Seal;
+use quorate_types::progress::Word;
 use quorate_types::replay::{Ended, How, Work};
 use quorate_types::rollout::Plan;
+use quorate_types::service::Consistency;
 use quorate_types::view::{CallEvent, CallSpec, LeaseGrant};
-use quorate_types::word::Word;
 use quorate_types::{
     AgentId, AgentSpec, CallId, CapabilitySet, Digest, Faults, GroupId, Incarnation, Index, Lane,
     Layout, NodeId, Payload, Refusal, Reply, Request, Submission, TaskId, TaskSpec, TaskState,

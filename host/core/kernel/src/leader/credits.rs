@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_types::clocks::Clocks;
+use quorate_types::deadlines::Clocks;
 use quorate_types::{AgentId, GroupId, Incarnation, Index, Time};
 
 /// An offer expires unless it is repeated within this time.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_ledger::Ledger;
 use quorate_types::Time;
-use quorate_types::clocks::Clocks;
+use quorate_types::deadlines::Clocks;
 use quorate_types::kv::LeaseId;
 
 use super::REPROPOSE_DELAY;

@@ -15,7 +15,7 @@ use quorate_dispatch::{
 };
 use quorate_ledger::{Agent, Assignment, Ledger, Unassigned};
 use quorate_policy::{Outcome, Snapshot};
-use quorate_types::finding::Witness;
+use quorate_types::attestation::Witness;
 use quorate_types::member::key_of_peer;
 use quorate_types::replay::Work;
 use quorate_types::time::micros;

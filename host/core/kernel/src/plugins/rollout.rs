@@ -10,8 +10,8 @@ use quorate_dispatch::{is_judged, verdict};
 use quorate_ledger::{
     Advance, Course, FEATURE_LEVEL_ROLLOUTS, Revert, Rollout, SLOT_BALANCER, SystemCommand,
 };
-use quorate_types::door::Steer;
 use quorate_types::rollout::Turn;
+use quorate_types::service::Steer;
 use quorate_types::{Digest, GroupId, NodeId, PolicyEpoch, Refusal, Reply, Request, Time};
 
 use super::canary_stats::{CanaryStats, StatsByVersion};

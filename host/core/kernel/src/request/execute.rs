@@ -8,7 +8,7 @@ use quorate_ledger::{
     Agent, Command, FEATURE_LEVEL_CAPABILITIES, NodeUp, Outcome, RetireAgent, SetCapabilities,
     ShardCommand, SystemCommand,
 };
-use quorate_types::door::Consistency;
+use quorate_types::service::Consistency;
 use quorate_types::view::TaskPage;
 use quorate_types::{
     AgentId, GroupId, Incarnation, LoadReading, NodeId, Refusal, Reply, Request, TaskId,

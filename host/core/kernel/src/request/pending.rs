@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_types::clocks::Clocks;
+use quorate_types::deadlines::Clocks;
 use quorate_types::member::{MemberRequest, NewLeader};
 use quorate_types::{GroupId, NodeId, Refusal, Time};
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_types::finding::{Failure, Witness};
+use quorate_types::attestation::{Failure, Witness};
 use quorate_types::rng::Rng;
 use quorate_types::view::Decision;
 use quorate_types::{Payload, PolicyEpoch, Refusal, Retry, TaskId, TaskState, Token};

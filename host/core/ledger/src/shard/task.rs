@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::finding::{Finding, Witness};
+use quorate_types::attestation::{Finding, Witness};
 use quorate_types::view::{Decision, LeaseView, TaskView};
 use quorate_types::{
     AgentId, Digest, EventKind, Incarnation, NodeId, Payload, PolicyEpoch, TaskId, TaskSpec,

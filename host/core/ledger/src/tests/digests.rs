@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_types::finding::{Finding, Witness};
+use quorate_types::attestation::{Finding, Witness};
 use quorate_types::plugin::{AuditEntry, PluginOrigin, Publisher, PublisherKey, Release, Version};
 use quorate_types::rollout::{Plan, Stage, Step, Turn};
 use quorate_types::view::Decision;

@@ -59,7 +59,7 @@ fn only_allocated_ids_count_as_purged() {
     let never = quorate_types::TaskId::new(0, next.sequence() + 1);
     let views = world.views();
     assert_eq!([id, next, never].map(|id| views.was_forgotten(id)), [true, false, false]);
-    let page = views.tasks(&quorate_types::door::TaskFilter::default()).expect("a page");
+    let page = views.tasks(&quorate_types::service::TaskFilter::default()).expect("a page");
     assert_eq!(page.counts, [(TaskState::Queued, 1)].into());
 }
 

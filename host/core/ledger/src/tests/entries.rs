@@ -1,7 +1,7 @@
 //! Encoding of entries and snapshots: round trips, and errors for unknown or corrupt data.
 
-use quorate_types::door::AgentFilter;
 use quorate_types::kv::{Act, ClientId, Compare, Expect, KvRequest, LeaseId, Nonce, Op, Txn};
+use quorate_types::service::AgentFilter;
 use quorate_types::{
     AgentId, Faults, GroupId, Incarnation, Index, Layout, NodeId, PolicyEpoch, Submission, TaskId,
     Time, Token,

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_types::door::{AgentFilter, TaskFilter};
 use quorate_types::kv::{
     Act, Done, KvFound, KvRead, KvRequest, LeaseId, SeatAct, SeatKind, SeatStand,
 };
+use quorate_types::service::{AgentFilter, TaskFilter};
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, Incarnation, Index, Layout, Payload, PolicyEpoch, Submission,
     TaskId, TaskSpec, TaskState, Time, Timeouts, Token, TraceId,

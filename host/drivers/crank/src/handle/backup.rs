@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::Ledger;
 use quorate_storage::{BackupGroup, BackupHead, BackupWriter};
-use quorate_types::door::{Borrowed, Source};
+use quorate_types::service::{Borrowed, Source};
 use quorate_types::{
     Digest, Disk, Door as _, Era, GroupId, Index, NodeId, Refusal, Request, Term, Wire,
 };

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use quorate_ledger::Ledger;
 use quorate_types::Refusal;
-use quorate_types::door::{Borrowed, Source};
 use quorate_types::kv::{Changes, KvWatch, Revision};
+use quorate_types::service::{Borrowed, Source};
 
 use crate::inbox::notify::{Notifier, Subscription};
 

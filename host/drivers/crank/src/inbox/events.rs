@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_types::door::{Borrowed, Source};
 use quorate_types::revision::Place;
+use quorate_types::service::{Borrowed, Source};
 use quorate_types::{Event, EventKind, GroupId, Index, Refusal, Revision};
 
 use crate::queue::Queue;

@@ -30,7 +30,7 @@ use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 use quorate_raft::{log_vote, vote_for_itself};
 use quorate_storage::{
-    Anew, DiskError, JOIN_ANEW, LogOptions, OpenError, RewriteError, Salvage, SnapshotError,
+    Anew, DiskError, LogOptions, OpenError, REJOIN_HINT, RewriteError, Salvage, SnapshotError,
     Snapshots,
 };
 use quorate_types::limits::FRAME_BYTES_MAX;
@@ -81,7 +81,7 @@ pub enum RepairError {
         "cannot repair the data directory: a repair needs the other voters' copies, but node \
          {peer} now belongs to {theirs}, while this directory belongs to {own}. Choose which to \
          keep; if it has lost its quorum, first run `quorate cluster recover` on an intact \
-         member. Then {JOIN_ANEW}"
+         member. Then {REJOIN_HINT}"
     )]
     Foreign {
         /// The foreign voter.

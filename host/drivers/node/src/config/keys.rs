@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_types::nearest::nearest;
+use quorate_types::suggest::nearest;
 
 use super::ConfigError;
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use quorate_ledger::{ApplyError, Ledger, RestoreError, RosterMember};
 use quorate_raft::{LogEntry, log_committed, log_entry, snapshot_voters};
 use quorate_storage::{DataDir, Identity, LogOptions, LogSurvey, Snapshots};
-use quorate_types::door::Borrowed;
+use quorate_types::service::Borrowed;
 use quorate_types::{Era, Faults, GroupId, Index, NodeId};
 use serde::Serialize;
 

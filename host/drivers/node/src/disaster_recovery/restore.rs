@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_ledger::{FEATURE_LEVEL_KNOWN, RosterMember};
 use quorate_storage::{BackupError, BackupItem, BackupReader, Blobs, DataDir, join_anew};
-use quorate_types::door::Borrowed;
+use quorate_types::service::Borrowed;
 use quorate_types::{Digest, Era, NodeId};
 
 use super::new_nonce;

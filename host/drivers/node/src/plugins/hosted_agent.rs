@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_kernel::{Unfit, WorkFault, WorkOrder};
 use quorate_types::plugin::{Manifest, PluginOrigin, Seal, Trust};
-use quorate_types::word::{Listener, Word};
+use quorate_types::progress::{Listener, Word};
 use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
 use quorate_wasm::{
     AgentComponent, AgentFault, AgentHosts, AgentInstance, Grant, Grants, LogLimit, Work, WorkKind,

@@ -11,7 +11,7 @@ use quorate_kernel::{Preparation, Rehearsal, Unfit};
 use quorate_policy::{Balancer, Snapshot};
 use quorate_types::Digest;
 use quorate_types::plugin::PluginOrigin;
-use quorate_wasm::check::{Unrehearsed, rehearse};
+use quorate_wasm::conformance::{Unrehearsed, rehearse};
 use quorate_wasm::{
     CompileCounts, GuardCounters, GuardCounts, GuardedBalancer, OpenError, PolicyComponent,
     PolicyHosts,

@@ -7,7 +7,7 @@ use quorate_kernel::{Preparation, Unfit};
 use quorate_types::Digest;
 use quorate_types::plugin::{Manifest, PluginOrigin, Seal};
 use quorate_wasm::builtin::{self, World};
-use quorate_wasm::check::world_of;
+use quorate_wasm::conformance::world_of;
 
 use crate::state_file::StateFile;
 

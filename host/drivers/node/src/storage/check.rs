@@ -8,7 +8,7 @@ use quorate_storage::{
     BlobError, Blobs, DataDir, Directories, Identity, LogOptions, LogSurvey, RecoveredGroup,
     SnapshotFile, Snapshots, lives,
 };
-use quorate_types::door::Borrowed;
+use quorate_types::service::Borrowed;
 use quorate_types::{Digest, Faults, GroupId, Index, Layout};
 use serde::Serialize;
 

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use quorate_crank::{BlobExchange, Guests};
 use quorate_kernel::{Fit, Preparation, Unfit, WorkFault, WorkOrder};
-use quorate_types::door::Pending;
 use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::progress::{Listener, Word};
 use quorate_types::rng::Rng;
-use quorate_types::word::{Listener, Word};
+use quorate_types::service::Pending;
 use quorate_types::{Digest, Payload, Refusal};
 
 use crate::disk::SimDisk;

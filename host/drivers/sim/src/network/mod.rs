@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime as _, Mpsc as _, MpscReceiver as _};
-use quorate_types::door::Borrowed;
+use quorate_types::service::Borrowed;
 use quorate_types::{Gone, Inbox, Lane, NodeId, SendError, Wire, WireEvent};
 
 use self::links::{ConnectionEnd, LaneId, Link, Links, Packet};

@@ -9,7 +9,7 @@ use crate::invariant::Law;
 use crate::runner::batch::{Budget, Failure, run_many};
 use crate::runner::run_seed;
 
-/// One `name seed` pair per line, written by `quorate sim planted --record`. Any change to the
+/// One `name seed` pair per line, written by `quorate sim injected-bugs --record`. Any change to the
 /// simulated code can alter what a seed does, and the seeds must then be recorded again.
 const RECORDED: &str = include_str!("../planted.seeds");
 /// The path of the recorded seeds, relative to the repository root.

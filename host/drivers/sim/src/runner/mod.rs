@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use crate::runtime::{SimInstant, SimRuntime, TIME_STALLED, elapsed, set_clock, spawn_at};
 use openraft_rt::{AsyncRuntime as _, Instant as _};
-use quorate_types::door::Consistency;
 use quorate_types::rng::Rng;
+use quorate_types::service::Consistency;
 use quorate_types::{Digest, Door as _, NodeId, Request};
 
 use crate::chaos::FaultInjector;

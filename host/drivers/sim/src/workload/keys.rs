@@ -9,11 +9,11 @@ mod operations;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_types::door::Consistency;
 use quorate_types::kv::{
     self, ClientId, Done, KvFound, KvRead, KvRecord, KvRequest, Nonce, OpDone,
 };
 use quorate_types::rng::Rng;
+use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Refusal, Reply, Request};
 

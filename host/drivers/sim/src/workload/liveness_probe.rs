@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use quorate_raft::Profile;
-use quorate_types::door::Consistency;
 use quorate_types::kv::{
     Act, ClientId, Done, KvFound, KvRead, KvRequest, Nonce, Op, OpDone, Value, group_of,
 };
 use quorate_types::rng::Rng;
+use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{
     AgentSpec, CapabilitySet, Door as _, GroupId, Incarnation, Refusal, Reply, Request, Role,

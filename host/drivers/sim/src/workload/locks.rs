@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_types::door::Consistency;
 use quorate_types::kv::{
     Act, ClientId, Done, Expect, KvFound, KvRead, KvRequest, LeaseId, Nonce, Op, OpDone, SeatAct,
     SeatKind, SeatStand, Value,
 };
 use quorate_types::rng::Rng;
+use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Refusal, Reply, Request, Token};
 

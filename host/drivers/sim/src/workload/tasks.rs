@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::runtime::{SimRuntime, WORLD, elapsed, wall};
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
-use quorate_types::door::Consistency;
 use quorate_types::rng::Rng;
+use quorate_types::service::Consistency;
 use quorate_types::{
     Digest, Payload, Refusal, Reply, Request, Retry, Submission, TaskId, TaskSpec,
 };

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_types::door::Consistency;
 use quorate_types::kv::{KvFound, KvRead, KvRecord, KvWatch, Revision, Subject, What};
 use quorate_types::rng::Rng;
+use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Door as _, Refusal, Reply, Request};
 

@@ -5,18 +5,18 @@ mod samples;
 #[path = "../../../../../../tests/fixtures/values.rs"]
 mod values;
 
+use quorate_types::attestation::Finding;
 use quorate_types::council::{Followed, Mandate};
-use quorate_types::door::{AgentFilter, Consistency, Steer, TaskFilter};
-use quorate_types::finding::Finding;
 use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
 use quorate_types::plugin::{AuditEntry, Library};
+use quorate_types::progress::Progress;
 use quorate_types::replay::{Ended, How, Recorded, Seen, Work};
 use quorate_types::rollout::{Arm, Latencies, RolloutView, Step, Turn};
+use quorate_types::service::{AgentFilter, Consistency, Steer, TaskFilter};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
     PolicyView, TaskPage, TaskView, Why,
 };
-use quorate_types::word::Progress;
 use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Term, Time};
 
 use self::samples::{Samples, all, check, variants, wrap};

@@ -1,7 +1,7 @@
 //! External workers: lost responses, run timeouts and size limits.
 
-use quorate_types::door::AgentFilter;
 use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::service::AgentFilter;
 use quorate_types::{Lane, Token, WireEvent};
 
 use super::*;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_ledger::{Activate, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_LIBRARY, SystemCommand};
 use quorate_types::plugin::{LibraryChange, Manifest, Publisher, PublisherKey};
-use quorate_types::word::{Progress, Word};
+use quorate_types::progress::{Progress, Word};
 
 use super::*;
 use crate::io::{RestartRule, Supervisor, WorkFault};

@@ -6,9 +6,9 @@ use quorate_dispatch::{Guarded, PolicyRef, PolicySource};
 use quorate_ledger::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_ROLLOUTS, Offer, SystemCommand};
 use quorate_policy::{Balancer, Snapshot};
 use quorate_types::PolicyEpoch;
-use quorate_types::door::Steer;
 use quorate_types::plugin::{LibraryChange, PluginOrigin, Publisher, PublisherKey};
 use quorate_types::rollout::{Plan, Stage, Turn, WHOLE_PPM};
+use quorate_types::service::Steer;
 use quorate_types::view::PolicyView;
 
 use super::*;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_types::door::{AgentFilter, TaskFilter};
+use quorate_types::service::{AgentFilter, TaskFilter};
 
 use super::*;
 use crate::frame::{Operation, OperationError, Response};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_proof::attestation::sign;
 use quorate_proof::council::Signer;
-use quorate_proof::finding::sign;
-use quorate_types::finding::{Failure, Finding, Found, Witness};
+use quorate_types::attestation::{Failure, Finding, Found, Witness};
 use quorate_types::{
     AgentId, Digest, Faults, Incarnation, NodeId, Payload, Refusal, TaskId, TaskSpec, TaskState,
     Token,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_types::door::TaskFilter;
 use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::service::TaskFilter;
 use quorate_types::{Digest, Faults, Payload, TaskSpec, TaskState, Time, Timeouts};
 
 use crate::limits::{Limits, SWEEP_MAX};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_types::door::AgentFilter;
+use quorate_types::service::AgentFilter;
 use quorate_types::{
     Digest, EventKind, Faults, Incarnation, NodeId, PolicyEpoch, Refusal, TaskState,
 };
