@@ -1,4 +1,4 @@
-//! `/v1/agents`: outside workers present themselves, live on, and take work.
+//! `/v1/agents`: registration, heartbeats and task polling for external workers.
 
 use axum::Json;
 use axum::body::Body;
@@ -34,7 +34,7 @@ pub(crate) async fn register(
         capabilities: capabilities.into(),
         slots,
         hosted: false,
-        // The node that accepts the registration writes itself here.
+        // The node that accepts the registration fills in its own id and incarnation.
         node: NodeId::default(),
         node_incarnation: Incarnation::default(),
     };
@@ -66,8 +66,8 @@ pub(crate) async fn deregister(
 ) -> Answer {
     let incarnation = params.only(&["incarnation"])?.one("incarnation")?.ok_or_else(|| {
         Failure::invalid(
-            "which life of the agent ends is not said",
-            "give ?incarnation= as the registration answered it; GET /v1/agents shows it too",
+            "missing query parameter `incarnation`",
+            "pass ?incarnation= from the registration response or from GET /v1/agents",
         )
     })?;
     let request = Request::Deregister(id, incarnation);
@@ -99,16 +99,16 @@ pub(crate) async fn take(
     if max == 0 || wait_ms > DEADLINE_MS_MAX {
         return Err(Failure::invalid(
             format!("cannot take {max} leases within {wait_ms} ms"),
-            format!("give max from 1, and wait_ms up to {DEADLINE_MS_MAX}"),
+            format!("set max to at least 1 and wait_ms to at most {DEADLINE_MS_MAX}"),
         ));
     }
     let request = Request::Take { agent, incarnation, max, wait_ms, holding };
-    // The wait is the caller's wish; what the cluster needs to answer comes on top of it.
+    // The request deadline starts after the long poll's wait.
     let deadline_ms = wait_ms + asked.deadline_or(DEADLINE_MS_DEFAULT);
     let mut closing = api.closing();
     let reply = tokio::select! {
         reply = api.ask(request, deadline_ms) => reply?,
-        // Whoever polls goes to another node; a door that closes does not wait for work to come.
+        // End the long poll at shutdown, so that the worker moves to another node.
         () = closing.wait() => Reply::Leases(Vec::new()),
     };
     let Reply::Leases(leases) = reply else {

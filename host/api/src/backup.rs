@@ -1,4 +1,4 @@
-//! `/v1/cluster/backup`: the whole cluster as one file.
+//! `/v1/cluster/backup`: streams a backup of the whole cluster as one file.
 
 use std::io;
 
@@ -22,10 +22,10 @@ pub(crate) async fn backup(State(api): State<Shared>, params: Params) -> Answer 
     let blobs = params.one::<bool>("blobs")?.unwrap_or(true);
     let permit = api.backup_permit()?;
     let mut source = api.door.backup(blobs);
-    // Not before its first piece is there is a head sent, so that a refusal keeps its status.
+    // Wait for the first chunk before sending headers, so that an error keeps its status code.
     let first = match source.next().await {
         Some(first) => first?,
-        None => return Err(Failure::from(Refusal::Unavailable("the node stops".to_owned()))),
+        None => return Err(Failure::from(Refusal::Unavailable("this node is stopping".to_owned()))),
     };
     let begun = Some((source, Some(first), api.closing(), permit));
     let frames = stream::unfold(begun, |step| async move {
@@ -41,10 +41,10 @@ pub(crate) async fn backup(State(api): State<Shared>, params: Params) -> Answer 
         };
         match next? {
             Ok(piece) => Some((Ok(Frame::data(piece)), Some((source, None, closing, permit)))),
-            // Whoever reads sees it break off: a backup without its end is none.
+            // Abort the response, so that the client cannot mistake it for a complete backup.
             Err(refusal) => {
-                tracing::warn!(%refusal, "a backup broke off");
-                // The connection closes at once; what is written by then must not be lost with it.
+                tracing::warn!(%refusal, "backup stream aborted");
+                // The error closes the connection at once, so let buffered data flush first.
                 tokio::task::yield_now().await;
                 Some((Err::<Frame<Bytes>, _>(io::Error::other(refusal.to_string())), None))
             }

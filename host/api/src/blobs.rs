@@ -1,4 +1,4 @@
-//! `/v1/blobs`: contents by their SHA-256.
+//! `/v1/blobs`: content-addressed storage, keyed by SHA-256.
 
 use axum::Json;
 use axum::body::Body;
@@ -39,8 +39,8 @@ pub(crate) async fn store(
     Ok(Stored { sha256, size })
 }
 
-/// That content can be had, here or from a peer, before a record names it: what is acknowledged
-/// must not wait for a blob that nobody has.
+/// Checks that a referenced blob exists, here or on a peer, so that an acknowledged record never
+/// waits for a missing blob.
 pub(crate) async fn check_there(
     api: &Api,
     what: &str,
@@ -56,8 +56,8 @@ pub(crate) async fn check_there(
         Ok(Err(Refusal::NotFound(_))) => {
             return Err(Failure::from(Problem::new(
                 ProblemKind::NotFound,
-                format!("{what} is the blob {digest}, and no node that can be reached has it"),
-                "store it with PUT /v1/blobs, then send this again",
+                format!("{what} refers to blob {digest}, which no reachable node has"),
+                "upload the blob with PUT /v1/blobs, then retry",
             )));
         }
         Ok(Err(refusal)) => return Err(refusal.into()),
@@ -66,8 +66,8 @@ pub(crate) async fn check_there(
     let got = u64::try_from(content.len()).unwrap_or(u64::MAX);
     if got != *size {
         return Err(Failure::invalid(
-            format!("{what} is the blob {digest} of {got} bytes, not of {size}"),
-            "give the size that PUT /v1/blobs answered",
+            format!("{what} refers to blob {digest}, which has {got} bytes, not {size}"),
+            "use the size that PUT /v1/blobs returned",
         ));
     }
     Ok(())
@@ -104,7 +104,7 @@ pub(crate) async fn get(
     let headers = [
         (CONTENT_TYPE, "application/octet-stream".to_owned()),
         (ETAG, format!("\"{digest}\"")),
-        // Its name is its content.
+        // Blobs are content-addressed, so they never change.
         (CACHE_CONTROL, "private, max-age=31536000, immutable".to_owned()),
     ];
     Ok((headers, content).into_response())

@@ -1,8 +1,8 @@
-//! `/v1/call/{capability}`: a routed request, answered whole or as it comes.
+//! `/v1/call/{capability}`: routes a call to an agent and buffers or streams the reply.
 //!
-//! A whole reply names its agent, policy epoch and attempts in headers. A streamed
-//! one cannot know them at its head, so they are trailers; one that fails half-way
-//! ends without its last chunk, which every HTTP client reports as broken.
+//! A buffered reply reports its agent, policy epoch and attempts in headers. A streamed reply
+//! learns them last, so it uses trailers. A stream that fails midway omits the final chunk, which
+//! every HTTP client reports as an error.
 
 use std::io;
 use std::time::Duration;
@@ -29,10 +29,10 @@ use crate::input;
 use crate::params::{Named, Params};
 use crate::state::{Asked, DEADLINE_MS_DEFAULT, Shared, checked_deadline, overdue};
 
-/// How much longer than its deadline a door may take before it is taken for stuck.
+/// Time past the deadline after which the node counts as stuck.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Who answered, in order of their header names.
+/// The agent that replied, the policy epoch and the number of attempts.
 type Signed = (AgentId, PolicyEpoch, u32);
 
 /// `POST /v1/call/{capability}`
@@ -67,12 +67,12 @@ pub(crate) async fn call(
         until: Instant::now() + Duration::from_millis(deadline_ms) + GRACE,
         source: api.door.call(spec),
     };
-    // Not before the first event does a caller get a head, so that a refusal keeps its status.
+    // Wait for the first event before sending headers, so that an error keeps its status code.
     let first = source.next().await?;
     if streamed { Ok(stream_of(source, first)) } else { whole(source, first).await }
 }
 
-/// What a door says of a call, never later than its deadline.
+/// The events of a call, bounded by its deadline.
 struct Events {
     source: Box<dyn Source<Result<CallEvent, Refusal>>>,
     until: Instant,
@@ -81,7 +81,7 @@ struct Events {
 impl Events {
     async fn next(&mut self) -> Result<CallEvent, Failure> {
         let event = tokio::time::timeout_at(self.until, self.source.next()).await;
-        let cut = || Refusal::Agent("the reply ended without its end".to_owned());
+        let cut = || Refusal::Agent("the reply ended unexpectedly".to_owned());
         Ok(event.map_err(|_elapsed| overdue())?.ok_or_else(cut)??)
     }
 }
@@ -142,8 +142,8 @@ fn stream_of(source: Events, first: CallEvent) -> Response {
             }
             Err(failure) => {
                 let detail = failure.problem().detail.clone();
-                tracing::info!(detail, "a streamed reply broke off");
-                // The connection closes at once; what is written by then must not be lost with it.
+                tracing::info!(detail, "streamed reply aborted");
+                // The error closes the connection at once, so let buffered data flush first.
                 tokio::task::yield_now().await;
                 Some((Err(io::Error::other(detail)), None))
             }

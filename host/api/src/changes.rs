@@ -1,7 +1,6 @@
-//! Changes of keys and seats as server-sent events. The id of each is its revision;
-//! now and then comes a `progress`, which has only an id, so that whoever resumes
-//! after a long silence resumes from there. What is no longer kept is a 410 where
-//! that is known at once, else an event `problem`.
+//! Key and lock changes as server-sent events. Each event's id is its revision. Periodic `progress`
+//! events carry only an id, so that an idle watcher can resume from a recent revision. A compacted
+//! revision yields 410 if detected at once, and a `problem` event otherwise.
 
 use std::collections::VecDeque;
 
@@ -15,7 +14,7 @@ use crate::feed::{Feed, last_event_id};
 use crate::params::{Params, parsed};
 use crate::state::Api;
 
-/// Where a watch goes on.
+/// The revision after which a watch resumes.
 pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revision>, Failure> {
     match last_event_id(headers) {
         Some(text) => parsed("the Last-Event-ID", text).map(Some),
@@ -23,7 +22,7 @@ pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revis
     }
 }
 
-/// The stream of a watch.
+/// Opens `watch` and returns its event stream.
 pub(crate) async fn stream(api: &Api, watch: KvWatch) -> Answer {
     let feed = Feed::open(api, true, |door| door.kv_watch(watch)).await?;
     let reading = Reading { feed, ready: VecDeque::new() };

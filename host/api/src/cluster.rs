@@ -1,4 +1,4 @@
-//! `/v1/members`, `/v1/cluster`, `/v1/policies`.
+//! `/v1/members`, `/v1/cluster` and `/v1/policies`: cluster status and policy rollouts.
 
 use axum::Json;
 use axum::body::Body;
@@ -21,10 +21,9 @@ use crate::params::{Named, Params, unknown};
 use crate::state::{Api, Asked, Shared, answered};
 use crate::tasks::json_body;
 
-/// Every member compiles the component before it is applied: the longest that a request may take.
+/// The maximum deadline, because every member compiles a component before it is applied.
 const APPLY_MS_DEFAULT: u64 = DEADLINE_MS_MAX;
 
-/// Decisions that are told where no number is asked for.
 const DECISIONS_DEFAULT: u32 = 100;
 
 /// `GET /v1/members`
@@ -51,9 +50,9 @@ pub(crate) async fn policies(State(api): State<Shared>, asked: Asked, params: Pa
     Ok(Json(Policies { policies, stale }).into_response())
 }
 
-/// Says of each node whether it runs what is in the slot, as the nodes themselves do.
+/// Replaces each node's recorded policy status with the status that the node reports now.
 fn tell_stands(policy: &mut PolicyView, nodes: &[NodeView]) {
-    // What they said when it was applied may be long ago.
+    // The status recorded when the policy was applied may be stale.
     for (node, said) in &mut policy.nodes {
         if nodes.iter().all(|view| view.node != *node) {
             "it does not answer".clone_into(said);
@@ -106,7 +105,7 @@ pub(crate) async fn steer(
     params: Params,
 ) -> Answer {
     let Path((slot, steer)) = path.map_err(|bad| {
-        Failure::invalid(format!("the path is wrong: {bad}"), "encode it as UTF-8")
+        Failure::invalid(format!("the path is wrong: {bad}"), "encode the path as UTF-8")
     })?;
     let steer = match steer.as_str() {
         "promote" => Steer::Promote,
@@ -114,14 +113,14 @@ pub(crate) async fn steer(
         "rollback" => Steer::RollBack,
         other => {
             let next = unknown(other, &["promote", "keep", "rollback"]);
-            let what = format!("a policy is not sent to `{other}`");
+            let what = format!("unknown rollout action `{other}`");
             return Err(Failure::from(Problem::new(ProblemKind::NotFound, what, next)));
         }
     };
     let epoch = params.only(&["epoch"])?.one("epoch")?.ok_or_else(|| {
         Failure::invalid(
-            "which version is meant is not said",
-            "give ?epoch=, as GET /v1/policies has it",
+            "missing query parameter `epoch`",
+            "pass ?epoch= with the version's epoch from GET /v1/policies",
         )
     })?;
     let request = Request::SteerPolicy { slot, epoch, steer };
@@ -154,10 +153,10 @@ pub(crate) async fn trial(
     Ok(Json(Trial { arms }).into_response())
 }
 
-/// Its name and component, and how it is applied.
+/// A policy's name and component digest, and the options to apply it with.
 type Chosen = ((String, Digest), ApplyPolicy);
 
-/// A component that is named: it is a blob already, or ships with the node.
+/// Resolves a component given by reference: a stored blob or a built-in policy.
 async fn chosen(api: &Api, asked: Asked, body: ApplyPolicy) -> Result<Chosen, Failure> {
     match (body.builtin.clone(), body.digest, body.name.clone()) {
         (Some(builtin), None, name) => {
@@ -165,7 +164,7 @@ async fn chosen(api: &Api, asked: Asked, body: ApplyPolicy) -> Result<Chosen, Fa
                 let known: Vec<&str> = api.options.builtins.keys().map(String::as_str).collect();
                 return Err(Failure::from(Problem::new(
                     ProblemKind::NotFound,
-                    format!("no policy `{builtin}` ships with this node"),
+                    format!("unknown built-in policy `{builtin}`"),
                     unknown(&builtin, &known),
                 )));
             };
@@ -178,14 +177,14 @@ async fn chosen(api: &Api, asked: Asked, body: ApplyPolicy) -> Result<Chosen, Fa
         }
         (None, Some(digest), Some(name)) => Ok(((name, digest), body)),
         (Some(_), Some(_), _) | (None, Some(_), None) | (None, None, _) => Err(Failure::invalid(
-            "which policy is meant is not said, or said twice",
-            "give {\"builtin\": NAME}, or {\"digest\": SHA256, \"name\": NAME}, \
-             or the component itself as body (not as application/json) with ?name=",
+            "the request must identify exactly one policy",
+            "send {\"builtin\": NAME}, or {\"digest\": SHA256, \"name\": NAME}, \
+             or the component as the body (not as application/json) with ?name=",
         )),
     }
 }
 
-/// A component that is sent along.
+/// Stores a component uploaded as the request body.
 async fn sent(
     api: &Api,
     asked: Asked,
@@ -194,14 +193,14 @@ async fn sent(
     body: Body,
 ) -> Result<Chosen, Failure> {
     let name = params.one("name")?.ok_or_else(|| {
-        Failure::invalid("the component has no name", "give ?name=, or JSON as application/json")
+        Failure::invalid("the component has no name", "pass ?name=, or send JSON as application/json")
     })?;
     let force = params.one("force")?.unwrap_or(false);
     let allow_slow = params.one("allow_slow")?.unwrap_or(false);
     let plan = params.one::<String>("plan")?.map(|text| serde_json::from_str(&text)).transpose();
     let plan = plan.map_err(|error| {
         Failure::invalid(
-            format!("the plan cannot be read: {error}"),
+            format!("invalid rollout plan: {error}"),
             r#"give it like {"stages": [{"share_ppm": 50000, "span_ms": 60000}], "soak_ms": 60000}"#,
         )
     })?;

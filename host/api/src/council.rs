@@ -1,4 +1,4 @@
-//! `/v1/decisions` and `/v1/council`: what a council has decided, and how it stands.
+//! `/v1/decisions` and `/v1/council`: proposals, decisions and status of the BFT council.
 
 use axum::Json;
 use axum::body::Body;
@@ -23,12 +23,11 @@ use crate::params::{Named, Params};
 use crate::state::{Api, Asked, Closing, DEADLINE_MS_DEFAULT, Shared, answered};
 use crate::tasks::json_body;
 
-/// Decisions that are given where no number is asked for.
 const LIMIT_DEFAULT: u32 = 100;
-/// A watch asks anew after so long, milliseconds: an answer that waits is no sign of trouble.
+/// Long-poll interval of a watch, short enough that a waiting request does not look stuck.
 const WATCH_MS: u64 = 5_000;
 
-/// A motion as people write it: a value is a text, or `{"base64": …}`.
+/// A proposal as JSON. The value is a string or `{"base64": …}`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Moved {
@@ -67,7 +66,7 @@ pub(crate) async fn decide(
         Written::Value(value) => value,
     };
     let header = headers.get("idempotency-key").and_then(|value| value.to_str().ok());
-    // Without one it is a motion of its own, and its trace tells it from all others.
+    // Without an idempotency key, the trace id makes the proposal unique.
     let key = key.or(header.map(str::to_owned)).unwrap_or_else(|| asked.trace.to_string());
     let motion = Motion { topic, value, key };
     let deadline_ms = asked.deadline_or(DEADLINE_MS_DEFAULT);
@@ -117,8 +116,8 @@ pub(crate) async fn amend(
     let change = cbor::decode::<Amendment>(&amend.amendment.0, FRAME_BYTES_MAX);
     let is_new = change.is_ok_and(|amendment| matches!(amendment.change, Change::Mandate(_)));
     if is_new && answered!(Node, api, asked, Request::NodeStatus).feature_level < FEATURE_LEVEL {
-        let why = "a member whose program is older could not follow the council after this: update all \
-                   nodes, then: quorate cluster feature-level raise";
+        let why = "feature level too low: older members could not follow this decision; upgrade all \
+         nodes, then run: quorate cluster feature-level raise";
         return Err(Refusal::Conflict(why.to_owned()).into());
     }
     let request = CouncilRequest::Amend(amend);
@@ -133,14 +132,14 @@ pub(crate) async fn chain(State(api): State<Shared>, asked: Asked) -> Answer {
     Ok(([(CONTENT_TYPE, "application/cbor-seq")], chain.concat()).into_response())
 }
 
-/// A cluster follows the first council that it is shown: a node shows it only its own.
+/// Rejects a decision of a foreign council, since a cluster follows the first council it is shown.
 pub(crate) async fn check_own(api: &Api, asked: Asked, heed: &Heed) -> Result<(), Failure> {
     let deadline_ms = asked.deadline_or(DEADLINE_MS_DEFAULT);
     let own = decided!(Standing, api, CouncilRequest::Standing, deadline_ms).council;
     let shown = cbor::decode::<Genesis>(&heed.genesis.0, FRAME_BYTES_MAX);
     match shown.map(|genesis| genesis.id()) {
         Ok(shown) if shown != own => Err(Refusal::Denied(format!(
-            "this node is of the council {}, and not of {}",
+            "council mismatch: this node belongs to council {}, not {}",
             own.short(),
             shown.short()
         ))
@@ -164,7 +163,7 @@ pub(crate) async fn watch(State(api): State<Shared>, headers: HeaderMap, params:
     let last = last_event_id(&headers).and_then(|id| id.parse().ok());
     let after = match last.or(params.one("after")?) {
         Some(after) => after,
-        // From now on.
+        // Start at the current height.
         None => {
             let request = CouncilRequest::Standing;
             decided!(Standing, api, request, DEADLINE_MS_DEFAULT).height
@@ -187,7 +186,7 @@ async fn step(watching: Option<Watching>) -> Step {
     let mut watching = watching?;
     loop {
         if let Some(decided) = watching.found.next() {
-            // Whoever comes again is given the rest of a height as a whole.
+            // The id advances only on a height's last event, so a resume repeats a partial height.
             let whole = watching.found.as_slice().iter().all(|next| next.height > decided.height);
             let id = if whole { decided.height } else { decided.height - 1 };
             let sent = Sent::default().id(id.to_string()).event("decided").json_data(&decided);

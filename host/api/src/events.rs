@@ -1,8 +1,7 @@
-//! `/v1/events`: all that happens, in the order of the log, as server-sent events.
+//! `/v1/events`: cluster events in log order, as server-sent events.
 //!
-//! The id of each is its revision, opaque to users; a reader that lost its
-//! connection sends the last one it saw and misses nothing, at any node. What is no
-//! longer kept is a 410 where that is known at once, else an event `problem`.
+//! Each event's id is an opaque revision. A client that reconnects to any node with the last id
+//! misses nothing. A compacted revision yields 410 if detected at once, else a `problem` event.
 
 use std::time::Duration;
 
@@ -20,19 +19,19 @@ use crate::feed::{Feed, last_event_id};
 use crate::params::Params;
 use crate::state::Shared;
 
-/// How often an idle stream says that it lives. A reader may take three of them missed for lost.
+/// Keepalive interval of an idle stream. A client may treat three misses as a lost connection.
 const ALIVE_EVERY: Duration = Duration::from_secs(10);
 
 fn revision(text: &str) -> Result<Revision, Failure> {
     text.parse().map_err(|_not_one: BadId| {
         Failure::invalid(
             format!("`{text}` is not a revision"),
-            "send the id of an event as it was received, or none to watch from now on",
+            "pass an event id unchanged, or omit it to watch from now",
         )
     })
 }
 
-/// A stream as it is sent: no cache, kept alive.
+/// Wraps `stream` in an uncached SSE response with keepalives.
 pub(crate) fn sse<S>(stream: S) -> Response
 where
     S: Stream<Item = Result<Sent, axum::Error>> + Send + 'static,
@@ -40,7 +39,7 @@ where
     Sse::new(stream).keep_alive(KeepAlive::new().interval(ALIVE_EVERY)).into_response()
 }
 
-/// The last event of a stream that cannot go on.
+/// The final event of a stream that failed.
 pub(crate) fn problem_event(problem: &Problem) -> Result<Sent, axum::Error> {
     Sent::default().event("problem").json_data(problem)
 }

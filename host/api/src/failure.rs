@@ -1,5 +1,5 @@
-//! How a route ends without success. The problem travels in the response's
-//! extensions; the guard, which knows the trace, writes the body.
+//! The error type of all routes. The problem travels in the response's extensions until the
+//! middleware, which knows the trace id, renders the body.
 
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -7,32 +7,32 @@ use axum::response::{IntoResponse, Response};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{Refusal, TraceId};
 
-/// A problem on its way to the guard.
+/// A problem that the middleware has yet to render.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure(Box<Problem>);
 
-/// What a route returns.
 pub(crate) type Answer = Result<Response, Failure>;
 
 impl Failure {
-    /// The request is wrong: what, and what to do instead.
+    /// A 400 error, with its cause and the next step.
     pub(crate) fn invalid(detail: impl Into<String>, next: impl Into<String>) -> Self {
         Self::from(Problem::new(ProblemKind::Invalid, detail, next))
     }
 
-    /// A bound of the door itself is reached: 503, since it says nothing about the caller's rate.
+    /// A server-side limit was reached. The status is 503, because the caller's rate is not at
+    /// fault.
     pub(crate) fn crowded(what: &str) -> Self {
         let refusal = Refusal::Busy { what: what.to_owned(), retry_after_ms: 1000 };
         Self::from(Problem { status: 503, ..Problem::from(refusal) })
     }
 
-    /// The door answered a question that was not asked; this reply was due.
+    /// The node returned a reply of another kind than `due`.
     pub(crate) fn unexpected(due: &'static str) -> Self {
-        tracing::error!(due, "a door answered another question");
+        tracing::error!(due, "unexpected reply type from the node");
         Self::from(Problem::new(
             ProblemKind::Internal,
-            "the node answered a question that was not asked",
-            "this is a bug: please report it with the trace",
+            "unexpected reply type from the node",
+            "this is a bug: please report it with the trace id",
         ))
     }
 
@@ -61,7 +61,7 @@ impl IntoResponse for Failure {
     }
 }
 
-/// The problem as it is sent.
+/// Renders the error as `application/problem+json`.
 pub(crate) fn render(failure: Failure, trace: TraceId) -> Response {
     let problem = Problem { trace: Some(trace), ..*failure.0 };
     let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -69,7 +69,7 @@ pub(crate) fn render(failure: Failure, trace: TraceId) -> Response {
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
     if let Some(after_ms) = problem.retry_after_ms {
-        // Whole seconds are all that the header knows; the body has milliseconds.
+        // The header has whole seconds only; the body has milliseconds.
         headers.insert(RETRY_AFTER, HeaderValue::from(after_ms.div_ceil(1000)));
     }
     if problem.kind == ProblemKind::Unauthorized {

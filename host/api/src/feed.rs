@@ -1,6 +1,5 @@
-//! What the door gives one after the other, to be sent as it comes: events, changes of
-//! keys. Where the reader asks for what is no longer kept it learns so at once, and by
-//! the stream's last event otherwise. A server that closes ends it.
+//! Adapts a node's event or key-change source for streaming. A compacted start position fails the
+//! request if detected at once, and is the last event otherwise. Shutdown ends the stream.
 
 use std::time::Duration;
 
@@ -12,31 +11,30 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::failure::Failure;
 use crate::state::{Api, Closing};
 
-/// How long a stream waits for word that it cannot begin, before it answers 200 and leaves that to
-/// an event.
+/// Time to wait for an early error before responding 200. Later errors become events.
 const REFUSED_WITHIN: Duration = Duration::from_millis(100);
 
-/// Where a reader that reconnects was. A browser repeats its query, but this header is newer.
+/// A reconnecting client's position. Overrides the query, which a browser repeats unchanged.
 pub(crate) fn last_event_id(headers: &HeaderMap) -> Option<&str> {
     headers.get("last-event-id").and_then(|value| value.to_str().ok())
 }
 
 type Item<T> = Result<T, Refusal>;
 
-/// A source with its place among the streams.
+/// A source that holds one of the server's stream permits.
 pub(crate) struct Feed<T> {
     source: Box<dyn Source<Item<T>>>,
-    /// What was read while waiting for a refusal; `Some(None)` is the end.
+    /// The item read while waiting for an early error; `Some(None)` is the end of the source.
     first: Option<Option<Item<T>>>,
     closing: Closing,
     _permit: OwnedSemaphorePermit,
 }
 
 impl<T> Feed<T> {
-    /// Takes a place and opens the source. One that may be refused is given a moment for that.
+    /// Takes a permit and opens the source. If `may_be_refused`, waits briefly for an early error.
     ///
     /// # Errors
-    /// When there are too many streams, and what the source refuses in that moment.
+    /// Fails if too many streams are open or the source reports an early error.
     pub(crate) async fn open(
         api: &Api,
         may_be_refused: bool,
@@ -54,7 +52,7 @@ impl<T> Feed<T> {
         Ok(Self { source, first, closing: api.closing(), _permit: permit })
     }
 
-    /// The next item; none at its end, or when the server closes.
+    /// Returns the next item, or `None` at the end of the source or at shutdown.
     pub(crate) async fn next(&mut self) -> Option<Item<T>> {
         match self.first.take() {
             Some(item) => item,

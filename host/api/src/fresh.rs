@@ -1,18 +1,17 @@
-//! Numbers that nobody has used: a random origin, then a count.
+//! Generates unique ids from a random origin and a counter.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_types::TraceId;
 use quorate_types::kv::ClientId;
 
-/// One life of a door. 128 random bits tell it from every other.
+/// The id source of one server run. 128 random bits distinguish it from all others.
 pub(crate) struct Fresh {
     origin: u128,
     count: AtomicU64,
 }
 
 impl Fresh {
-    /// A life of its own.
     pub(crate) fn new() -> Result<Self, getrandom::Error> {
         let mut origin = [0; 16];
         getrandom::fill(&mut origin)?;
@@ -23,20 +22,20 @@ impl Fresh {
         self.count.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// A trace for a request that brings none.
+    /// A trace id for a request without one.
     pub(crate) fn trace(&self) -> TraceId {
-        // Zero is no trace; an odd step keeps neighbours apart in their first digits.
+        // Zero is not a valid id. A large odd step makes consecutive ids differ in the first
+        // digits.
         let step = u128::from(self.next()).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
         TraceId(self.origin.wrapping_add(step).max(1))
     }
 
-    /// Somebody whom the log has not met.
+    /// A client id that the ledger has not seen.
     pub(crate) fn client(&self) -> ClientId {
         ClientId(self.trace().0)
     }
 
-    /// What tells one submission without an idempotency key from another, however often the node
-    /// below proposes it.
+    /// Identifies a submission without an idempotency key, however often the node proposes it.
     pub(crate) fn nonce(&self) -> (u64, u64, u64) {
         let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or(u64::MAX);
         (half(self.origin >> 64), half(self.origin), self.next())

@@ -1,5 +1,5 @@
-//! What every request passes before its route: trace, host name, token; and what
-//! every response passes after it: the problem's body, the trace, a measurement.
+//! Middleware for all routes. Assigns a trace id and checks the host name and token; then renders
+//! errors, adds trace headers and records the latency.
 
 use std::time::Instant;
 
@@ -19,12 +19,10 @@ use crate::state::{Api, Shared};
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACE: HeaderName = HeaderName::from_static(HEADER_TRACE);
 
-/// The paths that need no token, since those who check health have none: whether the process
-/// lives, and whether it can serve.
+/// Liveness and readiness paths. They need no token, because health checkers have none.
 pub(crate) const HEALTH_PATH: &str = "/healthz";
 pub(crate) const READY_PATH: &str = "/readyz";
 
-/// The middleware.
 pub(crate) async fn guard(State(api): State<Shared>, mut request: Request, next: Next) -> Response {
     let started = Instant::now();
     let given = request.headers().get(TRACEPARENT).and_then(|header| header.to_str().ok());
@@ -59,8 +57,8 @@ fn admit(api: &Api, request: &Request) -> Result<(), Failure> {
     }
     let detail = match bearer(headers) {
         Some(token) if api.options.token.is(token) => return Ok(()),
-        Some(_wrong) => "the bearer token is not the one of this cluster",
-        None => "the request carries no bearer token",
+        Some(_wrong) => "invalid bearer token",
+        None => "missing bearer token",
     };
     Err(Failure::from(Problem::new(
         ProblemKind::Unauthorized,
@@ -75,13 +73,13 @@ fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token)
 }
 
-/// Whether whoever asks on an open path shows the token all the same.
+/// Whether the request has a valid token, even on a path that needs none.
 pub(crate) fn is_trusted(api: &Api, headers: &HeaderMap) -> bool {
     bearer(headers).is_some_and(|token| api.options.token.is(token))
 }
 
-/// A page on another site can make a browser send requests here, by a name that it points at this
-/// address; such a request names that site as its host or its origin.
+/// Blocks DNS rebinding. A foreign page can make a browser send requests here through a name that
+/// resolves to this address, but `Host` or `Origin` then names the foreign site.
 fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), Failure> {
     let allowed =
         |host: &str| api.options.allowed_hosts.iter().any(|a| a.eq_ignore_ascii_case(host));
@@ -98,7 +96,7 @@ fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), Failure> 
     };
     Err(Failure::from(Problem::new(
         ProblemKind::Forbidden,
-        format!("{stranger} is not served here"),
+        format!("{stranger} is not allowed"),
         format!("use one of: {}", api.options.allowed_hosts.join(", ")),
     )))
 }
@@ -123,7 +121,7 @@ fn dressed(mut response: Response, trace: TraceId) -> Response {
             response.headers_mut().insert(axum::http::header::ALLOW, allow);
         }
     }
-    // The span is the low half of the trace: this door is the only span it reports.
+    // The server reports a single span, whose id is the low half of the trace id.
     let span = u64::try_from(trace.0 & u128::from(u64::MAX)).unwrap_or(1).max(1);
     for (name, value) in [(TRACEPARENT, traceparent(trace, span)), (TRACE, trace.to_string())] {
         if let Ok(value) = HeaderValue::try_from(value) {

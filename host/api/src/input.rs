@@ -1,5 +1,4 @@
-//! Request bodies: never read past their limit or deadline, and explained where
-//! they are not the JSON that was wanted.
+//! Reads request bodies within size and time limits, and explains JSON errors.
 
 use std::time::Duration;
 
@@ -15,15 +14,15 @@ use serde::de::DeserializeOwned;
 use crate::failure::Failure;
 use crate::params::unknown;
 
-/// A sender must finish a body within this, and at this pace where the body is large.
+/// Base timeout for a body. Large bodies get more time, at the minimum rate below.
 const BODY_BASE: Duration = Duration::from_secs(20);
 const BODY_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 
-/// A body that is refused is still read for this long, and thrown away: a connection that closes
-/// with bytes unread is reset, and the sender would see that in place of the reason.
+/// Time spent draining a rejected body. Closing a connection with unread bytes resets it, and the
+/// client would see the reset instead of the error.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// The length that the head announces, or the limit where it announces none; refused above it.
+/// Returns `Content-Length`, or `limit` if the header is absent. Fails above `limit`.
 pub(crate) async fn announced(
     headers: &HeaderMap,
     body: &mut Body,
@@ -35,7 +34,7 @@ pub(crate) async fn announced(
     if got <= limit {
         return Ok(got);
     }
-    // Whoever asks before it sends has sent nothing.
+    // A client that sent `Expect` has not sent the body yet.
     if !headers.contains_key(EXPECT) {
         throw_away(body).await;
     }
@@ -44,11 +43,10 @@ pub(crate) async fn announced(
 
 async fn throw_away(body: &mut Body) {
     let rest = async { while let Some(Ok(_thrown)) = body.frame().await {} };
-    // What has not come by then is cut off.
     tokio::time::timeout(LINGER, rest).await.ok();
 }
 
-/// The body, at most `limit` bytes of it.
+/// Reads a body of at most `limit` bytes.
 pub(crate) async fn read(
     headers: &HeaderMap,
     mut body: Body,
@@ -61,7 +59,7 @@ pub(crate) async fn read(
         Failure::from(Problem::new(
             ProblemKind::Timeout,
             format!("{what} did not arrive within {} s", patience.as_secs()),
-            "send it again, faster",
+            "retry over a faster connection",
         ))
     };
     tokio::time::timeout(patience, gather(body, what, limit)).await.map_err(late)?
@@ -71,7 +69,7 @@ async fn gather(mut body: Body, what: &str, limit: u64) -> Result<Bytes, Failure
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
-            Failure::invalid(format!("{what} broke off: {error}"), "send it again, whole")
+            Failure::invalid(format!("{what} broke off: {error}"), "resend the complete request")
         })?;
         let Ok(data) = frame.into_data() else { continue };
         let got = u64::try_from(whole.len() + data.len()).unwrap_or(u64::MAX);
@@ -88,7 +86,7 @@ fn too_large(what: &str, got: u64, limit: u64) -> Failure {
     Failure::from(Refusal::TooLarge { what: what.to_owned(), got, limit })
 }
 
-/// The value that these bytes hold as JSON.
+/// Parses `bytes` as JSON.
 pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let value = serde_path_to_error::deserialize(&mut reader).map_err(|error| {
@@ -102,11 +100,11 @@ pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
 fn explain(path: &str, error: &serde_json::Error) -> Failure {
     let text = error.to_string();
     if let Some((name, known)) = unknown_field(&text) {
-        // The path of an unknown field is the field itself; what matters is what it stands in.
+        // The path ends with the unknown field itself, so report its parent.
         let inside =
             path.rsplit_once('.').map_or(String::new(), |(head, _)| format!(" in `{head}`"));
         return Failure::invalid(
-            format!("there is no field `{name}`{inside}"),
+            format!("unknown field `{name}`{inside}"),
             unknown(name, &known),
         );
     }
@@ -114,8 +112,8 @@ fn explain(path: &str, error: &serde_json::Error) -> Failure {
     Failure::invalid(format!("the JSON body is wrong{place}: {text}"), "GET /v1 lists the routes")
 }
 
-/// The unknown field and the known ones, from serde's words; none where it complains of something
-/// else. Only this function knows those words, and a test holds them.
+/// Extracts the unknown field and the known ones from serde's message, or `None` for other errors.
+/// Only this function depends on that wording, and a test pins it.
 fn unknown_field(text: &str) -> Option<(&str, Vec<&str>)> {
     let rest = text.strip_prefix("unknown field `")?;
     let (name, rest) = rest.split_once('`')?;
@@ -137,11 +135,11 @@ mod tests {
     #[test]
     fn an_unknown_field_is_named_with_its_place_and_its_nearest() {
         let (detail, next) = complaint::<TaskSpec>(r#"{"prioritty": 3}"#);
-        assert_eq!(detail, "there is no field `prioritty`");
+        assert_eq!(detail, "unknown field `prioritty`");
         assert!(next.starts_with("did you mean `priority`?"), "{next}");
         let (detail, next) =
             complaint::<SubmitMany>(r#"{"tasks": [{}, {"retry": {"attempt_max": 3}}]}"#);
-        assert_eq!(detail, "there is no field `attempt_max` in `tasks[1].retry`");
+        assert_eq!(detail, "unknown field `attempt_max` in `tasks[1].retry`");
         assert!(next.starts_with("did you mean `attempts_max`?"), "{next}");
     }
 
@@ -149,7 +147,7 @@ mod tests {
     fn a_wrong_value_is_placed_and_what_follows_a_value_is_refused() {
         let (detail, _) = complaint::<TaskSpec>(r#"{"priority": "high"}"#);
         assert!(
-            detail.starts_with("the JSON body is wrong at `priority`: invalid type"),
+            detail.starts_with("invalid JSON body at `priority`: invalid type"),
             "{detail}"
         );
         let (detail, _) = complaint::<TaskSpec>("{} {}");

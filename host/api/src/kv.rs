@@ -1,4 +1,4 @@
-//! `/v1/kv`: keys over HTTP. A value is a body as it is; conditions are parameters.
+//! `/v1/kv`: the key-value store. Values are raw bodies, and conditions are query parameters.
 
 use axum::Json;
 use axum::body::Body;
@@ -25,28 +25,28 @@ use crate::tasks::json_body;
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const CONDITIONS: [&str; 4] = ["absent", "present", "version", "modified"];
 
-/// Things on a page, where the caller names no number, and at most.
+/// Default and maximum page size.
 const LIMIT_DEFAULT: u32 = 100;
 const LIMIT_MAX: u32 = 1000;
 
-/// The namespace that is named, or the default.
+/// The `namespace` parameter, or the default namespace.
 pub(crate) fn namespace(params: &Params) -> Result<String, Failure> {
     Ok(params.one("namespace")?.unwrap_or_else(|| NAMESPACE_DEFAULT.to_owned()))
 }
 
-/// How many things a page shall have.
+/// The validated page size.
 pub(crate) fn limit(params: &Params) -> Result<u32, Failure> {
     let limit = params.one("limit")?.unwrap_or(LIMIT_DEFAULT);
     if (1..=LIMIT_MAX).contains(&limit) {
         return Ok(limit);
     }
     Err(Failure::invalid(
-        format!("a page of {limit}"),
-        format!("give limit as 1 to {LIMIT_MAX} and go on with the cursor"),
+        format!("invalid page size {limit}"),
+        format!("set limit to 1 to {LIMIT_MAX} and use the cursor for more"),
     ))
 }
 
-/// Has acts done, once however often the request is repeated below or comes again under its key.
+/// Executes operations exactly once, across internal retries and repeats of an idempotency key.
 pub(crate) async fn act_all(
     api: &Api,
     namespace: String,
@@ -67,7 +67,7 @@ pub(crate) async fn act_all(
     Ok(answer)
 }
 
-/// Has one act done.
+/// Executes one operation.
 pub(crate) async fn act(
     api: &Api,
     asked: Asked,
@@ -83,7 +83,7 @@ pub(crate) async fn act(
     Ok(outcome?)
 }
 
-/// Reads one thing, and whether the answer may be old.
+/// Performs one read. Also returns whether the result may be stale.
 pub(crate) async fn read(
     api: &Api,
     asked: Asked,
@@ -100,7 +100,7 @@ pub(crate) async fn read(
     Ok((found?, stale))
 }
 
-/// The key that tells a repeat, if the request brings one.
+/// The `Idempotency-Key` header, if present.
 pub(crate) fn key_of(headers: &HeaderMap) -> Result<Option<&str>, Failure> {
     headers.get(IDEMPOTENCY_KEY).map_or(Ok(None), |key| {
         key.to_str().map(Some).map_err(|_opaque| {
@@ -122,7 +122,7 @@ fn condition(params: &Params) -> Result<Option<Expect>, Failure> {
     if second.is_some() {
         return Err(Failure::invalid(
             "more than one condition",
-            format!("give one of {}, or use POST /v1/kv:txn", CONDITIONS.join(", ")),
+            format!("give one of {}, or use POST /v1/kv:txn", CONDITIONS.join("pass one of {}, or use POST /v1/kv:txn")),
         ));
     }
     Ok(first)
@@ -235,8 +235,8 @@ pub(crate) async fn batch(
     let KvBatch { ops } = json_body(&api, &headers, body).await?;
     if !(1..=KV_ACTS_MAX).contains(&ops.len()) {
         return Err(Failure::invalid(
-            format!("{} acts in one batch", ops.len()),
-            format!("send 1 to {KV_ACTS_MAX}"),
+            format!("invalid batch size: {} operations", ops.len()),
+            format!("send 1 to {KV_ACTS_MAX} operations"),
         ));
     }
     let acts = ops.into_iter().map(Act::Op).collect();
@@ -259,7 +259,7 @@ pub(crate) async fn watch(State(api): State<Shared>, params: Params, headers: He
         (Some(key), None) => Subject::Key(key),
         (None, Some(prefix)) => Subject::Prefix(prefix),
         (Some(_), Some(_)) | (None, None) => {
-            return Err(Failure::invalid("a watch of what?", "give one of key and prefix"));
+            return Err(Failure::invalid("a watch of what?", "pass either ?key= or ?prefix="));
         }
     };
     let after = changes::after(&headers, &params)?;

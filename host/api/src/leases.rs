@@ -1,4 +1,4 @@
-//! `/v1/leases`: what hangs on a lease ends with it.
+//! `/v1/leases`: grant, renew and revoke leases. Attached keys and locks expire with their lease.
 
 use axum::Json;
 use axum::body::Body;

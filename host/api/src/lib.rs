@@ -1,15 +1,14 @@
-//! The HTTP door: `/v1` in JSON, server-sent events, `problem+json` errors, over
-//! any [`Door`](quorate_types::Door). It translates and guards; it decides nothing
-//! about tasks, agents or policies.
+//! The HTTP API: `/v1` in JSON, with server-sent events and `problem+json` errors, over any
+//! [`Door`](quorate_types::Door). This crate validates and translates requests, and makes no
+//! decisions about tasks, agents or policies. `routes` has the endpoints; `server` has what they
+//! share.
 //!
-//! Before a route runs, a request has passed, in this order: the allow-list of
-//! host names (a browser lured to a name that points here is refused), the bearer
-//! token (compared by digest, in constant time; `/healthz` alone needs none), and
-//! the size its head announces. No body is read past its limit, none is read
-//! slower than its deadline allows, and connections, streams and bytes of blobs in
-//! hand are bounded.
+//! A request is checked, in order, against the host allow-list (which blocks DNS rebinding), the
+//! bearer token (compared by digest in constant time; `/healthz` and `/readyz` need none) and its
+//! declared size. Bodies have size and time limits. Connections, streams and blob bytes in flight
+//! are bounded.
 //!
-//! `/v1` may still change until the product work closes; `GET /v1` says so.
+//! `/v1` is not stable yet, as `GET /v1` states.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,4 @@
-//! `/v1/plugins`: whose plugins the cluster takes, and which it holds; `/v1/audit`: what
-//! was changed, and what was denied.
+//! `/v1/plugins`: trusted publishers and the plugin registry. `/v1/audit`: changes and denials.
 
 use axum::Json;
 use axum::body::Body;
@@ -16,7 +15,6 @@ use crate::params::Params;
 use crate::state::{Asked, DEADLINE_MS_DEFAULT, Shared, answered};
 use crate::tasks::{done, json_body};
 
-/// Entries that are given where no number is asked for.
 const AUDIT_DEFAULT: u32 = 100;
 
 /// `GET /v1/plugins`
@@ -43,11 +41,11 @@ pub(crate) async fn change(
     done(api.ask(Request::ChangeLibrary(change), asked.deadline_or(DEADLINE_MS_DEFAULT)).await?)
 }
 
-/// What is said of a plugin must be what its publisher has signed.
+/// Checks that the release metadata matches the manifest that the publisher signed.
 fn check(release: &Release, component: &[u8]) -> Result<(), Refusal> {
     let wrong = |why: &str| Refusal::Invalid(format!("blob {}: {why}", release.digest.short()));
     let signed = quorate_proof::open(component).map_err(|error| wrong(&error.to_string()))?;
-    let manifest = signed.ok_or_else(|| wrong("nobody has signed it"))?;
+    let manifest = signed.ok_or_else(|| wrong("the plugin is not signed"))?;
     let size = u64::try_from(component.len()).unwrap_or(u64::MAX);
     let Release { name, version, publisher, size: stated, .. } = release;
     if (&manifest.name, &manifest.version, &manifest.publisher, &size)
@@ -56,7 +54,7 @@ fn check(release: &Release, component: &[u8]) -> Result<(), Refusal> {
         return Ok(());
     }
     let Manifest { name, version, publisher, .. } = manifest;
-    Err(wrong(&format!("it is `{name}` {version} of {publisher}, {size} bytes")))
+    Err(wrong(&format!("the signed manifest is for `{name}` {version} by {publisher}, {size} bytes")))
 }
 
 /// `GET /v1/audit`

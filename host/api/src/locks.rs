@@ -1,6 +1,6 @@
-//! `/v1/locks` and `/v1/elections`: seats that one lease holds while others wait in
-//! order. Whoever waits here watches from before it asks, so that no hand-over is
-//! missed; whoever waited long enough, or has gone, gives its place up.
+//! `/v1/locks` and `/v1/elections`: one lease holds a lock while others queue in order. A waiter
+//! watches from a revision before its acquire, so it misses no handover. A waiter that times out or
+//! disconnects is withdrawn from the queue.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -27,13 +27,12 @@ use crate::params::{Named, Params};
 use crate::state::{Api, Asked, Shared};
 use crate::tasks::json_body;
 
-/// Another request by the same lease may give up the place in which this one waits, so it asks
-/// again now and then; each time is an entry in the log.
+/// Interval at which a waiter repeats its acquire, because another request with the same lease may
+/// have withdrawn it. Each repeat costs a log entry.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
 
-/// Which seats a route is about: a route names it as a type.
+/// Selects locks or elections for a generic route.
 pub(crate) trait Kind {
-    /// The kind.
     const KIND: SeatKind;
 }
 
@@ -51,7 +50,7 @@ impl Kind for Election {
     const KIND: SeatKind = SeatKind::Election;
 }
 
-/// `GET` of all of a namespace.
+/// `GET`: lists the locks or elections of a namespace.
 pub(crate) async fn list<K: Kind>(
     State(api): State<Shared>,
     asked: Asked,
@@ -82,7 +81,7 @@ async fn look(
     Ok((seat, as_of))
 }
 
-/// `GET` of one.
+/// `GET`: shows or watches one lock or election.
 pub(crate) async fn show<K: Kind>(
     State(api): State<Shared>,
     Named(name): Named<String>,
@@ -101,7 +100,7 @@ pub(crate) async fn show<K: Kind>(
     Ok(Json(SeatGot { seat, as_of }).into_response())
 }
 
-/// Which seat of which namespace, by which lease.
+/// A lease's claim on a lock or election.
 struct Claim {
     namespace: String,
     kind: SeatKind,
@@ -125,8 +124,7 @@ impl Claim {
         Ok(stand)
     }
 
-    /// Asks for the seat, and waits in its queue until the lease holds it, the time is over, or
-    /// nobody hears the answer any more.
+    /// Queues for the lock until the lease holds it, the wait ends, or the client disconnects.
     async fn sit(
         &self,
         api: &Api,
@@ -138,8 +136,8 @@ impl Claim {
         let mut closing = api.closing();
         let until = Instant::now() + wait;
         loop {
-            // Whoever asks again is told how it stands now. A remembered answer would be of a place
-            // that was given up, and its lease would wait for nothing.
+            // No idempotency key: a cached reply could describe a queue entry that was withdrawn,
+            // and the lease would wait in vain.
             let acquire = SeatAct::Acquire { value: value.clone() };
             let stand = self.act(api, asked, None, acquire).await?;
             let again = until.min(Instant::now() + ASK_AGAIN);
@@ -159,7 +157,7 @@ impl Claim {
         }
     }
 
-    /// Returns when the seat is handed to the lease.
+    /// Returns when the lock is handed to the lease.
     async fn held(&self, api: &Api, after: Revision) -> Result<SeatStand, Failure> {
         let subject = Subject::Seat(self.kind, self.name.clone());
         let (namespace, after) = (self.namespace.clone(), Some(after));
@@ -177,8 +175,8 @@ impl Claim {
         Err(stopping())
     }
 
-    /// The same, and tells the asker. It leaves no place behind: the lease would come to hold the
-    /// seat without a word to anyone.
+    /// Waits for the lock and replies. Withdraws on failure, or the lease could later acquire the
+    /// lock without anyone knowing.
     async fn serve(
         self,
         api: Shared,
@@ -189,11 +187,11 @@ impl Claim {
         let withdraw = || self.act(&api, asked, None, SeatAct::Withdraw);
         let mut sat = self.sit(&api, asked, how, &mut asker).await;
         if let Ok(waits @ SeatStand::Waits { .. }) = sat {
-            // It may hold the seat by now, and another request by this lease was told so.
+            // Withdraw keeps a lock acquired meanwhile: another request may have been told of it.
             sat = withdraw().await.map(|now| if now == SeatStand::Gone { waits } else { now });
         }
         let is_unknown = sat.is_err();
-        // An error means that the client has gone.
+        // An error means that the client has disconnected.
         asker.send(sat).ok();
         if is_unknown {
             withdraw().await.ok();
@@ -201,14 +199,14 @@ impl Claim {
     }
 }
 
-/// Where the answer goes. It is closed when the client has gone, and its route with it.
+/// The reply channel. Closes when the client disconnects and its route future is dropped.
 type Asker = oneshot::Sender<Result<SeatStand, Failure>>;
 
 fn stopping() -> Failure {
     Refusal::Unavailable("this node is stopping".to_owned()).into()
 }
 
-/// `POST`: takes the seat, or campaigns for it.
+/// `POST`: acquires a lock, or campaigns in an election.
 pub(crate) async fn acquire<K: Kind>(
     State(api): State<Shared>,
     Named(name): Named<String>,
@@ -226,18 +224,18 @@ pub(crate) async fn acquire<K: Kind>(
     let wait = Duration::from_millis(wait_ms.min(DEADLINE_MS_MAX));
     let (asker, answer) = oneshot::channel();
     let what = format!("{kind} `{}` is held", claim.name);
-    // A task of its own: this one ends where its client goes, and would leave the place behind.
+    // Spawned, because a disconnect cancels this future and would leave the queue entry behind.
     tokio::spawn(claim.serve(api, asked, (value, as_of, wait), asker));
     match answer.await.map_err(|_lost| stopping())?? {
         SeatStand::Waits { before } => {
-            let what = format!("{what}; {before} were before when it was asked for");
+            let what = format!("{what}; {before} were ahead in the queue");
             Err(Refusal::Timeout(what).into())
         }
         stand @ (SeatStand::Holds { .. } | SeatStand::Gone) => Ok(Json(stand).into_response()),
     }
 }
 
-/// `DELETE`: gives the seat up, or waits for it no more.
+/// `DELETE`: releases the lock, or leaves its queue.
 pub(crate) async fn leave<K: Kind>(
     State(api): State<Shared>,
     Named(name): Named<String>,
@@ -246,7 +244,7 @@ pub(crate) async fn leave<K: Kind>(
 ) -> Answer {
     let params = params.only(&["namespace", "lease"])?;
     let lease = params.one("lease")?.ok_or_else(|| {
-        Failure::invalid("whose hold is to end?", "give ?lease=, as POST /v1/leases answered it")
+        Failure::invalid("whose hold is to end?", "pass ?lease= with the id from POST /v1/leases")
     })?;
     let claim = Claim { namespace: namespace(&params)?, kind: K::KIND, name, lease };
     claim.act(&api, asked, None, SeatAct::Release).await?;

@@ -1,5 +1,4 @@
-//! `/v1/cluster/members`, `/v1/cluster/voters`, `/v1/cluster/leader`: who belongs to
-//! the cluster, who votes, who leads; `/v1/cluster/feature-level`: what they agree on.
+//! `/v1/cluster/{members,voters,leader,feature-level}`: cluster reconfiguration.
 
 use axum::body::Body;
 use axum::extract::State;
@@ -12,7 +11,7 @@ use crate::params::{Named, Params};
 use crate::state::{Api, Asked, Shared};
 use crate::tasks::{done, json_body};
 
-/// New voters catch up first, which may take ten seconds, and as long may a quorum.
+/// New voters may take ten seconds to catch up, and a quorum may take as long again.
 const CHANGE_MS_DEFAULT: u64 = 30_000;
 
 async fn ask(api: &Api, asked: Asked, request: MemberRequest) -> Answer {
@@ -29,8 +28,8 @@ pub(crate) async fn add(
     let member: NewMember = json_body(&api, &headers, body).await?;
     check_peer_id(&member.peer).map_err(|reason| {
         Failure::invalid(
-            format!("`{}` is no peer id: {reason}", member.peer),
-            "`quorate node key FILE` on the new node prints it",
+            format!("invalid peer id `{}`: {reason}", member.peer),
+            "run `quorate node key FILE` on the new node to print its peer id",
         )
     })?;
     ask(&api, asked, MemberRequest::Add(member)).await

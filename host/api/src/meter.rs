@@ -1,12 +1,11 @@
-//! `quorate_api_request_seconds`: how long answers took, by route and status.
+//! `quorate_api_request_seconds`: a histogram of request latency by method, route and status.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Upper bounds of the buckets, microseconds, with their labels in seconds. From a local read to a
-/// long poll.
+/// Bucket bounds in microseconds, with labels in seconds. They span a local read to a long poll.
 const BUCKETS: [(u64, &str); 8] = [
     (1_000, "0.001"),
     (5_000, "0.005"),
@@ -18,8 +17,7 @@ const BUCKETS: [(u64, &str); 8] = [
     (60_000_000, "60"),
 ];
 
-/// Counts of every (method, route, status) seen. Routes are the router's patterns, so their number
-/// is fixed by the code and not by callers.
+/// Histograms by (method, route, status). Routes are patterns, so callers cannot add series.
 #[derive(Debug, Default)]
 pub(crate) struct Meter(Mutex<BTreeMap<Key, Row>>);
 
@@ -33,10 +31,9 @@ struct Row {
 }
 
 impl Meter {
-    /// One more answer.
     pub(crate) fn record(&self, method: &str, route: &str, status: u16, took: Duration) {
         let us = took.as_micros();
-        // A method is text from outside; all that no route has count as one.
+        // Clients choose the method, so all unsupported methods share one label.
         let method = ["GET", "HEAD", "POST", "PUT", "DELETE"]
             .into_iter()
             .find(|known| *known == method)
@@ -50,9 +47,9 @@ impl Meter {
         }
     }
 
-    /// The text format of Prometheus, version 0.0.4.
+    /// Renders the Prometheus text format, version 0.0.4.
     pub(crate) fn text(&self) -> String {
-        let mut text = "# HELP quorate_api_request_seconds Time to the head of an answer.\n\
+        let mut text = "# HELP quorate_api_request_seconds Time until response headers are ready.\n\
                         # TYPE quorate_api_request_seconds histogram\n"
             .to_owned();
         let rows = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,6 +1,6 @@
-//! Numbers for requests about keys, so that the log knows a repeat. The door is one
-//! client of the log, or one after the other where a request waits for long. Whoever
-//! sends an `Idempotency-Key` is a client of its own, with one request.
+//! Request ids that let the ledger deduplicate key-value requests. The server acts as one ledger
+//! client, and switches to a new client id when a slow request holds the window open. Each
+//! `Idempotency-Key` is a separate client with a single request.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -9,11 +9,11 @@ use quorate_types::kv::{self, ClientId, Nonce};
 
 use crate::fresh::Fresh;
 
-/// Requests of this door that wait for an answer.
+/// Allocates ids and tracks the requests in flight.
 #[derive(Debug)]
 pub(crate) struct Numbers(Mutex<kv::Numbers>);
 
-/// A number in use; it is free for the log to forget when this is dropped.
+/// An id in use. Dropping it lets the ledger forget the request.
 pub(crate) struct Numbered<'a> {
     numbers: &'a Numbers,
     nonce: Nonce,
@@ -24,7 +24,6 @@ impl Numbers {
         Self(Mutex::new(kv::Numbers::new(fresh.client())))
     }
 
-    /// A number for one more request.
     pub(crate) fn next(&self, fresh: &Fresh) -> Numbered<'_> {
         let nonce = self.open().next(|| fresh.client());
         Numbered { numbers: self, nonce }
@@ -36,7 +35,6 @@ impl Numbers {
 }
 
 impl Numbered<'_> {
-    /// To be sent with the request.
     pub(crate) const fn nonce(&self) -> Nonce {
         self.nonce
     }
@@ -48,7 +46,7 @@ impl Drop for Numbered<'_> {
     }
 }
 
-/// The nonce of whoever brings a key of its own.
+/// Derives the request id from a client's idempotency key.
 pub(crate) fn of_key(namespace: &str, key: &str) -> Nonce {
     let Digest(bytes) = Digest::of(format!("{}:{namespace}{key}", namespace.len()).as_bytes());
     let (half, _rest) = bytes.split_first_chunk::<16>().unwrap_or((&[0; 16], &[]));

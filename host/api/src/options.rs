@@ -1,4 +1,4 @@
-//! What a node gives its HTTP door.
+//! Configuration of the HTTP server: the token, allowed hosts and limits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,18 +6,17 @@ use std::fmt;
 use bytes::Bytes;
 use quorate_types::Digest;
 
-/// The bearer token, kept as its SHA-256.
+/// The bearer token, stored as its SHA-256.
 #[derive(Clone)]
 pub struct Secret(Digest);
 
 impl Secret {
-    /// Of this token.
+    /// Hashes `token`.
     pub fn new(token: &str) -> Self {
         Self(Digest::of(token.as_bytes()))
     }
 
-    /// Whether `token` is the one. Digests are compared whole, so that neither the length nor a
-    /// common prefix shows in the time it takes.
+    /// Compares whole digests, so that timing reveals neither the length nor a common prefix.
     pub(crate) fn is(&self, token: &[u8]) -> bool {
         let given = Digest::of(token);
         let differing = self.0.0.iter().zip(given.0).fold(0, |all, (a, b)| all | (a ^ b));
@@ -31,40 +30,36 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// As many as a node's busiest door has had, eight times over; heads that never end could take half
-/// a GiB of it.
+/// Eight times the observed peak. Unfinished request headers could then take 512 MiB.
 const CONNECTIONS_MAX: usize = 8192;
 
 /// Options of [`serve`](crate::serve). There is no way to serve without a token.
 #[derive(Clone, Debug)]
 pub struct ApiOptions {
-    /// What callers must show.
+    /// The bearer token that clients must send.
     pub token: Secret,
-    /// Host names (without ports) that a request may come by.
+    /// Host names, without ports, that requests may use.
     pub allowed_hosts: Vec<String>,
-    /// Policies that ship with the node, by name.
+    /// Built-in policies, by name.
     pub builtins: BTreeMap<String, Bytes>,
-    /// A JSON body, bytes. A full command (2 MiB) whose inputs are all base64 fits.
+    /// Maximum size of a JSON body. Fits a full command (2 MiB) with all inputs in base64.
     pub json_bytes_max: u64,
-    /// A policy component, bytes. The Rust and C toolchains make some tens of kB, JavaScript and
-    /// Python components that carry an engine some ten MB.
+    /// Maximum size of a policy component. Rust and C produce tens of kB; JavaScript and Python
+    /// components, which embed an engine, tens of MB.
     pub component_bytes_max: u64,
-    /// Bytes of blobs and components being received or sent, over all requests; whoever comes
-    /// next waits. Four of the largest.
+    /// Total blob and component bytes in flight; further requests wait. Fits four maximal blobs.
     pub blob_bytes_in_hand_max: u64,
-    /// Connections at once; the next waits in the kernel's queue until one ends, which an idle one
-    /// does after 30 s. A long poll holds one, so this is also the number of outside workers of a
-    /// node. Each is an open file, and some kB.
+    /// Maximum open connections. More wait in the listen backlog; idle ones close after 30 s. A
+    /// long poll holds one, so this also bounds external workers. Each costs a file and some kB.
     pub connections_max: usize,
-    /// Event streams and watches at once; the next is refused.
+    /// Maximum open event streams and watches; more are rejected.
     pub streams_max: usize,
-    /// Native streams at once; the next is refused. Each holds at most 64 MiB and what waits to be
-    /// written.
+    /// Maximum open native streams; more are rejected. Each holds up to 64 MiB plus its outbox.
     pub links_max: usize,
 }
 
 impl ApiOptions {
-    /// With this token, for loopback.
+    /// Default options for a loopback server with this token.
     pub fn new(token: &str) -> Self {
         Self {
             token: Secret::new(token),

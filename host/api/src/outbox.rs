@@ -1,5 +1,5 @@
-//! What a native stream still has to say, encoded and in order, within a bound: whoever
-//! has more to say waits with it, as it is, until the client has read.
+//! The bounded output buffer of a native stream. When the buffer is full, producers wait with their
+//! replies unencoded until the client has read.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,20 +7,19 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::sync::Notify;
 
-/// Bytes that wait to be written, beyond the last answer, which is at most a frame.
+/// Buffer limit in bytes. The last reply, at most one frame, may exceed it.
 const WAITING_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     waiting: Mutex<BytesMut>,
-    /// Something waits.
     filled: Notify,
-    /// There is room for one who waits for it, who tells the next.
+    /// Wakes one blocked producer, which wakes the next.
     emptied: Notify,
 }
 
 impl Outbox {
-    /// Lets `write` append to what waits as soon as there is room.
+    /// Waits for capacity, then lets `write` append to the buffer.
     pub(crate) async fn put(&self, write: impl FnOnce(&mut BytesMut)) {
         loop {
             {
@@ -42,8 +41,7 @@ impl Outbox {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Exchanges `written`, which is empty, for all that waits; whether there was anything within
-    /// this span.
+    /// Swaps the empty `written` for the buffered bytes. Returns false if none arrive in time.
     pub(crate) async fn take(&self, written: &mut BytesMut, within: Duration) -> bool {
         let taken = tokio::time::timeout(within, async {
             loop {
@@ -79,12 +77,12 @@ mod tests {
         let mut written = BytesMut::new();
         let mut bytes = 0;
         while bytes < 64 << 18 {
-            assert!(outbox.take(&mut written, LONG).await, "nobody is forgotten: {bytes}");
+            assert!(outbox.take(&mut written, LONG).await, "a producer was never woken: {bytes}");
             assert!(written.len() < WAITING_MAX + (1 << 18), "{}", written.len());
             bytes += written.len();
             written.clear();
         }
         assert_eq!(said.join_all().await.len(), 64);
-        assert!(!outbox.take(&mut written, LONG).await, "that was all");
+        assert!(!outbox.take(&mut written, LONG).await, "the outbox is drained");
     }
 }

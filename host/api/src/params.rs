@@ -1,5 +1,5 @@
-//! Paths and query strings, read strictly: a parameter that a route does not know
-//! is refused by name, since ignoring it would answer another question.
+//! Strict parsing of paths and query strings. Unknown parameters are rejected, because ignoring one
+//! would silently change the meaning of the request.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -25,30 +25,30 @@ impl<S: Sync> FromRequestParts<S> for Params {
 }
 
 impl Params {
-    /// Refuses every name that is not in `known`.
+    /// Rejects any parameter that is not in `known`.
     pub(crate) fn only(self, known: &[&str]) -> Result<Self, Failure> {
         match self.0.iter().find(|(name, _)| !known.contains(&name.as_str())) {
             None => Ok(self),
             Some((name, _)) => Err(Failure::invalid(
-                format!("there is no query parameter `{name}` here"),
+                format!("unknown query parameter `{name}`"),
                 unknown(name, known),
             )),
         }
     }
 
-    /// Each value given for this name.
+    /// All values of the parameter `name`.
     pub(crate) fn all(&self, name: &str) -> Vec<String> {
         self.0.iter().filter(|(n, _)| n == name).map(|(_, value)| value.clone()).collect()
     }
 
-    /// The value of this name; refused where it is given twice or does not parse.
+    /// The value of the parameter `name`. Fails if it is repeated or does not parse.
     pub(crate) fn one<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Failure> {
         let mut given = self.0.iter().filter(|(n, _)| n == name).map(|(_, value)| value);
         let Some(value) = given.next() else { return Ok(None) };
         if given.next().is_some() {
             return Err(Failure::invalid(
-                format!("the query parameter `{name}` is given twice"),
-                "give it once",
+                format!("duplicate query parameter `{name}`"),
+                "pass it once",
             ));
         }
         parsed(&format!("the query parameter `{name}`"), value).map(Some)
@@ -60,21 +60,21 @@ impl Params {
             None | Some("linearizable") => Ok(Consistency::Linearizable),
             Some("stale") => Ok(Consistency::Stale),
             Some(other) => Err(Failure::invalid(
-                format!("`{other}` is no consistency"),
-                "ask for `linearizable` (the default) or `stale`",
+                format!("unknown consistency `{other}`"),
+                "use `linearizable` (the default) or `stale`",
             )),
         }
     }
 }
 
-/// A value in its type, or a failure that says where it stood.
+/// Parses `text`. An error names `place` as the source of the value.
 pub(crate) fn parsed<T: FromStr<Err: Display>>(place: &str, text: &str) -> Result<T, Failure> {
     text.parse().map_err(|error| {
-        Failure::invalid(format!("{place} is wrong: {error}"), "correct it and send it again")
+        Failure::invalid(format!("{place} is wrong: {error}"), "correct it and retry")
     })
 }
 
-/// What to type instead of a name that is not known.
+/// Suggests a replacement for the unknown `name`, and lists the `known` names.
 pub fn unknown(name: &str, known: &[&str]) -> String {
     match (nearest(name, known.iter().copied()), known) {
         (Some(near), _) => format!("did you mean `{near}`? known are: {}", known.join(", ")),
@@ -83,7 +83,7 @@ pub fn unknown(name: &str, known: &[&str]) -> String {
     }
 }
 
-/// The one variable segment of a path.
+/// The single variable segment of a path.
 #[derive(Debug)]
 pub(crate) struct Named<T>(pub(crate) T);
 
@@ -92,7 +92,7 @@ impl<T: FromStr<Err: Display>, S: Send + Sync> FromRequestParts<S> for Named<T> 
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
         let Path(text) = Path::<String>::from_request_parts(parts, state).await.map_err(|bad| {
-            Failure::invalid(format!("the path is wrong: {bad}"), "encode it as UTF-8")
+            Failure::invalid(format!("the path is wrong: {bad}"), "encode the path as UTF-8")
         })?;
         parsed("the path", &text).map(Named)
     }

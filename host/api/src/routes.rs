@@ -1,5 +1,4 @@
-//! The routes: one table that people read at `GET /v1`, one router that serves them.
-//! A test asks every row of the table for an answer.
+//! The router, and the route table served at `GET /v1`. A test requests every row of the table.
 
 use std::sync::Arc;
 
@@ -36,7 +35,7 @@ const fn route(method: &'static str, path: &'static str, what: &'static str) -> 
     Route { method, path, what }
 }
 
-/// What there is. The order is that of a reader who begins.
+/// All routes, in the order in which a new user needs them.
 pub(crate) const ROUTES: &[Route] = &[
     route("GET", "/v1", "this document"),
     route(
@@ -49,39 +48,39 @@ pub(crate) const ROUTES: &[Route] = &[
         "/v1/tasks",
         "list: ?namespace= &state= &queue= &limit= &cursor= &consistency=linearizable|stale",
     ),
-    route("GET", "/v1/tasks/{id}", "a task: ?consistency="),
-    route("GET", "/v1/tasks/{id}/why", "its routing decisions: ?consistency="),
-    route("GET", "/v1/tasks/{id}/progress", "how far it is, as its agent says"),
-    route("GET", "/v1/tasks/{id}/watch", "SSE: its state now and after each change, until it ends"),
-    route("POST", "/v1/tasks/{id}/cancel", "cancel it"),
-    route("POST", "/v1/tasks/{id}/renew", "keep its lease: {token}"),
-    route("POST", "/v1/tasks/{id}/complete", "finish it: {token, result}"),
+    route("GET", "/v1/tasks/{id}", "get a task: ?consistency="),
+    route("GET", "/v1/tasks/{id}/why", "get a task's routing decisions: ?consistency="),
+    route("GET", "/v1/tasks/{id}/progress", "get the progress that the agent reported"),
+    route("GET", "/v1/tasks/{id}/watch", "SSE: the current state and each change until the end"),
+    route("POST", "/v1/tasks/{id}/cancel", "cancel a task"),
+    route("POST", "/v1/tasks/{id}/renew", "renew a task's lease: {token}"),
+    route("POST", "/v1/tasks/{id}/complete", "complete a task: {token, result}"),
     route("POST", "/v1/tasks/{id}/fail", "report a failed attempt: {token, reason, retry}"),
     route(
         "POST",
         "/v1/agents",
-        "register an outside worker: {namespace, name, capabilities, slots}",
+        "register an external worker: {namespace, name, capabilities, slots}",
     ),
-    route("GET", "/v1/agents", "list: ?capability= (several are all needed) &consistency="),
+    route("GET", "/v1/agents", "list: ?capability= (repeat to require several) &consistency="),
     route("DELETE", "/v1/agents/{id}", "deregister: ?incarnation="),
     route(
         "POST",
         "/v1/agents/{id}/heartbeat",
-        "live on, and renew all its leases: {incarnation, reading}",
+        "send a heartbeat, which renews all the agent's leases: {incarnation, reading}",
     ),
     route(
         "POST",
         "/v1/agents/{id}/leases",
-        "take work: {incarnation, max, wait_ms, holding}; waits for the first",
+        "long-poll for tasks: {incarnation, max, wait_ms, holding}",
     ),
     route(
         "POST",
         "/v1/call/{capability}",
         "call an agent: ?capability= (more) &namespace= &deadline_ms= &idempotent= &stream= &key=",
     ),
-    route("PUT", "/v1/blobs", "store the body; answers its sha256 (POST does the same)"),
-    route("GET", "/v1/blobs/{sha256}", "a blob (HEAD: whether it is there, and its length)"),
-    route("GET", "/v1/members", "nodes, as this one sees them"),
+    route("PUT", "/v1/blobs", "store the body and return its sha256 (POST does the same)"),
+    route("GET", "/v1/blobs/{sha256}", "get a blob (HEAD: its existence and length)"),
+    route("GET", "/v1/members", "list nodes, as seen by this node"),
     route(
         "GET",
         "/v1/cluster",
@@ -90,43 +89,43 @@ pub(crate) const ROUTES: &[Route] = &[
     route(
         "GET",
         "/v1/cluster/backup",
-        "the whole cluster as one file, for `quorate cluster restore`: ?blobs=false leaves contents out",
+        "download a cluster backup for `quorate cluster restore`: ?blobs=false omits blobs",
     ),
     route(
         "POST",
         "/v1/cluster/members",
-        "admit a node, or say that it moved: {id, name, peer, address}",
+        "add a node, or update its address: {id, name, peer, address}",
     ),
     route("DELETE", "/v1/cluster/members/{id}", "remove a node that votes in no group"),
-    route("PUT", "/v1/cluster/voters", "a group's voters, in one joint step: {group, voters}"),
-    route("POST", "/v1/cluster/leader", "hand a group's leadership over: {group, to}"),
+    route("PUT", "/v1/cluster/voters", "set a group's voters by joint consensus: {group, voters}"),
+    route("POST", "/v1/cluster/leader", "transfer a group's leadership: {group, to}"),
     route(
         "POST",
         "/v1/cluster/feature-level",
-        "raise it, to {to} or to the highest that every member knows",
+        "raise the feature level to {to}, or to the highest that all members support",
     ),
-    route("GET", "/v1/policies", "slots, and what is in them: ?consistency="),
+    route("GET", "/v1/policies", "list slots and their policies: ?consistency="),
     route(
         "POST",
         "/v1/policies/{slot}",
         "apply {builtin} or {digest, name}, by {plan}; or a component as body: ?name= &force= &allow_slow= &plan= &config=",
     ),
-    route("POST", "/v1/policies/{slot}/promote", "what is on trial goes into the slot now"),
+    route("POST", "/v1/policies/{slot}/promote", "promote the canary version now"),
     route(
         "POST",
         "/v1/policies/{slot}/rollback",
-        "it goes; or what was in the slot before returns",
+        "abort the canary, or restore the previous policy",
     ),
-    route("GET", "/v1/policies/{slot}/trial", "how calls went by each version, over all nodes"),
+    route("GET", "/v1/policies/{slot}/trial", "cluster-wide call statistics per policy version"),
     route(
         "GET",
         "/v1/policies/{slot}/decisions",
-        "whom this node chose for calls and tasks, and what it knew: ?limit=",
+        "this node's recent routing decisions and their inputs: ?limit=",
     ),
     route(
         "GET",
         "/v1/plugins",
-        "whose plugins the cluster takes, and which it holds: ?consistency=",
+        "list trusted publishers and registered plugins: ?consistency=",
     ),
     route(
         "POST",
@@ -136,81 +135,81 @@ pub(crate) const ROUTES: &[Route] = &[
     route(
         "GET",
         "/v1/audit",
-        "what was changed or denied, the newest first: ?limit= &consistency=",
+        "list changes and denials, newest first: ?limit= &consistency=",
     ),
     route(
         "POST",
         "/v1/decisions",
-        "have the council decide: {topic, value, key}; once under a key, or an Idempotency-Key",
+        "propose to the council: {topic, value, key}; decided once per key or Idempotency-Key",
     ),
     route(
         "GET",
         "/v1/decisions",
-        "what the council decided: ?after=HEIGHT &topic= &limit= &wait_ms=",
+        "list council decisions: ?after=HEIGHT &topic= &limit= &wait_ms=",
     ),
     route(
         "GET",
         "/v1/decisions/{height}",
-        "with its certificate, as CBOR for `quorate bft verify`",
+        "get a decision and its certificate, as CBOR for `quorate bft verify`",
     ),
     route("GET", "/v1/decisions:watch", "SSE: ?after=HEIGHT &topic=; resume by Last-Event-ID"),
     route(
         "GET",
         "/v1/council",
-        "who votes in it, what it has decided so far, who was caught lying",
+        "council status: members, height and detected Byzantine members",
     ),
-    route("GET", "/v1/council/chain", "the decisions that changed its members, as CBOR"),
+    route("GET", "/v1/council/chain", "the decisions that reconfigured the council, as CBOR"),
     route(
         "POST",
         "/v1/council/members",
-        "change them: {amendment}, as `quorate bft member` signs it",
+        "reconfigure the council: {amendment}, as signed by `quorate bft member`",
     ),
-    route("GET", "/v1/events", "SSE: all that happens; resume by Last-Event-ID or ?after="),
-    route("GET", "/v1/kv/{key}", "a key: ?namespace= &consistency="),
+    route("GET", "/v1/events", "SSE: cluster events; resume by Last-Event-ID or ?after="),
+    route("GET", "/v1/kv/{key}", "get a key: ?namespace= &consistency="),
     route(
         "PUT",
         "/v1/kv/{key}",
-        "put the body: ?namespace= &lease= and ?absent= &present= &version= &modified= as conditions; \
-         once under an Idempotency-Key, for ten minutes",
+        "store the body: ?namespace= &lease=; conditions: ?absent= &present= &version= &modified=; \
+         an Idempotency-Key deduplicates for ten minutes",
     ),
-    route("DELETE", "/v1/kv/{key}", "delete it: ?namespace= and conditions as PUT"),
+    route("DELETE", "/v1/kv/{key}", "delete a key: ?namespace= and the conditions of PUT"),
     route(
         "GET",
         "/v1/kv",
-        "keys: ?prefix= (its first segment whole, `app/`) &namespace= &limit= &cursor= &consistency=",
+        "list: ?prefix= (with a whole first segment, `app/`) &namespace= &limit= &cursor= &consistency=",
     ),
     route("DELETE", "/v1/kv", "delete keys: ?prefix= &namespace="),
-    route("POST", "/v1/kv:txn", "{compare, then, else}: one act, within one first segment"),
-    route("POST", "/v1/kv:batch", "{ops}: each by itself, with its own outcome"),
+    route("POST", "/v1/kv:txn", "{compare, then, else}: atomic, within one first segment"),
+    route("POST", "/v1/kv:batch", "{ops}: independent operations, each with its own result"),
     route(
         "GET",
         "/v1/kv:watch",
         "SSE: ?key= or ?prefix= &namespace=; resume by Last-Event-ID or ?after=",
     ),
-    route("POST", "/v1/leases", "{segment, ttl_ms}: what hangs on it ends with it: ?namespace="),
+    route("POST", "/v1/leases", "grant a lease: {segment, ttl_ms} ?namespace="),
     route("GET", "/v1/leases", "list: ?namespace= &limit= &cursor="),
-    route("GET", "/v1/leases/{id}", "a lease"),
-    route("POST", "/v1/leases/{id}/keep", "a sign of life; answers the term that begins now"),
-    route("DELETE", "/v1/leases/{id}", "end it: ?namespace="),
+    route("GET", "/v1/leases/{id}", "get a lease"),
+    route("POST", "/v1/leases/{id}/keep", "send a keepalive; returns the renewed term"),
+    route("DELETE", "/v1/leases/{id}", "revoke a lease, with its keys and locks: ?namespace="),
     route("GET", "/v1/locks", "list: ?namespace= &limit= &cursor="),
-    route("POST", "/v1/locks/{name}", "take it: {lease, wait_ms}; answers its fencing token"),
-    route("GET", "/v1/locks/{name}", "who holds it and who waits; SSE with ?watch=true"),
-    route("DELETE", "/v1/locks/{name}", "give it up, or wait no more: ?lease="),
+    route("POST", "/v1/locks/{name}", "acquire: {lease, wait_ms}; returns a fencing token"),
+    route("GET", "/v1/locks/{name}", "get the holder and waiters; SSE with ?watch=true"),
+    route("DELETE", "/v1/locks/{name}", "release the lock or leave its queue: ?lease="),
     route("GET", "/v1/elections", "list: ?namespace= &limit= &cursor="),
     route("POST", "/v1/elections/{name}", "campaign: {lease, wait_ms, value}"),
-    route("PUT", "/v1/elections/{name}", "show another value: {lease, value}"),
-    route("GET", "/v1/elections/{name}", "who leads and who waits; SSE with ?watch=true"),
+    route("PUT", "/v1/elections/{name}", "update the leader's value: {lease, value}"),
+    route("GET", "/v1/elections/{name}", "get the leader and waiters; SSE with ?watch=true"),
     route("DELETE", "/v1/elections/{name}", "resign: ?lease="),
     route(
         "GET",
         "/v1/stream",
-        "the native stream: Upgrade: quorate/1, then frames of CBOR; for clients, not for people",
+        "the native stream for client libraries: Upgrade: quorate/1, then CBOR frames",
     ),
-    route("GET", HEALTH_PATH, "the process lives (needs no token)"),
+    route("GET", HEALTH_PATH, "liveness check (needs no token)"),
     route(
         "GET",
         READY_PATH,
-        "the node knows a leader and has caught up (needs no token; tells why not to one)",
+        "readiness check: a leader is known and the node has caught up (a token adds the reason)",
     ),
     route("GET", "/metrics", "Prometheus text format 0.0.4"),
 ];
@@ -229,7 +228,7 @@ async fn document() -> Response {
     axum::Json(Document {
         name: "quorate",
         version: env!("CARGO_PKG_VERSION"),
-        stability: "/v1 may still change until the product work closes",
+        stability: "/v1 is not stable yet and may still change",
         errors: "application/problem+json with type, title, status, detail, next, trace",
         headers: "Authorization: Bearer TOKEN; quorate-deadline-ms: 1 to 300000; traceparent (W3C)",
         routes: ROUTES,
@@ -242,7 +241,7 @@ async fn healthz() -> Response {
 }
 
 async fn readyz(State(api): State<Shared>, headers: HeaderMap) -> Answer {
-    // A reason may name files and nodes, which is nothing for a stranger.
+    // The reason may name files and nodes, so only authenticated clients see it.
     api.door.ready().map_err(|why| match is_trusted(&api, &headers) {
         true => Refusal::Unavailable(why),
         false => Refusal::Unavailable("this node is not ready to serve".to_owned()),
@@ -253,7 +252,7 @@ async fn readyz(State(api): State<Shared>, headers: HeaderMap) -> Answer {
 async fn metrics(State(api): State<Shared>) -> Response {
     let mut page = Page::default();
     let build = [([("version", env!("CARGO_PKG_VERSION"))], 1)];
-    page.gauges("quorate_build_info", "The program's version, as a label.", build);
+    page.gauges("quorate_build_info", "The binary's version, as a label.", build);
     let text = page.into_text() + &api.door.metrics() + &api.meter.text();
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
@@ -261,7 +260,7 @@ async fn metrics(State(api): State<Shared>) -> Response {
 async fn no_route() -> Failure {
     Failure::from(Problem::new(
         ProblemKind::NotFound,
-        "there is no such route",
+        "unknown route",
         "GET /v1 lists the routes",
     ))
 }
@@ -269,12 +268,12 @@ async fn no_route() -> Failure {
 async fn no_method() -> Failure {
     Failure::from(Problem::new(
         ProblemKind::MethodNotAllowed,
-        "this route has no such method",
+        "method not allowed for this route",
         "the Allow header names the methods; GET /v1 lists the routes",
     ))
 }
 
-/// The router, behind its guard.
+/// Builds the router, wrapped in the middleware.
 pub(crate) fn router(api: Shared) -> Router {
     Router::new()
         .route("/v1", get(document))

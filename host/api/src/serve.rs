@@ -1,4 +1,4 @@
-//! Connections: accepted within a bound, timed out, and closed in order.
+//! The accept loop: connection limit, header timeout and graceful shutdown.
 
 use std::io;
 use std::pin::pin;
@@ -19,31 +19,31 @@ use crate::options::ApiOptions;
 use crate::routes::router;
 use crate::state::{Api, Closing};
 
-/// A head must be complete within this, counted from when the connection is idle: it ends both a
-/// head sent byte by byte and a connection that nobody uses. Clients should idle for less.
+/// Time to receive request headers, counted from when the connection became idle. Closes both slow
+/// senders and unused connections. Clients should use a shorter idle timeout.
 const HEAD_WITHIN: Duration = Duration::from_secs(30);
 
-/// A head, bytes. Ours have a token, a key and a trace.
+/// Maximum size of request headers. Ours carry a token, a key and a trace id.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Requests under way when the door closes get this long to finish.
+/// Time that requests in flight get to finish at shutdown.
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
-/// After an accept that failed for want of descriptors or memory, which only others can free.
+/// Backoff after `accept` fails for lack of descriptors or memory, which only others can free.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 
-/// Why a door could not open.
+/// A failure to start the server.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The system gave no random bytes.
-    #[error("no random bytes for traces and nonces: {0}")]
+    /// The operating system supplied no random bytes.
+    #[error("cannot get random bytes for trace ids and nonces: {0}")]
     Entropy(getrandom::Error),
 }
 
-/// Serves `/v1` on `listener` until `shutdown` resolves; then refuses new connections, ends
-/// streams, lets requests under way finish for up to 5 s, and returns.
+/// Serves `/v1` on `listener` until `shutdown` resolves. Then stops accepting, ends streams, gives
+/// requests in flight up to 5 s to finish, and returns.
 ///
-/// It is boxed, so that whoever awaits it does not compile every route once more.
+/// The future is boxed, so that the calling crate does not compile every route again.
 pub fn serve(
     listener: TcpListener,
     door: Arc<dyn Door>,
@@ -88,7 +88,7 @@ async fn keep_open(
     close.send_replace(true);
     let finished = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(CLOSE_WITHIN, finished).await.is_err() {
-        tracing::warn!("requests were cut off at shutdown");
+        tracing::warn!("shutdown timed out; aborting requests in flight");
         connections.shutdown().await;
     }
     Ok(())
@@ -100,7 +100,7 @@ async fn accept(listener: &TcpListener, room: &Arc<Semaphore>) -> Accepted {
     let permit = match Arc::clone(room).try_acquire_owned() {
         Ok(permit) => permit,
         Err(_full) => {
-            tracing::warn!("every connection that the door may have is taken; the next one waits");
+            tracing::warn!("API connection limit reached; new connections wait");
             Arc::clone(room).acquire_owned().await.map_err(io::Error::other)?
         }
     };
@@ -127,6 +127,6 @@ async fn converse(stream: TcpStream, router: Router, mut closing: Closing) {
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection broke");
+        tracing::debug!(%error, "connection failed");
     }
 }

@@ -1,4 +1,4 @@
-//! What every route shares.
+//! State shared by all routes: the node, concurrency limits and request deadlines.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use crate::meter::Meter;
 use crate::numbers::Numbers;
 use crate::options::ApiOptions;
 
-/// Where the caller names no deadline. Longer than a lost leader takes to be replaced.
+/// Default request deadline. Longer than a leader failover takes.
 pub(crate) const DEADLINE_MS_DEFAULT: u64 = 10_000;
 
-/// How much longer than its deadline a door may take before it is taken for stuck.
+/// Time past the deadline after which the node counts as stuck.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Blob bytes are counted in these, since a semaphore counts to 2^32 at most here.
+/// Blob bytes per permit, because a semaphore acquires at most 2^32 permits at once.
 const BLOB_UNIT_BYTES: u64 = 1 << 10;
 
-/// The door and its bounds.
+/// The node being served, and the server's limits.
 pub(crate) struct Api {
     pub(crate) door: Arc<dyn Door>,
     pub(crate) options: ApiOptions,
@@ -38,20 +38,16 @@ pub(crate) struct Api {
     closing: watch::Receiver<bool>,
 }
 
-/// Shared by all connections.
 pub(crate) type Shared = Arc<Api>;
 
-/// What the guard found out about a request.
+/// Per-request metadata from the middleware and the headers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked {
-    /// Its trace.
     pub(crate) trace: TraceId,
-    /// The deadline it names, milliseconds.
     pub(crate) deadline_ms: Option<u64>,
 }
 
 impl Asked {
-    /// The deadline, or this one where none is named; milliseconds.
     pub(crate) fn deadline_or(self, default_ms: u64) -> u64 {
         self.deadline_ms.unwrap_or(default_ms)
     }
@@ -70,12 +66,12 @@ impl<S: Sync> FromRequestParts<S> for Asked {
     }
 }
 
-/// A deadline within its bounds, milliseconds.
+/// Checks that a deadline is present and in range.
 pub(crate) fn checked_deadline(deadline_ms: Option<u64>) -> Result<u64, Failure> {
     deadline_ms.filter(|ms| (1..=DEADLINE_MS_MAX).contains(ms)).ok_or_else(|| {
         Failure::invalid(
-            "the deadline is no number of milliseconds that can be waited for",
-            format!("give {HEADER_DEADLINE_MS} (or deadline_ms) as 1 to {DEADLINE_MS_MAX}"),
+            "invalid deadline",
+            format!("set {HEADER_DEADLINE_MS} (or deadline_ms) to 1 to {DEADLINE_MS_MAX}"),
         )
     })
 }
@@ -98,20 +94,20 @@ impl Api {
             streams: Arc::new(Semaphore::new(options.streams_max)),
             links: Arc::new(Semaphore::new(options.links_max)),
             blob_units: Arc::new(Semaphore::new(units)),
-            // Each holds a group's whole snapshot.
+            // A backup holds a group's whole snapshot in memory.
             backups: Arc::new(Semaphore::new(1)),
             options,
             closing,
         }
     }
 
-    /// Asks the door. It keeps deadlines itself; one that does not is stuck, and the caller still
-    /// gets its typed error.
+    /// Sends a request to the node. The node enforces the deadline itself; if it is stuck, the
+    /// caller still gets a timeout error.
     pub(crate) async fn ask(&self, request: Request, deadline_ms: u64) -> Result<Reply, Failure> {
         Ok(self.ask_door(request, deadline_ms).await?)
     }
 
-    /// The same, for whoever tells refusals as they are.
+    /// Like [`Self::ask`], but returns the node's error unconverted.
     pub(crate) async fn ask_door(
         &self,
         request: Request,
@@ -122,50 +118,47 @@ impl Api {
         reply.map_err(|_elapsed| late())?
     }
 
-    /// The right to one more native stream.
     pub(crate) fn link_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
         Arc::clone(&self.links)
             .try_acquire_owned()
             .map_err(|_full| Failure::crowded("the number of native streams"))
     }
 
-    /// The right to take a backup.
     pub(crate) fn backup_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
         Arc::clone(&self.backups)
             .try_acquire_owned()
             .map_err(|_full| Failure::crowded("the number of backups at once (1)"))
     }
 
-    /// The right to one more stream.
     pub(crate) fn stream_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
         Arc::clone(&self.streams)
             .try_acquire_owned()
             .map_err(|_full| Failure::crowded("the number of event streams"))
     }
 
-    /// The right to hold this many bytes of blobs; waits for its turn, within a deadline.
+    /// Reserves `bytes` of the blob budget, waiting until the deadline at most.
     pub(crate) async fn blob_permit(
         &self,
         bytes: u64,
         deadline_ms: u64,
     ) -> Result<OwnedSemaphorePermit, Failure> {
-        // A single blob never asks for more than all there is, or it would wait for ever.
+        // Cap the request at the whole budget, or it would wait forever.
         let most = self.options.blob_bytes_in_hand_max;
         let units = u32::try_from(bytes.min(most).div_ceil(BLOB_UNIT_BYTES)).unwrap_or(u32::MAX);
         let turn = Arc::clone(&self.blob_units).acquire_many_owned(units);
         match tokio::time::timeout(Duration::from_millis(deadline_ms), turn).await {
             Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(_)) | Err(_) => Err(Failure::crowded("the room for blobs in transit")),
+            Ok(Err(_)) | Err(_) => Err(Failure::crowded("the buffer for blobs in transit")),
         }
     }
 
-    /// Resolves when the door closes; streams end then.
+    /// Returns the shutdown signal, at which streams end.
     pub(crate) fn closing(&self) -> Closing {
         Closing::new(self.closing.clone())
     }
 }
 
-/// What a door answered to a request of like name, within the asked time.
+/// Sends a request within the client's deadline and unwraps the reply variant `$kind`.
 macro_rules! answered {
     ($kind:ident, $api:expr, $asked:expr, $request:expr) => {{
         let deadline_ms = $asked.deadline_or($crate::state::DEADLINE_MS_DEFAULT);
@@ -177,27 +170,26 @@ macro_rules! answered {
 }
 pub(crate) use answered;
 
-/// That the door has had no answer in time.
+/// The error for a node that missed the deadline.
 pub(crate) fn overdue() -> Failure {
     Failure::from(late())
 }
 
 fn late() -> Refusal {
-    Refusal::Timeout("the node did not keep the deadline".to_owned())
+    Refusal::Timeout("the node did not reply before the deadline".to_owned())
 }
 
-/// The end of the door, to be awaited.
+/// The server's shutdown signal.
 pub(crate) struct Closing(watch::Receiver<bool>);
 
 impl Closing {
-    /// Awaits the `true` of this channel.
     pub(crate) const fn new(closing: watch::Receiver<bool>) -> Self {
         Self(closing)
     }
 
-    /// Returns when the door closes.
+    /// Returns when shutdown starts.
     pub(crate) async fn wait(&mut self) {
-        // An error means that whoever could close it is gone, which is the same to a stream.
+        // An error means that the sender was dropped, which also counts as shutdown.
         let _closed_or_gone = self.0.wait_for(|closing| *closing).await;
     }
 }

@@ -1,11 +1,9 @@
-//! `/v1/stream`: the native stream. Whatever has arrived of it goes to the door
-//! together: acts on keys as one request, which the leader puts into one entry with
-//! whatever else waits there.
+//! `/v1/stream`: the native stream. Key-value frames that arrive together go to the node as one
+//! request, which the leader merges with other pending requests into one log entry.
 //!
-//! What is under way is bounded by [`UNDER_WAY_MAX`], in frames and in bytes, and what
-//! waits to be written by its [`Outbox`]; beyond either the stream is not read, and its
-//! client waits. When it ends, however it ends, the leases that were bound to it are
-//! revoked, and its watches stop.
+//! [`UNDER_WAY_MAX`] bounds the frames and bytes in flight, and the [`Outbox`] bounds unsent
+//! replies. At either limit the server stops reading, which blocks the client. However a stream
+//! ends, its bound leases are revoked and its watches stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -36,32 +34,30 @@ use crate::failure::{Answer, Failure};
 use crate::outbox::Outbox;
 use crate::state::{Asked as Head, Shared};
 
-/// Frames that are being answered, over all of a stream: four full entries. A large one, or one with
-/// a large answer, counts as several: 64 MiB in all.
+/// Frames in flight per stream: four full log entries. A large request or reply counts as several
+/// frames, for 64 MiB in total.
 const UNDER_WAY_MAX: u32 = 4096;
 const UNDER_WAY_BYTES: usize = 16 << 10;
-/// Read at once, bytes.
 const READ_BYTES: usize = 256 << 10;
-/// What a buffer keeps that was larger once, bytes.
+/// Capacity that the write buffer retains after a burst.
 const WRITE_BYTES: usize = 256 << 10;
-/// Acts that go to the door together, or their answers, bytes, where they came in more than one
-/// frame: half of what a command may have and a quarter of a frame between nodes, so that none is
-/// refused for what others brought.
+/// Limit on a multi-frame batch or its replies: half a command and a quarter of a peer frame, so
+/// that no request is rejected for the size of the others.
 const TOGETHER_BYTES: usize = 1 << 20;
-/// Watches of one stream.
+/// Watches per stream.
 const WATCHES_MAX: usize = 1024;
-/// Leases bound to one stream.
+/// Bound leases per stream.
 const BOUND_MAX: usize = 1024;
-/// Within which the leases of a stream that ended are revoked; else their terms end.
+/// Timeout for revoking a closed stream's leases. On failure they expire normally.
 const REVOKE_WITHIN_MS: u64 = 10_000;
-/// Leases revoked together. Each may have a thousand keys, and others want to be served between.
+/// Leases revoked per request. Each may have a thousand keys, and other clients need a turn.
 const REVOKED_TOGETHER: usize = 16;
 
 /// `GET /v1/stream`
 pub(crate) async fn stream(State(api): State<Shared>, head: Head, request: HttpRequest) -> Answer {
     if !wants_stream(request.headers()) {
         return Err(Failure::invalid(
-            "this route speaks only after an upgrade",
+            "this route requires a protocol upgrade",
             format!("send `Connection: upgrade` and `Upgrade: {PROTOCOL}`"),
         ));
     }
@@ -70,7 +66,7 @@ pub(crate) async fn stream(State(api): State<Shared>, head: Head, request: HttpR
     tokio::spawn(async move {
         match upgrade.await {
             Ok(upgraded) => converse(api, head.trace, upgraded).await,
-            Err(error) => tracing::debug!(%error, "a stream did not begin"),
+            Err(error) => tracing::debug!(%error, "stream upgrade failed"),
         }
         drop(permit);
     });
@@ -90,10 +86,10 @@ fn wants_stream(headers: &HeaderMap) -> bool {
     says(CONNECTION, "upgrade") && says(UPGRADE, PROTOCOL)
 }
 
-/// Why a stream ended.
+/// The error that ended a stream.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
-    #[error("the connection broke: {0}")]
+    #[error("connection failed: {0}")]
     Broken(#[from] io::Error),
     #[error(transparent)]
     Wrong(#[from] LinkError),
@@ -101,7 +97,7 @@ enum Ended {
 
 async fn converse(api: Shared, trace: TraceId, upgraded: Upgraded) {
     let Ok(parts) = upgraded.downcast::<TokioIo<TcpStream>>() else {
-        return tracing::error!("a stream is no TCP connection");
+        return tracing::error!("the upgraded stream is not a TCP connection");
     };
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
     buffer.extend_from_slice(&parts.read_buf);
@@ -117,7 +113,7 @@ async fn converse(api: Shared, trace: TraceId, upgraded: Upgraded) {
     let writing = async {
         let mut out = BytesMut::new();
         loop {
-            // Said here and not in answer to anything: a stream that is full is not read.
+            // The writer sends heartbeats unprompted, because a full stream is not being read.
             if !link.outbox.take(&mut out, BEAT_EVERY).await {
                 out.extend_from_slice(BEAT);
             }
@@ -146,7 +142,7 @@ async fn converse(api: Shared, trace: TraceId, upgraded: Upgraded) {
         () = closing.wait() => Ok(()),
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a stream ended");
+        tracing::debug!(%error, "stream ended");
     }
     tasks.abort_all();
     link.revoke_bound().await;
@@ -160,7 +156,7 @@ struct Link {
     trace: TraceId,
 }
 
-/// Acts on keys that go to the door together.
+/// Key-value requests that go to the node as one request.
 #[derive(Default)]
 struct Together {
     ids: Vec<u64>,
@@ -173,7 +169,7 @@ struct Together {
 type Watches = BTreeMap<u64, tokio::task::AbortHandle>;
 
 impl Link {
-    /// Takes every frame that is there.
+    /// Handles every complete frame in `buffer`.
     async fn take(
         self: &Arc<Self>,
         buffer: &mut BytesMut,
@@ -209,7 +205,7 @@ impl Link {
                 }
                 continue;
             }
-            // What it waits for may be held by acts that wait to go.
+            // The unsent batches may hold the permits that this frame needs.
             let weight = weight(frame.len().max(found_bytes(&asked)));
             let free = self.under_way.available_permits();
             if u32::try_from(free).is_ok_and(|free| free < weight) {
@@ -221,8 +217,8 @@ impl Link {
         Ok(())
     }
 
-    /// The right to have a frame of this weight under way. Who waits for it sends first what it
-    /// holds, or nobody would ever give it back.
+    /// Acquires `weight` permits. Flushes the batches before blocking, or the permits that they
+    /// hold would never be released.
     async fn permit(
         self: &Arc<Self>,
         groups: &mut BTreeMap<Option<GroupId>, Together>,
@@ -275,10 +271,10 @@ impl Link {
         watches: &mut Watches,
     ) {
         match asked {
-            Asked::Kv { .. } => unreachable!("acts go together"),
+            Asked::Kv { .. } => unreachable!("key-value frames are batched"),
             Asked::Bind { namespace, lease } => {
                 let mut bound = self.bound();
-                // Beyond the bound a lease has only its term, which is all it was promised.
+                // Past the limit a lease expires only by its TTL, which is all that is guaranteed.
                 if bound.len() < BOUND_MAX {
                     bound.insert((lease, namespace));
                 }
@@ -310,7 +306,7 @@ impl Link {
         }
     }
 
-    /// Answers beside whatever else is under way.
+    /// Spawns `answer` to run concurrently with the other requests in flight.
     async fn later<F: Future<Output = Said> + Send + 'static>(
         self: &Arc<Self>,
         tasks: &mut JoinSet<()>,
@@ -389,13 +385,13 @@ impl Link {
         self.bound.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the leases that were bound to this stream.
+    /// Revokes the leases bound to this stream.
     async fn revoke_bound(&self) {
         let bound = std::mem::take(&mut *self.bound());
         let mut groups: BTreeMap<Option<GroupId>, Vec<KvRequest>> = BTreeMap::new();
         for (lease, namespace) in bound {
             let acts = vec![Act::Revoke(lease)];
-            // A repeat finds nothing to revoke, so it needs no number.
+            // Revoking is idempotent, so it needs no request id.
             let request = KvRequest { namespace, nonce: None, acts };
             let group = request.group(self.api.door.layout());
             groups.entry(group).or_default().push(request);
@@ -404,19 +400,18 @@ impl Link {
         for requests in together {
             let asked = self.api.ask_door(Request::Kv(requests.to_vec()), REVOKE_WITHIN_MS).await;
             if let Err(why) = asked {
-                tracing::info!(%why, "a stream's leases were not revoked; their terms will end");
+                tracing::info!(%why, "cannot revoke a closed stream's leases; they will expire");
             }
         }
     }
 }
 
-/// What the answer to a request may take, bytes: a refusal has a key in it, and whatever is read may
-/// be as large as it can.
+/// Upper bound on the reply size: an error may quote a key, and a get may return a maximal value.
 fn answer_bytes(request: &KvRequest) -> usize {
     request.acts.len() * KEY_BYTES_MAX + request.gets() * KV_VALUE_BYTES_MAX
 }
 
-/// What the answer to questions may take, bytes; of anything else it is short.
+/// Upper bound on the reply size of a read frame. Other frames have short replies and count as 0.
 fn found_bytes(asked: &Asked) -> usize {
     let Asked::Read { reads, .. } = asked else { return 0 };
     let found = |read: &KvRead| match read {
@@ -426,7 +421,7 @@ fn found_bytes(asked: &Asked) -> usize {
     reads.iter().map(found).sum::<usize>().min(FRAME_BYTES_MAX)
 }
 
-/// As how many frames one counts that holds so much.
+/// The number of permits for a frame of this size.
 fn weight(bytes: usize) -> u32 {
     u32::try_from(1 + bytes / UNDER_WAY_BYTES)
         .map_or(UNDER_WAY_MAX, |weight| weight.min(UNDER_WAY_MAX))
@@ -438,14 +433,14 @@ fn bounded(within_ms: u64) -> u64 {
 
 fn put(out: &mut BytesMut, said: &Said) {
     let Err(error) = put_frame(out, said) else { return };
-    // One answer is bounded far below a frame; several together may not be.
-    tracing::debug!(%error, "an answer does not fit a frame");
+    // A single reply is far smaller than a frame, but a batch of replies may not be.
+    tracing::debug!(%error, "reply exceeds the frame limit");
     let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let got = match error {
         LinkError::TooLong { got } => wide(got),
-        LinkError::Garbled(_) => unreachable!("nothing was read"),
+        LinkError::Garbled(_) => unreachable!("encoding never reports a decode error"),
     };
-    let what = "the answer to all that was asked together".to_owned();
+    let what = "the combined reply".to_owned();
     let refusal = Refusal::TooLarge { what, got, limit: wide(FRAME_BYTES_MAX) };
     let short = match said {
         Said::Kv(id, _) => Said::Kv(*id, Err(refusal)),
@@ -455,15 +450,15 @@ fn put(out: &mut BytesMut, said: &Said) {
         Said::Changed(id, _) => Said::Changed(*id, Err(refusal)),
     };
     if let Err(error) = put_frame(out, &short) {
-        unreachable!("a refusal fits a frame: {error}");
+        unreachable!("an error reply fits in a frame: {error}");
     }
 }
 
 fn refusal_of(result: Result<Reply, Refusal>) -> Refusal {
     match result {
         Ok(reply) => {
-            tracing::error!(?reply, "a door answered another question");
-            Refusal::Unavailable("the node answered a question that was not asked".to_owned())
+            tracing::error!(?reply, "unexpected reply type from the node");
+            Refusal::Unavailable("unexpected reply type from the node".to_owned())
         }
         Err(refusal) => refusal,
     }
@@ -482,9 +477,9 @@ mod tests {
             KvRequest { namespace: "default".to_owned(), nonce: None, acts }
         };
         let get = Op::Get { key: "app/a".to_owned() };
-        assert!(answer_bytes(&request(get, 16)) > TOGETHER_BYTES, "each of them may be as large");
+        assert!(answer_bytes(&request(get, 16)) > TOGETHER_BYTES, "gets may return large values");
         let delete = Op::Delete { key: "app/a".to_owned(), expect: None };
-        assert!(answer_bytes(&request(delete, 128)) < TOGETHER_BYTES / 4, "writes go by the score");
+        assert!(answer_bytes(&request(delete, 128)) < TOGETHER_BYTES / 4, "writes batch well");
     }
 
     #[test]

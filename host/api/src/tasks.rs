@@ -1,4 +1,4 @@
-//! `/v1/tasks`: what owners ask for, and what lease holders report.
+//! `/v1/tasks`: submit, inspect and cancel tasks, and report on leased ones.
 
 use axum::Json;
 use axum::body::Body;
@@ -28,7 +28,7 @@ use crate::state::{Api, Asked, DEADLINE_MS_DEFAULT, Shared, answered};
 
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
-/// Tasks on a page, where the caller names no number, and at most.
+/// Default and maximum page size.
 const LIMIT_DEFAULT: u32 = 100;
 const LIMIT_MAX: u32 = 1000;
 
@@ -41,13 +41,13 @@ pub(crate) async fn json_body<T: DeserializeOwned>(
     input::json(&input::read(headers, body, "the JSON body", api.options.json_bytes_max).await?)
 }
 
-/// A change that was committed and has nothing else to say.
+/// Maps `Reply::Done` to 204 No Content.
 pub(crate) fn done(reply: Reply) -> Answer {
     let Reply::Done = reply else { return Err(Failure::unexpected("Done")) };
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Whether a body speaks of several tasks; what else it says is read afterwards.
+/// Detects whether a body is a batch. The body is parsed fully afterwards.
 #[derive(Deserialize)]
 struct Several {
     tasks: Option<IgnoredAny>,
@@ -97,7 +97,7 @@ async fn submit_many(
             "send them in several requests",
         ));
     }
-    // One key for all would make them one task; each gets its own by its place.
+    // A shared key would merge all tasks into one, so each key gets the task's index as a suffix.
     let key_of = |place: usize| key.as_ref().map(|key| format!("{key}/{place}"));
     let mut checked = Vec::with_capacity(many.tasks.len());
     for (place, spec) in many.tasks.into_iter().enumerate() {
@@ -129,8 +129,7 @@ async fn submit_many(
     Ok(Json(SubmittedMany { tasks: outcomes.collect() }).into_response())
 }
 
-/// A task as the door takes it: the header's key, the request's trace, no input too large for the
-/// log.
+/// Applies the header's key and the request's trace id, and rejects input too large for the log.
 fn submission(
     api: &Api,
     mut spec: TaskSpec,
@@ -141,7 +140,7 @@ fn submission(
         if spec.idempotency_key.as_ref().is_some_and(|field| *field != key) {
             return Err(Failure::invalid(
                 "the Idempotency-Key header and the field `idempotency_key` differ",
-                "give one of them",
+                "send only one of them",
             ));
         }
         spec.idempotency_key = Some(key);
@@ -183,8 +182,8 @@ pub(crate) async fn list(State(api): State<Shared>, asked: Asked, params: Params
     let limit = params.one("limit")?.unwrap_or(LIMIT_DEFAULT);
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(Failure::invalid(
-            format!("a page of {limit} tasks"),
-            format!("give limit as 1 to {LIMIT_MAX} and go on with the cursor"),
+            format!("invalid page size {limit}"),
+            format!("set limit to 1 to {LIMIT_MAX} and use the cursor for more"),
         ));
     }
     let filter = TaskFilter {
@@ -205,7 +204,7 @@ fn state(text: &str) -> Result<TaskState, Failure> {
         let near = nearest(text, names.iter().map(String::as_str));
         let next = near.map_or(String::new(), |near| format!("did you mean `{near}`? "));
         Failure::invalid(
-            format!("`{text}` is no state of a task"),
+            format!("unknown task state `{text}`"),
             format!("{next}states are: {}", names.join(", ")),
         )
     })

@@ -1,11 +1,9 @@
-//! `/v1/tasks/{id}/watch`: the task as it stands now, then after each change, until
-//! it ends.
+//! `/v1/tasks/{id}/watch`: streams a task's current state and each change until the task ends.
 //!
-//! No change falls between the first state and the events, since the events are
-//! subscribed before the task is read. An event only says that there is something to
-//! read; each frame is a fresh linearizable read, so that a node which lags behind
-//! the leader cannot show an older state after a newer one. For the same reason
-//! losing the events is no loss: subscribe and read again.
+//! The watch subscribes to events before the first read, so it misses no change. An event only
+//! triggers a read. Each frame is a new linearizable read, so a lagging node cannot show an older
+//! state after a newer one. Lost events are therefore harmless: the watch subscribes and reads
+//! again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +22,11 @@ use crate::params::Named;
 use crate::state::{Asked, Closing, DEADLINE_MS_DEFAULT, Shared};
 use crate::tasks::read;
 
-/// Before reading again when the cluster has no leader, or events again when they broke off.
+/// Delay before retrying a read without a leader, or resubscribing after lost events.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How far a task has come: its attempts, then its way through the present one. States that a
-/// task passes in order have ascending values, also when an attempt is lost and it waits anew.
+/// A task's attempt number and its stage in that attempt. Increases with every state change, even
+/// when an attempt is lost and the task is queued again.
 type Progress = (u32, u8);
 
 const fn progress(attempts: u32, state: TaskState) -> Progress {
@@ -66,7 +64,7 @@ pub(crate) async fn watch(
         _permit: api.stream_permit()?,
         api: Arc::clone(&api),
     };
-    // The first read decides the status, so it is made before the head is sent.
+    // The first read determines the status code, so it precedes the headers.
     watching.source = Some(api.door.events(None));
     let first = read(&api, id, Consistency::Linearizable, watching.deadline_ms).await?;
     Ok(sse(futures::stream::unfold((Some(watching), Some(first)), step)))
@@ -92,7 +90,7 @@ async fn step((watching, first): Step) -> Option<(Result<Sent, axum::Error>, Ste
 }
 
 impl Watching {
-    /// The next state that was not shown yet; none when the door closes.
+    /// Returns the next state not yet sent, or `None` at shutdown.
     async fn change(&mut self) -> Option<Result<TaskAnswer, Failure>> {
         loop {
             let resubscribed = self.source.is_none();
@@ -109,7 +107,7 @@ impl Watching {
                     }
                     Some(Ok(_news)) => {}
                     Some(Err(_)) | None => {
-                        // Too slow, or the node lost them: begin anew, a little later.
+                        // The watch lagged or the node lost events: resubscribe after a pause.
                         self.pause().await?;
                         continue;
                     }
@@ -153,7 +151,7 @@ impl Watching {
     }
 }
 
-/// Whether a later read may succeed where this one did not.
+/// Whether a retry may succeed after this error.
 const fn passes(kind: ProblemKind) -> bool {
     match kind {
         ProblemKind::Busy | ProblemKind::Unavailable | ProblemKind::Timeout => true,

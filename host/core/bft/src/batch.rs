@@ -1,4 +1,4 @@
-//! What is to be decided: commands in an order, bound to all that was decided before.
+//! The mempool, and the batches built from it. Each batch is chained to the previous decision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::unordered::Unordered;
 
-/// A command, bytes; what is larger is a blob, and its digest is decided.
+/// Maximum size of a command. Store larger data as a blob and decide its digest.
 pub const COMMAND_BYTES_MAX: usize = 64 << 10;
-/// Commands that wait; the next is refused.
+/// Maximum pending commands; more are rejected.
 const WAITING_MAX: usize = 16 << 10;
-/// Commands of one batch.
+/// Maximum commands per batch.
 const COMMANDS_MAX: usize = 4096;
-/// For so many heights it is known what was decided, so that what a client repeats is decided once.
+/// Heights for which decided commands are remembered, so that a client's retry is decided once.
 const KNOWN_HEIGHTS: usize = 1024;
-/// And of no more commands than these, which is more than one height has.
+/// Maximum remembered commands. Exceeds the commands of one height.
 const KNOWN_MAX: usize = 64 << 10;
 
-/// What was decided lately: all that the next height hangs on.
+/// Recent decisions: all the state that validating the next batch needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Lately {
@@ -29,17 +29,15 @@ pub(crate) struct Lately {
     by_height: VecDeque<Vec<Digest>>,
 }
 
-/// What waits to be decided, and what was decided lately: the same at all members of one height, but for
-/// what waits.
+/// Pending commands and recent decisions. Only the latter agree across members at a height.
 #[derive(Debug, Default)]
 pub(crate) struct Agenda {
     lately: Lately,
-    /// Commands by their digests, and those in the order in which they came.
+    /// Pending commands by digest; `order` has their arrival order.
     waiting: Unordered<Bytes>,
     order: VecDeque<Digest>,
-    /// The digests of what was decided lately.
+    /// Digests of recently decided commands.
     known: Unordered<()>,
-    /// A change of the members that waits.
     amendment: Option<Amendment>,
 }
 
@@ -57,13 +55,13 @@ impl Agenda {
         &self.lately
     }
 
-    /// What the last heights before this one have decided.
+    /// The command digests of the recent heights before `next`.
     pub(crate) fn decided(&self, next: u64) -> impl Iterator<Item = (u64, &[Digest])> {
         let by_height = &self.lately.by_height;
         (next - by_height.len() as u64..).zip(by_height.iter().map(Vec::as_slice))
     }
 
-    /// A change of the members waits; false where another does.
+    /// Queues a reconfiguration. Returns false if a different one is pending.
     pub(crate) fn amend(&mut self, amendment: Amendment) -> bool {
         let waits = self.amendment.get_or_insert_with(|| amendment.clone());
         *waits == amendment
@@ -73,12 +71,10 @@ impl Agenda {
         self.amendment.is_some()
     }
 
-    /// Whether so many more may wait.
     pub(crate) fn has_room_for(&self, more: usize) -> bool {
         self.waiting.len() + more <= WAITING_MAX
     }
 
-    /// One more that waits.
     pub(crate) fn add(&mut self, command: Bytes) -> Added {
         let digest = Digest::of(&command);
         if self.known.has(&digest) {
@@ -98,12 +94,12 @@ impl Agenda {
         self.waiting.is_empty() && self.amendment.is_none()
     }
 
-    /// What waits, the first come first.
+    /// Pending commands in arrival order.
     fn in_order(&self) -> impl Iterator<Item = (&Digest, &Bytes)> {
         self.order.iter().filter_map(|digest| Some((digest, self.waiting.get(digest)?)))
     }
 
-    /// A batch of it.
+    /// Builds a batch from the oldest pending commands.
     pub(crate) fn batch(&self) -> Content {
         let mut bytes = 0;
         let fits = self.in_order().take(COMMANDS_MAX).take_while(|(_digest, command)| {
@@ -115,8 +111,8 @@ impl Agenda {
         Content::of(Batch { parent, commands, amendment }, digests)
     }
 
-    /// Reads what somebody proposes, or has decided. Most of it waits here as well, in the same order: what is
-    /// equal need not be hashed again.
+    /// Decodes a proposed or decided batch. Most of its commands are pending here in the same
+    /// order, so their digests are reused.
     pub(crate) fn read(&self, body: Bytes) -> Content {
         let batch = Batch::read(&body);
         let mut waiting = self.in_order().peekable();
@@ -129,8 +125,8 @@ impl Agenda {
         Content::new(body, batch, digests)
     }
 
-    /// What somebody proposes who names the commands alone; none where one of them is not here, or where they
-    /// are more than may be.
+    /// Rebuilds a compact proposal's batch. Returns `None` if a command is missing or a limit is
+    /// exceeded.
     pub(crate) fn fill(
         &self,
         digests: Vec<Digest>,
@@ -149,7 +145,7 @@ impl Agenda {
         is_all.then(|| Content::of(batch, digests))
     }
 
-    /// Whether all honest members may decide this next: each finds the same.
+    /// Whether the batch may be decided next. All honest members reach the same result.
     pub(crate) fn is_sound(&self, content: &Content, members: &Members) -> bool {
         let Content { batch: Some(batch), digests, .. } = content else { return false };
         let amends = batch.amendment.as_ref().map(|amendment| members.amended(amendment).is_ok());
@@ -165,7 +161,7 @@ impl Agenda {
             && batch.commands.iter().map(Bytes::len).sum::<usize>() <= BATCH_BYTES_MAX
     }
 
-    /// It was decided, and these are the members from now on.
+    /// Records a decision. `members` is the validator set after it.
     pub(crate) fn settle(
         &mut self,
         (value, digests): (Digest, Vec<Digest>),
@@ -175,7 +171,7 @@ impl Agenda {
         self.amendment.take_if(|amendment| members.amended(amendment).is_err());
         for digest in &digests {
             self.waiting.remove(digest);
-            // Most often it is the first of what waits.
+            // Usually the oldest pending command.
             self.order.pop_front_if(|first| first == digest);
         }
         if self.waiting.len() < self.order.len() {
@@ -195,32 +191,30 @@ impl Agenda {
     }
 }
 
-/// What becomes of a command.
+/// The result of adding a command to the mempool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Added {
-    /// It waits from now on.
     First,
-    /// It waits already.
     Again,
-    /// It was decided, or there is no room.
+    /// The command is already decided, or the mempool is full.
     Refused,
 }
 
-/// What a proposal is of, read once.
+/// A proposal's body, decoded and hashed once.
 #[derive(Clone, Debug)]
 pub(crate) struct Content {
     /// The SHA-256 of the body.
     pub(crate) value: Digest,
     pub(crate) body: Bytes,
-    /// None where it is no batch.
+    /// `None` if the body does not decode.
     pub(crate) batch: Option<Batch>,
-    /// Of its commands.
+    /// Digests of the batch's commands.
     pub(crate) digests: Vec<Digest>,
 }
 
 impl Content {
     fn of(batch: Batch, digests: Vec<Digest>) -> Self {
-        // Of a batch most is its commands, each behind its length.
+        // A batch consists mostly of its length-prefixed commands.
         let bytes = batch.commands.iter().map(|command| command.len() + 5).sum::<usize>();
         let mut body = BytesMut::with_capacity(bytes + 128);
         cbor::append(&mut body, &batch);
@@ -232,5 +226,5 @@ impl Content {
     }
 }
 
-/// Contents of proposals, by digest.
+/// Proposal bodies by digest.
 pub(crate) type Bodies = BTreeMap<Digest, Content>;

@@ -1,8 +1,8 @@
-//! What was said at the height that is open: each member's first word on each step.
+//! The vote set of the current height: each member's first statement per round and step.
 //!
-//! A vote is looked at only where it may change something, and then with all others of its step: some two
-//! thirds of the work, and none for those that came after a quorum. It may where a quorum has spoken on a
-//! step, whatever it said, or more than the liars in a later round.
+//! Votes are verified lazily, a whole step in one batch. That takes about two thirds of the work,
+//! and none for votes after a quorum. A step is verified once a quorum has voted on it, for any
+//! values, or once more than f members have voted in a later round.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,33 +14,30 @@ use crate::message::Status;
 
 type Said = BTreeMap<(u32, Step, Seat), Signed>;
 
-/// Statements by round, step and seat. Of one who contradicts himself the first is kept.
+/// Statements by round, step and validator. If a member equivocates, its first statement stays.
 #[derive(Debug, Default)]
 pub(crate) struct Heard {
-    /// Those that are true.
     kept: Said,
-    /// Votes that nobody has looked at, each from its own member.
+    /// Votes not yet verified, each received directly from its signer.
     held: Said,
 }
 
-/// What was said at the height that ended last, up to the round that has decided.
+/// The statements of the previous height, up to the deciding round.
 #[derive(Debug, Default)]
 pub(crate) struct Over {
-    /// Zero where it was of another epoch, or there was none.
+    /// Zero if there is no previous height in this epoch.
     height: u64,
     round: u32,
     value: Digest,
-    /// Nobody has looked whether all of it is true.
+    /// Not all of these are verified.
     said: Said,
 }
 
-/// What a statement is, beside what was heard before.
+/// How a statement relates to those already received.
 pub(crate) enum News {
-    /// It is new.
     First,
-    /// It was said before.
     Again,
-    /// Its member has said something else on the same.
+    /// The member signed a different statement for the same step.
     Lie(Box<Evidence>),
 }
 
@@ -58,13 +55,13 @@ impl Over {
     pub(crate) fn new(decided: &Certificate, heard: Heard) -> Self {
         let Certificate { height, round, value, .. } = *decided;
         let Heard { kept: mut said, held } = heard;
-        // Of each place there is one: who contradicts himself is looked at.
+        // The maps are disjoint, because conflicting votes are verified at once.
         said.extend(held);
         said.retain(|(of, _step, _seat), _signed| *of <= round);
         Self { height, round, value, said }
     }
 
-    /// None where it is about something else.
+    /// Returns `None` for another height or a later round.
     pub(crate) fn compare(&self, signed: &Signed) -> Option<News> {
         let said = &signed.statement;
         let is_here = said.height == self.height && said.round <= self.round;
@@ -76,7 +73,8 @@ impl Over {
         self.said.insert((said.round, said.step, said.seat), signed);
     }
 
-    /// Whether somebody stands against what was decided in the same round, honestly or not.
+    /// Whether the statement is from the deciding round but not for the decided value (maybe
+    /// honestly).
     pub(crate) fn is_stray(&self, signed: &Signed) -> bool {
         signed.statement.round == self.round && signed.statement.value != Some(self.value)
     }
@@ -110,8 +108,8 @@ impl Heard {
         self.held.clear();
     }
 
-    /// Holds a member's own vote until it is due. Gives back what it has said before where that differs:
-    /// both must be looked at.
+    /// Defers verification of a vote received from its signer. Returns the signer's earlier vote if
+    /// the two conflict: both must then be verified.
     pub(crate) fn hold(&mut self, signed: Signed) -> Option<Signed> {
         let said = &signed.statement;
         let place = (said.round, said.step, said.seat);
@@ -122,13 +120,13 @@ impl Heard {
         self.held.remove(&place)
     }
 
-    /// Takes out what is held in the place of this one.
+    /// Removes the unverified vote with the same round, step and validator.
     pub(crate) fn release(&mut self, signed: &Signed) -> Option<Signed> {
         let said = &signed.statement;
         self.held.remove(&(said.round, said.step, said.seat))
     }
 
-    /// Votes on one step that may change something by now.
+    /// Removes and returns the unverified votes of a step that can now affect the outcome.
     pub(crate) fn due(&mut self, round: u32, council: &Council) -> Vec<Signed> {
         let (quorum, liars) = (council.quorum(), liars_max(council.members.len()));
         let mut steps = self.held.keys().map(|(later, step, _seat)| (*later, *step));
@@ -143,12 +141,12 @@ impl Heard {
         due.map(|(_place, signed)| signed).collect()
     }
 
-    /// How many members have spoken on these steps of a round, truly or not.
+    /// The number of members that voted on these steps of a round, verified or not.
     fn spoken(&self, round: u32, steps: &[Step]) -> usize {
         usize::try_from(self.seats(round, steps).count_ones()).unwrap_or(usize::MAX)
     }
 
-    /// Who they are, a bit each.
+    /// A bitmask of the members that voted on these steps of a round.
     pub(crate) fn seats(&self, round: u32, steps: &[Step]) -> u32 {
         let of_step = |step: &Step| {
             let range = on(round, *step);
@@ -158,7 +156,7 @@ impl Heard {
         seats.fold(0, |seats, ((_round, _step, seat), _signed)| seats | seat.bit())
     }
 
-    /// Whether a quorum has said the same on a step.
+    /// Whether a quorum has voted for the same value on a step.
     fn is_agreed(&self, round: u32, step: Step, quorum: usize) -> bool {
         let mut counts: BTreeMap<Option<Digest>, usize> = BTreeMap::new();
         for (_place, signed) in self.kept.range(on(round, step)) {
@@ -167,7 +165,7 @@ impl Heard {
         counts.into_values().any(|count| count >= quorum)
     }
 
-    /// The proof that these precommits give.
+    /// Builds the commit certificate from the precommits for `value`.
     pub(crate) fn decision(&self, epoch: u64, round: u32, value: Digest) -> Option<Certificate> {
         let votes = self.kept.range(on(round, Step::Precommit)).map(|(_place, signed)| *signed);
         let votes: Vec<Signed> =
@@ -177,14 +175,14 @@ impl Heard {
 
     pub(crate) fn status(&self, height: u64, named: u32) -> Status {
         let mut heard: BTreeMap<u32, [u32; 3]> = BTreeMap::new();
-        // What a member has said itself need not be said again, true or not.
+        // Unverified votes count too: they came from their signer, so nobody needs to resend them.
         for (round, step, seat) in self.kept.keys().chain(self.held.keys()) {
             heard.entry(*round).or_default()[place(*step)] |= seat.bit();
         }
         Status { height, heard: heard.into_iter().collect(), named }
     }
 
-    /// What is here and not there.
+    /// The verified statements that the sender of `status` lacks.
     pub(crate) fn beyond(&self, status: &Status) -> impl Iterator<Item = Signed> {
         let there: BTreeMap<u32, [u32; 3]> = status.heard.iter().copied().collect();
         self.kept.iter().filter_map(move |((round, step, seat), signed)| {
@@ -194,7 +192,7 @@ impl Heard {
     }
 }
 
-/// All places of a step.
+/// The key range of one step.
 const fn on(round: u32, step: Step) -> RangeInclusive<(u32, Step, Seat)> {
     (round, step, Seat(0))..=(round, step, Seat(u8::MAX))
 }

@@ -1,4 +1,4 @@
-//! What a member is made with, what it keeps, and what it wants done.
+//! A replica's interface: configuration, log records, effects and errors.
 
 use std::time::Duration;
 
@@ -13,21 +13,21 @@ use crate::batch::Lately;
 use crate::message::Message;
 use crate::rules::{Clock, Fed};
 
-/// How long a member waits.
+/// A replica's timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// For the proposal of a first round.
+    /// Proposal timeout in the first round.
     pub propose: Duration,
-    /// For the last votes of a first round.
+    /// Timeout for the remaining votes in the first round.
     pub vote: Duration,
-    /// So much longer in each further round.
+    /// Increase of both timeouts per round.
     pub more: Duration,
-    /// Between two words on how far it is.
+    /// Interval between status messages.
     pub status: Duration,
 }
 
 impl Default for Pace {
-    /// For a local network.
+    /// Timeouts for a local network.
     fn default() -> Self {
         let [propose, vote, more, status] = [100, 50, 50, 100].map(Duration::from_millis);
         Self { propose, vote, more, status }
@@ -44,51 +44,52 @@ impl Pace {
     }
 }
 
-/// Bugs to have, which the harness must find; none in what ships.
+/// Injected bugs that the test harness must find. All are off in production.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// One more than the liars decide.
+    /// A quorum is only f + 1 members.
     pub quorum_small: bool,
-    /// A vote leaves before it is on disk.
+    /// A vote is sent before it is durable.
     pub votes_early: bool,
-    /// A start knows what this member has said, and not why.
+    /// A restart recovers the member's own votes but not its lock.
     pub lock_forgotten: bool,
-    /// Nobody looks whether a signature is true.
+    /// Signatures are not verified.
     pub signatures_unchecked: bool,
-    /// What another says to be decided is taken with whatever certificate.
+    /// A peer's decision is adopted without checking its certificate.
     pub certificate_unchecked: bool,
-    /// It is taken with whatever content.
+    /// A peer's decision is adopted without checking its body.
     pub content_unchecked: bool,
-    /// Whatever is proposed is sound.
+    /// Every proposal counts as valid.
     pub unsound_taken: bool,
-    /// What was decided may be decided again.
+    /// A decided command can be decided again.
     pub decided_forgotten: bool,
-    /// Who says a thing twice is called a liar.
+    /// A duplicate statement counts as equivocation.
     pub evidence_of_one: bool,
-    /// A decision is told before this member's own vote for it is on disk.
+    /// A decision is reported before this member's vote for it is durable.
     pub told_early: bool,
-    /// Who is late is told nothing.
+    /// Lagging members get no catch-up messages.
     pub late_untold: bool,
 }
 
-/// Who a member is, or who only follows what is decided: whoever has no seat does.
+/// A replica's configuration. A replica whose key is not in the validator set only follows.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// With whom the council began.
+    /// The genesis validator set.
     pub members: Members,
-    /// Its key.
+    /// The replica's signing key.
     pub signer: Signer,
-    /// What was last said with this key, as `Effect::Log` gave it; kept apart from the log, with the key.
+    /// The last position signed with this key, from `Effect::Log`. Stored with the key, not the
+    /// log.
     pub guard: Option<Mark>,
-    /// Its patience.
+    /// The timeouts.
     pub pace: Pace,
-    /// After so many heights the log may begin anew. As many decisions are at hand for who is late.
+    /// Heights between log checkpoints, and the number of decisions cached for lagging members.
     pub window: u64,
-    /// Its bugs.
+    /// Injected bugs.
     pub faults: Faults,
 }
 
-/// How far a member's own words go: it says one thing on a step, and none on one before.
+/// The position of a signed statement. A member signs once per step, and never for an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mark {
@@ -106,7 +107,7 @@ impl From<&Statement> for Mark {
     }
 }
 
-/// What a member keeps on disk, in order: fed again, it is where it was.
+/// A write-ahead log record. Replaying the records in order restores the replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record(pub(crate) Kept);
 
@@ -115,110 +116,110 @@ pub(crate) enum Kept {
     Body(Bytes),
     Fed(Fed),
     Decided(Decision),
-    /// The same, where the content is in a record before it.
+    /// A decision whose body is in an earlier record.
     Ended(Certificate),
     Lie(Evidence),
     Summary(Box<Summary>),
 }
 
-/// All that the records before it have led to.
+/// The state produced by all earlier records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Summary {
-    /// The height that is decided next.
+    /// The next height to decide.
     pub(crate) height: u64,
     pub(crate) members: Members,
     pub(crate) lately: Lately,
     pub(crate) said: Option<Mark>,
-    /// Who has lied in this epoch.
+    /// Evidence of equivocation in this epoch.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) lies: Vec<Evidence>,
 }
 
-/// What must be done, in this order. `after` is the number of the record, from 1, that must be on disk
-/// before.
+/// An action for the caller to execute, in order. `after` is the number of the record, counted from
+/// 1, that must be durable first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Effect {
-    /// Append this to the log.
+    /// Append a record to the log.
     Log {
-        /// What.
+        /// The record.
         record: Record,
-        /// What the member says by it. Such a record counts as on disk when this is as well, in the place of
-        /// the guard before, and is written there only once the record is: a log that knows less than the
-        /// guard is an old one.
+        /// The position that the record signs. The record counts as durable only once this has
+        /// replaced the stored last-signed position. Write the record first: a log that is behind
+        /// that position is treated as stale.
         mark: Option<Mark>,
     },
-    /// Records before this number are not needed once it is on disk, and what was decided is done.
+    /// Drop earlier records once record `before` is durable and its decisions are handled.
     Forget {
-        /// The number.
+        /// The first record to retain.
         before: u64,
     },
-    /// Say this to whoever has this key. If it is lost, it is lost.
+    /// Send a message, best effort.
     Send {
-        /// To whom.
+        /// The recipient's key.
         to: VoteKey,
-        /// What.
+        /// The message.
         message: Message,
-        /// Not before this record is on disk.
+        /// The record that must be durable first.
         after: u64,
     },
-    /// These commands are decided at this height, for good.
+    /// Report a final decision.
     Decided {
-        /// The proof and the content.
+        /// The certificate and the body.
         decision: Decision,
-        /// The SHA-256 of its commands, in their order.
+        /// The SHA-256 of each command, in order.
         digests: Vec<Digest>,
-        /// Whether it changes the members.
+        /// Whether the decision reconfigures the council.
         amends: bool,
-        /// Not before this record is on disk.
+        /// The record that must be durable first.
         after: u64,
     },
-    /// Show somebody who is late what was decided at this height, if it was kept: as `Message::Decided`.
+    /// Send an archived decision, if there is one, to a lagging member as `Message::Decided`.
     Recall {
-        /// To whom.
+        /// The recipient's key.
         to: VoteKey,
         /// The height.
         height: u64,
     },
-    /// A member has lied. Where it is this one, its log is lost or another has its key. It is told again after
-    /// a start.
+    /// Report an equivocation; repeated after a restart. If the culprit is this member, its log was
+    /// lost or its key is in use elsewhere.
     Accuse {
-        /// Who.
+        /// The equivocator's key.
         liar: VoteKey,
-        /// The proof, which counts in the epoch that it is from.
+        /// The proof, valid only in its own epoch.
         evidence: Evidence,
     },
 }
 
-/// Why a command is not taken.
+/// The reason that a command was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It can never be decided.
+    /// The command exceeds the size limit.
     #[error(
-        "a command of {got} bytes, and {limit} is the limit: store it as a blob, and have its digest decided"
+        "command too large: {got} bytes, and the limit is {limit}; store it as a blob and propose its digest"
     )]
     TooLarge {
-        /// Its length, bytes.
+        /// The command's size in bytes.
         got: usize,
-        /// The limit.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// Too many wait.
-    #[error("too many commands wait to be decided; try again in a moment")]
+    /// The mempool is full.
+    #[error("too many pending commands; retry shortly")]
     Busy,
 }
 
-/// Why a log is not this member's: it must not vote by it.
+/// A log that cannot be trusted. The member must not vote with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadLog {
-    /// The rules say something else than was said.
-    #[error("record {0} is not what follows from those before it; rejoin under a new key")]
+    /// Replay does not reproduce the record with this number.
+    #[error("council log record {0} is inconsistent with earlier records; rejoin under a new key")]
     Differs(u64),
-    /// It is older than what was said with the key.
+    /// The log is behind the key's last-signed position.
     #[error(
-        "this member has said more than its log knows, which is an old copy or has lost its end: it would \
-         contradict itself; rejoin under a new key"
+        "the council log is an old copy or is truncated: it lacks votes that this member signed, so \
+         voting could equivocate; rejoin under a new key"
     )]
     Old,
 }

@@ -1,7 +1,6 @@
-//! Members that lie, each in its own way: what they say in the place of what they should.
+//! Byzantine behaviours, for the test harness and for `quorate-faulty` processes.
 //!
-//! For the harness, and for the real processes of `quorate-faulty`. The replica of a liar follows the rules;
-//! what leaves it is changed on the way.
+//! A Byzantine member runs a correct replica; this module tampers with its outgoing messages.
 
 mod equivocator;
 mod forger;
@@ -23,10 +22,10 @@ use quorate_types::rng::Rng;
 
 use crate::message::Message;
 
-/// So much of what it has said a liar remembers.
+/// The number of past messages that a Byzantine member remembers.
 const SAID_MAX: usize = 1_024;
 
-/// A member that lies.
+/// Rewrites a member's outgoing messages according to a Byzantine behaviour.
 #[derive(Debug)]
 pub struct Liar {
     character: Character,
@@ -35,18 +34,17 @@ pub struct Liar {
     said: VecDeque<Message>,
 }
 
-/// What it has at hand.
+/// The state available to a behaviour.
 struct Tools<'a> {
     council: &'a Council,
     seat: Seat,
     signer: &'a Signer,
     rng: &'a mut Rng,
-    /// What it should have said before.
+    /// Past messages, before tampering.
     said: &'a VecDeque<Message>,
 }
 
 impl Tools<'_> {
-    /// The one after its own.
     fn next_seat(&self) -> Seat {
         let next = usize::from(self.seat.0) + 1;
         Seat(u8::try_from(next % self.council.members.len().max(1)).unwrap_or(0))
@@ -54,23 +52,24 @@ impl Tools<'_> {
 }
 
 impl Liar {
-    /// One with this key, which lies by chance.
+    /// Creates a Byzantine member that signs with `signer` and makes random choices with `rng`.
     pub const fn new(character: Character, signer: Signer, rng: Rng) -> Self {
         Self { character, signer, rng, said: VecDeque::new() }
     }
 
-    /// Who it is.
+    /// The member's behaviour.
     pub const fn character(&self) -> Character {
         self.character
     }
 
-    /// Whether it has said anything.
+    /// Whether the member has sent any message.
     pub fn has_spoken(&self) -> bool {
         !self.said.is_empty()
     }
 
-    /// What it says from its own seat to another when it should say this. [`Character::Twin`] and
-    /// [`Character::Amnesiac`] say just that: there are two of the one, and the other forgets it.
+    /// Returns the messages that member `seat` sends to `to` instead of `message`.
+    /// [`Character::Twin`] and [`Character::Amnesiac`] do not tamper: a twin runs twice, and an
+    /// amnesiac loses its log.
     pub fn says(
         &mut self,
         council: &Council,

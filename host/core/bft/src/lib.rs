@@ -1,28 +1,26 @@
-//! A council: a few members that decide one thing after the other, although ⌊(N−1)/3⌋ of them may do
-//! anything at all.
+//! Byzantine fault-tolerant consensus for a council: N members agree on a sequence of decisions
+//! while up to f = ⌊(N−1)/3⌋ of them behave arbitrarily.
 //!
-//! **Protocol.** At each height of the council's log the members vote by Tendermint's rules (Buchman,
-//! Kwon, Milosevic 2018), which are malachite's (`rules`). All around them is ours (`replica`): what is
-//! proposed and whether it is sound, who has signed, what is kept before it is said, what is said again,
-//! and how who is late catches up.
+//! **Protocol.** Each height runs Tendermint (Buchman, Kwon, Milosevic 2018), using malachite's
+//! voting rules (`malachite`). `replica` adds the rest: building and validating proposals,
+//! signature checks, the write-ahead log, retransmission and catch-up.
 //!
-//! **Where we differ from the paper.** Values are digests, and a member votes for one only when it holds
-//! the content. Nobody votes while there is nothing to decide. Who proposes again what a quorum has
-//! prevoted shows that quorum, since a liar may have told each member something else. And what
-//! everybody has heard is compared (`Status`) for as long as a height is open, so that what one honest
-//! member knows all come to know, as the paper demands of its network.
+//! **Differences from the paper.** Values are digests, and a member votes only for a body that it
+//! holds. An idle council does not vote. A re-proposal carries its prevote quorum, because a
+//! Byzantine member may have sent each peer a different vote. Members exchange `Status` while a
+//! height is open, so that whatever one honest member receives reaches all, as the paper assumes.
 //!
-//! **Why two honest members never decide differently.** A decision is a quorum of precommits of one
-//! round; two quorums share an honest member; that one precommits once a round, and having done so
-//! prevotes nothing else until a quorum has. For all of this it must remember: each input of the rules
-//! is in its log, on disk before what follows from it leaves, and fed again after a restart. What it has
-//! said last stands beside its key as well: with a log that knows less than that it does not vote.
+//! **Safety.** A decision is a quorum of precommits in one round, and any two quorums share an
+//! honest member. That member precommits once per round, and then prevotes no other value until a
+//! quorum has. To survive restarts, every input to the rules is logged before its consequences are
+//! sent, and is replayed. The last-signed position is also stored with the key, and a member whose
+//! log is behind that position does not vote.
 //!
-//! **Who votes** changes by a decision, from the next height on (`proof`). So a height has one council, and
-//! all of the above holds at each.
+//! **Reconfiguration** is a decision that takes effect at the next height (see the `signing`
+//! crate). Each height therefore has one validator set, to which the argument above applies.
 //!
-//! **What it never does.** It has no clock, no entropy and no link: time is an argument, and whom a
-//! message is from its caller knows. It never says what is not on disk.
+//! **No I/O.** The crate has no clock, entropy or network. The caller supplies the time and
+//! authenticates senders. No vote is sent before it is durable.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! What members say to each other.
+//! Messages between council members.
 
 use bytes::Bytes;
 use quorate_proof::council::{Certificate, Evidence, Signed};
@@ -7,65 +7,65 @@ use quorate_proof::members::Amendment;
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 
-/// How far a member is, so that others see what it lacks.
+/// A member's progress, from which peers learn what to resend.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Status {
-    /// The height that it decides next.
+    /// The next height to decide.
     pub height: u64,
-    /// By round: the seats whose proposals, prevotes and precommits it has, a bit each.
+    /// Per round, bitmasks of the validators whose proposal, prevote and precommit were received.
     pub heard: Vec<(u32, [u32; 3])>,
-    /// The seats of members that it knows to have lied, a bit each.
+    /// Bitmask of the validators known to have equivocated.
     #[serde(default, skip_serializing_if = "is_nobody")]
     pub named: u32,
 }
 
-/// Older programs do not know the field.
+/// Omits the field when empty, because older releases reject it.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
 const fn is_nobody(named: &u32) -> bool {
     *named == 0
 }
 
-/// One message. Who sent it is known from the link.
+/// A consensus message. The authenticated connection identifies the sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Commands to be decided, from whoever took them from clients.
+    /// Client commands, broadcast by the member that received them.
     Commands(Vec<Bytes>),
-    /// A change of the members to be decided, with its warrant.
+    /// An authorized reconfiguration to decide.
     Amend(Amendment),
-    /// A proposal with its content. One of a value that was locked shows the quorum that did.
+    /// A proposal with its body. A proposal of a locked value includes the prevote quorum.
     Proposal {
-        /// The proposal.
+        /// The signed proposal.
         signed: Signed,
-        /// Its content.
+        /// The encoded batch.
         body: Bytes,
-        /// That a quorum has prevoted the value before.
+        /// An earlier prevote quorum for the value.
         polka: Option<Certificate>,
     },
-    /// The same without the commands, which whoever took them from clients has sent to all. Who lacks one says
-    /// how far it is, and gets the whole.
+    /// A proposal without its commands, which were broadcast earlier. A member that lacks one sends
+    /// its status and gets the full proposal.
     Outline {
-        /// The proposal.
+        /// The signed proposal.
         signed: Signed,
-        /// Of its commands, in their order.
+        /// The digests of the commands, in order.
         digests: Vec<Digest>,
-        /// The change of the members that it has.
+        /// The batch's reconfiguration, if any.
         amendment: Option<Box<Amendment>>,
-        /// That a quorum has prevoted the value before.
+        /// An earlier prevote quorum for the value.
         polka: Option<Certificate>,
     },
     /// A vote.
     Vote(Signed),
-    /// How far the sender is.
+    /// The sender's progress.
     Status(Status),
-    /// What was decided at a height that the receiver has not reached.
+    /// A decision for a receiver that lags behind.
     Decided(Decision),
-    /// A member has said two things on one step.
+    /// Proof that a member signed two statements for one step.
     Lie(Evidence),
 }
 
 impl Message {
-    /// The height that it is about, where it is about one that is open.
+    /// The height of a proposal or vote.
     pub(crate) const fn height(&self) -> Option<u64> {
         match self {
             Self::Proposal { signed, .. } | Self::Outline { signed, .. } | Self::Vote(signed) => {

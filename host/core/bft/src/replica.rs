@@ -1,6 +1,6 @@
-//! One member: what it takes in, what it keeps, and what it says.
+//! The state machine of one council member.
 //!
-//! Its caller gives it time and messages, then takes effects until none, and comes again at `poll_timeout`.
+//! The caller supplies messages and the time, drains `poll_effect`, and ticks at `poll_timeout`.
 
 mod ending;
 mod lies;
@@ -23,61 +23,55 @@ use crate::message::{Message, Status};
 use crate::rules::{Clock, Fed, Ruled, Rules};
 use waiting::Answered;
 
-/// Rounds ahead of this member's own of which it hears: a liar cannot fill more.
+/// Future rounds for which votes are accepted. Bounds the memory that a Byzantine member can fill.
 const ROUNDS_AHEAD: u32 = 16;
-/// Messages of the next height that are kept of each member.
+/// Messages for the next height buffered per member.
 const EARLY_MAX: usize = 64;
-/// An idle member says so many times more seldom how far it is.
+/// Factor by which an idle member lengthens its status interval.
 const IDLE: u32 = 10;
-/// Statements in answer to one status: two rounds of ten members.
+/// Statements resent per status message: two rounds of ten members.
 const ANSWERS_MAX: usize = 64;
 
-/// A member.
+/// A council member's consensus state.
 pub struct Replica {
     config: Config,
-    /// Who votes at this height.
     members: Members,
-    /// This member's place among them, if it has one.
+    /// This member's validator index; `None` for a follower.
     seat: Option<Seat>,
     height: u64,
     round: u32,
     rules: Rules,
-    /// Whether the height was begun: there is something to decide.
+    /// Whether this height has started, which happens once there is something to decide.
     begun: bool,
-    /// The round in which this member is to propose and has had nothing yet.
+    /// The round in which this member must propose but has no commands yet.
     wanted: Option<u32>,
     heard: Heard,
     bodies: Bodies,
     agenda: Agenda,
     clocks: BTreeMap<Clock, Time>,
-    /// The seats of members that let their turn go by, a bit each.
+    /// Bitmask of the validators that missed their turn to propose.
     missing: u32,
-    /// Where it has asked for a proposal at once.
+    /// The last height and round for which a full proposal was requested.
     asked: Option<(u64, u32)>,
-    /// How often others were answered lately.
     answered: BTreeMap<VoteKey, Answered>,
-    /// When it says how far it is. An idle council does so as well, or who missed the last decision
-    /// would never know.
+    /// Time of the next status. Sent even when idle, or a missed last decision would go unnoticed.
     status_at: Time,
-    /// The greatest height that others speak of.
+    /// The greatest height seen in peers' messages.
     newest: u64,
-    /// Of the next height.
+    /// Messages for the next height.
     early: BTreeMap<VoteKey, Vec<Message>>,
     kept: BTreeMap<u64, Decision>,
-    /// What was said at the height before.
     over: Over,
-    /// Who has lied in this epoch.
+    /// Equivocators of this epoch.
     accused: BTreeMap<VoteKey, Evidence>,
-    /// Whose strange votes this member has shown to all since it last said how far it is.
+    /// Members and steps whose dissenting votes were relayed since the last status.
     shown_of: BTreeSet<(VoteKey, Step)>,
-    /// How far its own words go.
     said: Option<Mark>,
-    /// What the log had led to when it ended.
+    /// Outputs of log replay that have not been executed yet.
     owed: Vec<Ruled>,
     records: u64,
-    /// The last of them by which it says anything itself.
+    /// The number of the last record that holds a statement by this member.
     spoken: u64,
-    /// Signatures that it has looked at.
     checked: u64,
     effects: VecDeque<Effect>,
 }
@@ -91,7 +85,7 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// Before anything was decided, or said.
+    /// Creates a replica in the genesis state.
     fn new(config: Config) -> Self {
         let members = config.members.clone();
         let seat = members.seat_of(config.signer.key());
@@ -128,38 +122,38 @@ impl Replica {
         }
     }
 
-    /// The height that is decided next, from 1.
+    /// The next height to decide, counted from 1.
     pub const fn height(&self) -> u64 {
         self.height
     }
 
-    /// Who decides it.
+    /// The validator set of the current height.
     pub const fn members(&self) -> &Members {
         &self.members
     }
 
-    /// The commands that were decided lately, by their heights and SHA-256.
+    /// The SHA-256 digests of recently decided commands, by height.
     pub fn decided(&self) -> impl Iterator<Item = (u64, &[Digest])> {
         self.agenda.decided(self.height)
     }
 
-    /// Signatures of votes that it has looked at since its start.
+    /// The number of vote signatures verified since the start.
     pub const fn signatures_checked(&self) -> u64 {
         self.checked
     }
 
-    /// What must be done, until none.
+    /// Returns the next effect to execute.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
 
-    /// When `tick` has something to do.
+    /// The time at which to call `tick`.
     pub fn poll_timeout(&self) -> Option<Time> {
         let owed = (!self.owed.is_empty()).then_some(Time::ZERO);
         self.clocks.values().copied().chain([self.status_at]).chain(owed).min()
     }
 
-    /// Takes a message from whoever has this key: the link is theirs.
+    /// Handles a message. The caller must have authenticated `from`.
     pub fn receive(&mut self, now: Time, from: VoteKey, message: Message) {
         self.pay(now);
         let of_member = self.members.seat_of(from).is_some();
@@ -200,7 +194,7 @@ impl Replica {
                     self.take_up(now);
                 }
             }
-            // Who has no vote is told what was decided, and needs no more.
+            // A follower needs only decisions.
             Message::Proposal { .. } | Message::Outline { .. } | Message::Vote(_)
                 if self.seat.is_none() => {}
             Message::Proposal { signed, body, polka } => {
@@ -228,7 +222,7 @@ impl Replica {
         self.take_due(now);
     }
 
-    /// Time has passed.
+    /// Fires expired timeouts and sends the status when due.
     pub fn tick(&mut self, now: Time) {
         self.pay(now);
         while let Some(clock) = self.due(now) {
@@ -249,7 +243,7 @@ impl Replica {
         self.clocks.iter().find(|(_clock, at)| **at <= now).map(|(clock, _at)| *clock)
     }
 
-    /// There is something to decide.
+    /// Starts the height, and proposes if it is this member's turn.
     fn take_up(&mut self, now: Time) {
         self.begin(now);
         if self.wanted == Some(self.round) {
@@ -268,14 +262,14 @@ impl Replica {
         self.status_at = self.status_at.min(now + self.config.pace.status);
     }
 
-    /// A member's own vote may wait; what another shows of it is looked at, or a liar could keep the true
-    /// one away.
+    /// Handles a vote. Verification is deferred only if the signer sent it; a relayed vote is
+    /// verified at once, or a forgery could displace the real vote.
     fn voted(&mut self, now: Time, from: VoteKey, signed: Signed) {
         if let News::Lie(evidence) = self.heard.compare(&signed) {
             return self.charge(*evidence);
         }
         let Statement { step, lock, .. } = signed.statement;
-        // A certificate says of a vote what it is for, and nothing else: with more in it none could be checked.
+        // Certificates omit the lock field, so a vote with one would make them unverifiable.
         if step == Step::Propose || lock.is_some() || !self.is_new(&signed) {
             return;
         }
@@ -286,12 +280,12 @@ impl Replica {
         }
         match self.heard.hold(signed) {
             Some(before) => self.take_votes(now, &[before, signed]),
-            // Somebody has something to decide, and must not wait alone.
+            // A peer has something to decide and needs this member's votes.
             None => self.begin(now),
         }
     }
 
-    /// Looks at the votes that may change something by now: one more has come, or its own.
+    /// Verifies the deferred votes that can now affect the outcome.
     fn take_due(&mut self, now: Time) {
         loop {
             let due = self.heard.due(self.round, self.members.council());
@@ -306,7 +300,7 @@ impl Replica {
         let all = self.members.council().are_true(votes);
         self.checked += votes.len() as u64;
         for signed in votes {
-            // The one before may have ended the height.
+            // The previous vote may have decided the height.
             if signed.statement.height == self.height
                 && (all || self.is_true(signed))
                 && self.is_news(signed)
@@ -322,7 +316,7 @@ impl Replica {
         self.config.faults.signatures_unchecked || self.members.council().is_true(signed)
     }
 
-    /// Whether a statement was not heard before, and is not of a round that is far away.
+    /// Whether a statement is not a duplicate and its round is near enough.
     fn is_new(&mut self, signed: &Signed) -> bool {
         let is_again = matches!(self.heard.compare(signed), News::Again);
         if is_again && self.config.faults.evidence_of_one {
@@ -331,7 +325,7 @@ impl Replica {
         !is_again && signed.statement.round <= self.round.saturating_add(ROUNDS_AHEAD)
     }
 
-    /// Whether a true statement is something new, and no lie.
+    /// Records a verified statement. Returns true if it is new, from a peer, and no equivocation.
     fn is_news(&mut self, signed: &Signed) -> bool {
         match self.heard.compare(signed) {
             News::Again => return false,
@@ -341,7 +335,7 @@ impl Replica {
             }
             News::First => self.heard.keep(*signed),
         }
-        // Its own words it has from itself; others it must not contradict.
+        // Own statements relayed by peers are only recorded, so that they are never contradicted.
         Some(signed.statement.seat) != self.seat
     }
 
@@ -350,7 +344,7 @@ impl Replica {
         self.obey_all(now, ruled);
     }
 
-    /// Has the rules take one thing in; what this member says itself goes out.
+    /// Feeds one input to the rules and logs it. Broadcasts it if it is this member's statement.
     fn take_in(&mut self, fed: Fed) -> Vec<Ruled> {
         let ruled = self.rules.feed(&fed);
         let said = match &fed {
@@ -371,7 +365,7 @@ impl Replica {
         ruled
     }
 
-    /// It has said this, and nothing before it any more.
+    /// Advances the last-signed position.
     fn mark(&mut self, own: &Signed) -> Mark {
         let mark = Mark::from(&own.statement);
         self.said = self.said.max(Some(mark));
@@ -396,7 +390,7 @@ impl Replica {
                     self.wanted = Some(round);
                     self.value_for(round)
                 }
-                // What else was ruled is of a height that is over.
+                // The remaining outputs belong to the height that has just ended.
                 Ruled::Decide(round, value) => return self.decide(now, round, value),
             };
             ruled.extend(more);
@@ -408,8 +402,8 @@ impl Replica {
         match self.heard.compare(&signed) {
             News::First => self.heard.keep(signed),
             News::Again => return Vec::new(),
-            // It has said something else, of which its log knows nothing: that is lost, or another has its
-            // key. It rather says nothing.
+            // This key signed a conflicting statement that the log lacks: the log was lost or the
+            // key is in use elsewhere. Send nothing.
             News::Lie(evidence) => {
                 self.accuse(*evidence);
                 return Vec::new();
@@ -421,7 +415,7 @@ impl Replica {
         }
     }
 
-    /// Gives a member what it lacks.
+    /// Sends a peer what its status shows to be missing.
     fn answer(&mut self, now: Time, to: VoteKey, status: &Status) {
         self.prove_to(to, status.named);
         let after = self.records;

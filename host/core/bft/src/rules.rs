@@ -1,8 +1,8 @@
-//! The voting rules of one height: Tendermint's (Buchman, Kwon, Milosevic 2018), as malachite's driver
-//! has them, which follows a Quint specification. The only file that names malachite.
+//! Tendermint's voting rules for one height (Buchman, Kwon, Milosevic 2018), from malachite's
+//! driver, which follows a Quint specification. No other file imports malachite.
 //!
-//! The rules are a function of what they are fed, in order: fed again after a restart, the same
-//! comes out. They know seats and digests, and hold no clock, key or content.
+//! The rules are deterministic, so replaying the inputs after a restart gives the same outputs.
+//! They see only validator indices and digests, and hold no clock, private key or body.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::io::Faults;
 
-/// A time that is waited for: what ends a step of a round that nothing else has ended.
+/// Identifies the timeout that ends a step of a round if nothing else does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Clock {
     /// The round.
@@ -27,33 +27,33 @@ pub struct Clock {
     pub step: Step,
 }
 
-/// What the rules are told. All of it has been checked: who signed, and who may propose.
+/// An input to the rules. The caller has already checked the signature and the proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Fed {
-    /// A round begins.
+    /// A round starts.
     Round(u32),
     /// This member proposes a value of its own.
     Value(u32, Digest),
-    /// A member's proposal, and whether its value is sound.
+    /// A member's proposal, and whether its value is valid.
     Proposal(Signed, bool),
     /// A member's vote.
     Vote(Signed),
     /// A quorum has prevoted a value.
     Polka(Certificate),
-    /// A clock has run down.
+    /// A timeout expired.
     Late(Clock),
 }
 
-/// What the rules want.
+/// An output of the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ruled {
-    /// Begin this round.
+    /// Start this round.
     Round(u32),
-    /// Sign this and say it to all.
+    /// Sign and broadcast this statement.
     Say(Statement),
-    /// Set this clock.
+    /// Schedule this timeout.
     Wait(Clock),
-    /// Propose something in this round.
+    /// Propose a value in this round.
     Want(u32),
     /// The value is decided, by the precommits of this round.
     Decide(u32, Digest),
@@ -66,7 +66,7 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// For whoever has no seat they say nothing that counts, and are fed nothing.
+    /// A follower gets a placeholder index. Its rules receive no input.
     pub(crate) fn new(council: &Council, height: u64, seat: Option<Seat>, faults: Faults) -> Self {
         let seat = seat.unwrap_or(Seat(u8::MAX));
         let members = council.members.iter().zip(council.seats());
@@ -79,7 +79,7 @@ impl Rules {
         Self { driver, council: council.clone() }
     }
 
-    /// Takes one thing in, and gives what follows, in order.
+    /// Processes one input and returns the outputs in order.
     pub(crate) fn feed(&mut self, fed: &Fed) -> Vec<Ruled> {
         let height = self.driver.height();
         let input = match fed {
@@ -119,14 +119,15 @@ impl Rules {
         match self.driver.process(input) {
             Ok(outputs) => outputs.into_iter().filter_map(ruled).collect(),
             Err(error) => {
-                // Whoever feeds them checks heights and members; what is wrong all the same changes nothing.
-                tracing::error!(%error, ?fed, "the voting rules refuse an input");
+                // The caller checks heights and members. An input that is still invalid has no
+                // effect.
+                tracing::error!(%error, ?fed, "the voting rules rejected an input");
                 Vec::new()
             }
         }
     }
 
-    /// That a quorum has prevoted this value in this round, as far as it is known here.
+    /// The prevote quorum for this round and value, if one is known.
     pub(crate) fn polka(&self, round: u32, value: Digest) -> Option<Certificate> {
         let polka = self.driver.polka_certificate(Round::new(round), &value)?;
         let signatures = polka.polka_signatures.iter();
@@ -157,7 +158,7 @@ fn ruled(output: Output<Law>) -> Option<Ruled> {
     })
 }
 
-/// Our words for malachite's.
+/// Binds our types to malachite's.
 #[derive(Clone, Debug)]
 struct Law;
 
@@ -179,7 +180,6 @@ struct Member {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Members(Vec<Member>);
 
-/// A proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Motion {
     at: At,
@@ -199,7 +199,7 @@ struct Ballot {
     value: NilOrVal<Digest>,
 }
 
-/// Values come whole, beside the votes.
+/// Proposals are never split into parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Whole;
 
@@ -265,7 +265,7 @@ impl malachite::Context for Law {
         _height: Tall,
         _round: Round,
     ) -> &'a Member {
-        unreachable!("each round is begun with its proposer")
+        unreachable!("each round is started with an explicit proposer")
     }
 
     fn new_proposal(
@@ -436,7 +436,7 @@ impl malachite::ProposalPart<Law> for Whole {
     }
 }
 
-/// Signatures are made and checked outside; they only pass through.
+/// Signing and verification happen outside the rules; signatures only pass through.
 impl malachite::SigningScheme for Keys {
     type DecodingError = Infallible;
     type Signature = Signature;
@@ -444,7 +444,7 @@ impl malachite::SigningScheme for Keys {
     type PrivateKey = ();
 
     fn decode_signature(_bytes: &[u8]) -> Result<Signature, Infallible> {
-        unreachable!("nothing is decoded here")
+        unreachable!("the driver never decodes signatures")
     }
 
     fn encode_signature(signature: &Signature) -> Vec<u8> {
@@ -452,7 +452,7 @@ impl malachite::SigningScheme for Keys {
     }
 
     fn decode_public_key(_bytes: &[u8]) -> Result<VoteKey, Infallible> {
-        unreachable!("nothing is decoded here")
+        unreachable!("the driver never decodes keys")
     }
 
     fn encode_public_key(key: &VoteKey) -> Vec<u8> {

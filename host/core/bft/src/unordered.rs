@@ -1,9 +1,9 @@
-//! A map by digests whose order nobody can see.
+//! A hash map keyed by digest, without iteration.
 //!
-//! A council looks up hundreds of them in each round, of tens of thousands: a tree takes several times as long.
-//! There is no way to go through it, so that it is the same at every member and in every run.
+//! Each round does hundreds of lookups among tens of thousands of digests, where a tree is several
+//! times slower. Without iteration, the hash order cannot make members or runs differ.
 
-#![expect(clippy::disallowed_types, reason = "its order is never seen")]
+#![expect(clippy::disallowed_types, reason = "the hash order is never observed")]
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -37,7 +37,7 @@ impl<V> Unordered<V> {
         self.0.get(digest)
     }
 
-    /// False where there is one already, which stays.
+    /// Inserts `value` unless the digest is present. Returns whether it was inserted.
     pub(crate) fn add(&mut self, digest: Digest, value: V) -> bool {
         let Entry::Vacant(place) = self.0.entry(digest) else { return false };
         place.insert(value);

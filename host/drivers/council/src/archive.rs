@@ -1,12 +1,12 @@
-//! All that was decided, in files of 1,024 heights each, for members that are late and for whoever asks.
+//! The archive of all decisions, for lagging members and clients, in files of 1,024 heights.
 //!
-//! `decisions/N` has heights 1,024·N + 1 to 1,024·(N + 1): `quordec1`, then 1,024 offsets (u64, 0 for none),
-//! then the decisions as they came, each behind its length and a CRC-32 of its height and content (u32 each;
-//! all numbers little-endian). Writes are not synced one by one: until they are, the members' logs have what
-//! they hold, and what is torn counts as not there.
+//! `decisions/N` holds heights 1,024·N + 1 to 1,024·(N + 1): `quordec1`, 1,024 offsets (u64, 0 for
+//! none), then the decisions, each after its length and a CRC-32 of its height and content (u32
+//! each; all numbers little-endian). Writes are synced in bulk. Until then the members' logs hold
+//! the decisions, and a torn entry counts as absent.
 //!
-//! `decisions/epoch-E` is the decision that began the members' epoch E, whole and synced: with those anybody
-//! follows the members from the genesis to any epoch. `decisions/key` names whose words the member's log has.
+//! `decisions/epoch-E` is the decision that started epoch E, written atomically and synced. These
+//! files prove every validator set from the genesis. `decisions/key` is the key that wrote the log.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,15 +25,15 @@ const FIRST_FRAME: u64 = 8 + TABLE_BYTES;
 const HEAD_BYTES: usize = 8;
 
 struct Newest<F> {
-    /// The height that comes next.
+    /// The next height to append.
     next: u64,
-    /// The file that it goes to, and where in it.
+    /// The open file's number, handle and end offset.
     file: Option<(u64, Arc<F>, u64)>,
-    /// What is on its way to the disk, by height.
+    /// Decisions not yet written, by height.
     held: BTreeMap<u64, Bytes>,
 }
 
-/// Clones are the same archive. One of them appends.
+/// A shared handle to the archive. Only one clone may append.
 pub(crate) struct Archive<D: Disk> {
     disk: D,
     newest: Arc<Mutex<Newest<D::File>>>,
@@ -45,7 +45,7 @@ impl<D: Disk> Clone for Archive<D> {
     }
 }
 
-/// The file of a height, and its place there.
+/// The file number of a height, and its index in that file.
 const fn place(height: u64) -> (u64, u64) {
     ((height - 1) / HEIGHTS, (height - 1) % HEIGHTS)
 }
@@ -59,7 +59,7 @@ fn damaged(what: &str) -> io::Error {
 }
 
 impl<D: Disk> Archive<D> {
-    /// What lies on the disk, up to the first decision that is not whole.
+    /// Opens the archive and recovers it up to the first torn decision.
     pub(crate) async fn open(disk: D) -> io::Result<Self> {
         disk.create_dir(DIR).await?;
         disk.sync_dir("").await?;
@@ -87,17 +87,17 @@ impl<D: Disk> Archive<D> {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last height that it has; 0 where it has none.
+    /// The last archived height, or 0 if there is none.
     pub(crate) fn last(&self) -> u64 {
         self.lock().next - 1
     }
 
-    /// Whoever asks for this height gets this, from now until it is appended.
+    /// Serves `content` for `height` from memory until it is appended.
     pub(crate) fn hold(&self, height: u64, content: Bytes) {
         self.lock().held.insert(height, content);
     }
 
-    /// What was decided at a height; none where that is not here.
+    /// Reads the decision at `height`, or `None` if that height is not archived.
     pub(crate) async fn get(&self, height: u64) -> io::Result<Option<Bytes>> {
         let held = self.lock().held.get(&height).cloned();
         if held.is_some() {
@@ -113,10 +113,10 @@ impl<D: Disk> Archive<D> {
             Some(_) | None => Arc::new(self.disk.open(&path(number), Open::Existing).await?),
         };
         let found = read(file.as_ref(), height).await?;
-        found.map(|(content, _end)| Some(content)).ok_or_else(|| damaged("a decision is gone"))
+        found.map(|(content, _end)| Some(content)).ok_or_else(|| damaged("an archived decision is missing or corrupt"))
     }
 
-    /// The next one. One that it has is passed over. Where it fails the archive is as before.
+    /// Appends the next decision, or skips an archived one. A failure leaves the archive unchanged.
     pub(crate) async fn append(&self, height: u64, content: Bytes) -> io::Result<()> {
         let (next, file) = {
             let newest = self.lock();
@@ -126,13 +126,13 @@ impl<D: Disk> Archive<D> {
             self.lock().held.remove(&height);
             return Ok(());
         }
-        assert_eq!(height, next, "decisions come in their order");
+        assert_eq!(height, next, "decisions are appended in height order");
         let (number, at) = place(height);
         let (_number, file, end) = match file {
             Some(file) if file.0 == number => file,
             before => {
                 if let Some((_number, full, _end)) = before {
-                    // Not to be tried again: what it has lost another sync would not tell.
+                    // Never retried: a second sync would not report the lost writes.
                     full.sync().await.map_err(io::Error::other)?;
                 }
                 let file = self.disk.open(&path(number), Open::Any).await?;
@@ -153,7 +153,7 @@ impl<D: Disk> Archive<D> {
         Ok(())
     }
 
-    /// All that was appended is on disk when this returns.
+    /// Makes all appended decisions durable.
     pub(crate) async fn sync(&self) -> io::Result<()> {
         let file = self.lock().file.as_ref().map(|(_number, file, _end)| Arc::clone(file));
         match file {
@@ -162,17 +162,17 @@ impl<D: Disk> Archive<D> {
         }
     }
 
-    /// Keeps the decision that began an epoch apart.
+    /// Stores the decision that started `epoch` in its own file.
     pub(crate) async fn keep_epoch(&self, epoch: u64, content: Bytes) -> io::Result<()> {
         self.keep_whole(&epoch_name(epoch), content).await
     }
 
-    /// By which key the member's log was written so far.
+    /// The key that has written the member's log so far.
     pub(crate) async fn key(&self) -> io::Result<Option<Bytes>> {
         self.read_whole("key").await
     }
 
-    /// From now on it is written by this one.
+    /// Records the key that writes the log from now on.
     pub(crate) async fn keep_key(&self, key: Bytes) -> io::Result<()> {
         self.keep_whole("key", key).await
     }
@@ -181,7 +181,7 @@ impl<D: Disk> Archive<D> {
         Ok(write_whole(&self.disk, &format!("{DIR}/tmp"), (DIR, name), [content]).await?)
     }
 
-    /// The decisions that began the epochs, in order.
+    /// The decisions that started each epoch, in order.
     pub(crate) async fn epochs(&self) -> io::Result<Vec<Bytes>> {
         let mut chain = Vec::new();
         for epoch in 1.. {
@@ -220,7 +220,7 @@ fn frame(height: u64, content: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-/// A decision and where it ends; none where it is not whole.
+/// Reads a decision and its end offset, or `None` if it is torn or absent.
 async fn read<F: DiskFile>(file: &F, height: u64) -> io::Result<Option<(Bytes, u64)>> {
     let offset = file.read_at(8 + 8 * place(height).1, 8).await?;
     let Some(offset) = offset.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) else {
@@ -251,11 +251,11 @@ mod tests {
 
     use super::*;
 
-    /// A disk in memory never waits.
+    /// Polls once, since an in-memory disk never blocks.
     fn now<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(value) => value,
-            Poll::Pending => panic!("a disk in memory waits"),
+            Poll::Pending => panic!("the in-memory disk blocked"),
         }
     }
 

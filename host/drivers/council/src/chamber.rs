@@ -1,5 +1,5 @@
-//! The loop that turns a replica over: hands it what has come and the time, then carries out what it wants
-//! done, each thing only once what it follows from is on disk.
+//! The council's event loop: feeds inputs and time to the replica, and executes each effect once
+//! the log record that it depends on is durable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -34,61 +34,61 @@ use crate::scribe::{self, Batch};
 mod speech;
 mod standing;
 
-/// Inputs taken in one step. Bounds how long effects wait behind inputs.
+/// Inputs per step. Bounds how long effects wait behind inputs.
 const STEP_INPUTS: usize = 512;
-/// And so long: to check a signature takes longer than to write it down.
+/// Time limit per step, because verifying a signature takes longer than logging it.
 const STEP_MAX: Duration = Duration::from_millis(2);
-/// Commands that go to the members in one message, bytes, besides the last of them.
+/// Command bytes per broadcast message, not counting the last command.
 const MOVED_BYTES: usize = 512 << 10;
-/// After so many heights a member's log begins anew; as many decisions are in its memory.
+/// Heights between log checkpoints, and the number of decisions cached in memory.
 const WINDOW: u64 = 256;
-/// Liars that are remembered: more than a council has members in many epochs.
+/// Equivocators remembered: more than a council has members over many epochs.
 const LIARS_MAX: usize = 64;
 
-/// Why a node has no part in its council.
+/// A failure to start this node's council replica.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Its files cannot be used.
-    #[error("cannot use what the council keeps: {0}")]
+    /// The council's files cannot be read or written.
+    #[error("cannot access the council's files: {0}")]
     Disk(#[from] io::Error),
-    /// The node's log does not take part.
-    #[error("cannot begin the council's log anew: {0}")]
+    /// The node's log rejected the reset.
+    #[error("cannot reset the council log: {0}")]
     Log(String),
 }
 
-/// What a member is made of.
+/// The dependencies of a council replica.
 pub struct Parts<RT: AsyncRuntime, D: Disk, W: Wire> {
     /// This node.
     pub node: NodeId,
-    /// With whom the council began.
+    /// The genesis validator set.
     pub members: Members,
-    /// The seed of this node's key. One that is no member's follows, and has no vote.
+    /// The seed of this node's key. A node whose key is not a member's follows without voting.
     pub seed: Zeroizing<[u8; 32]>,
     /// The node's log.
     pub log: Log<RT, D>,
     /// The node's data directory.
     pub disk: D,
-    /// The folder of the key, which is no part of the data directory: who restores that from a copy must
-    /// not restore this.
+    /// The key's directory. Separate from the data directory, so that restoring a copy of the data
+    /// does not roll back the last-signed position.
     pub safe: D,
-    /// Other nodes.
+    /// The network to other nodes.
     pub wire: W,
-    /// Where it hears of them.
+    /// The queue of inbound frames and connection events.
     pub ear: Ear,
-    /// Chance.
+    /// The source of random bytes.
     pub draw: Draw,
-    /// How it lies, in tests.
+    /// The Byzantine behaviour to inject, in tests.
     pub character: Option<Character>,
 }
 
-/// What comes to a member.
+/// An input to the event loop.
 pub(crate) enum Input {
     Frame(NodeId, Lane, Bytes, Place),
     Up(NodeId),
     Gone(NodeId),
-    /// Records up to this one are on disk, with what was said by them.
+    /// Records up to this number are durable, as is their last-signed position.
     Durable(u64),
-    /// What was decided at a height that this member is asked for.
+    /// An archived decision that a lagging peer needs.
     Recalled(VoteKey, Decision),
     Decide(Motion, Told),
     Amend(Amendment, Told),
@@ -101,15 +101,14 @@ impl std::fmt::Debug for Input {
     }
 }
 
-/// Whoever drops it, in order or by a panic, ends this node's part in the council: who waits for an
-/// answer is told so.
+/// Stops the replica when dropped, even by a panic, so that waiting clients get an error.
 pub(crate) struct Fall(pub(crate) Queue<Input>);
 
 impl Fall {
-    /// Says why, unless it was to end.
+    /// Logs the failure, unless the replica is shutting down anyway.
     pub(crate) fn because(&self, cannot: &str, error: &(dyn std::error::Error + 'static)) {
         if !self.0.is_closed() {
-            tracing::error!(cannot, error, "this node's part in the council has ended");
+            tracing::error!(cannot, error, "the council replica on this node has stopped");
         }
     }
 }
@@ -120,19 +119,18 @@ impl Drop for Fall {
     }
 }
 
-/// What waits for the disk.
+/// An effect that waits for a log record to become durable.
 enum Held {
     Send(VoteKey, Box<Message>),
     Forget(u64),
 }
 
-/// What was decided, and is told when its record is on disk.
+/// A decision to report once record `after` is durable.
 struct Settled {
     after: u64,
     decision: Decision,
-    /// Of its commands.
     digests: Vec<Digest>,
-    /// The epoch that begins with it, if one does.
+    /// The epoch that the decision starts, if any.
     epoch: Option<u64>,
 }
 
@@ -146,32 +144,32 @@ struct Turning<RT: AsyncRuntime, W: Wire> {
     batches: Queue<Batch>,
     errands: Queue<Errand>,
     askers: Askers,
-    /// Who waits for which change of the members.
+    /// Pending reconfigurations and their clients.
     amending: Vec<(Amendment, Told)>,
-    /// Commands to be moved at the end of the step.
+    /// Commands to submit at the end of the step.
     moved: Vec<(Digest, Bytes)>,
-    /// Records of this step, and the number of the first.
+    /// This step's records: the number of the first, their CBOR, and the last signed position.
     fresh: (u64, Vec<Bytes>, Option<Mark>),
     durable: u64,
     held: VecDeque<(u64, Held)>,
-    /// In the order of their heights. They wait for less than what was said before them.
+    /// In height order. Separate from `held`, because decisions wait for earlier records.
     settled: VecDeque<Settled>,
-    /// The message that was sent last, and its CBOR: most go to all.
+    /// The last message sent and its CBOR, cached because most messages are broadcast.
     said: Option<(Message, Bytes)>,
     barred: Option<String>,
     liars: BTreeMap<VoteKey, Liar>,
-    /// What it has counted itself, and all that it shows.
+    /// The loop's own counters; `tally` is the published snapshot.
     counts: Counts,
     tally: Tally,
-    /// What changes its words, where it lies.
+    /// Tampers with outgoing messages, if a Byzantine behaviour is injected.
     mouth: Option<Mouth>,
     origin: RT::Instant,
 }
 
-/// Opens this node's part in its council, and begins to turn it over on `RT`.
+/// Opens this node's council replica and spawns its event loop on `RT`.
 ///
 /// # Errors
-/// What it keeps cannot be used. A member whose log is an old copy is no error: it follows and does not vote.
+/// Fails if the files are unusable. A stale log is not an error: the member follows without voting.
 pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
     parts: Parts<RT, D, W>,
 ) -> Result<Chamber<RT, D>, OpenError> {
@@ -197,7 +195,7 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
     let wrote = archive.key().await?;
     if forgets || wrote.as_ref() != Some(&own) {
         if wrote.is_some() {
-            tracing::info!(%key, "this member has a new key, and follows until that votes");
+            tracing::info!(%key, "new council key; following without a vote until the key is admitted");
             begin_anew(&log, written).await?;
             (forgotten, records) = (written, Vec::new());
         }
@@ -211,13 +209,13 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
     let (replica, seed, barred) = match restored {
         Ok(replica) => (replica, seed, None),
         Err(bad) => {
-            tracing::error!(%bad, "this member does not vote, and follows the council");
+            tracing::error!(%bad, "council log is unusable; following without a vote");
             begin_anew(&log, written).await?;
-            // Under a key of nobody, which has said nothing.
+            // Follow under a random key, which has signed nothing.
             let nobody =
                 Zeroizing::new(Digest::of(&Zeroizing::new([&seed[..], &draw()].concat())).0);
             let follower = Replica::restored(config(Signer::from_seed(*nobody), None), written, []);
-            let Ok(replica) = follower else { unreachable!("a log without records is nobody's") };
+            let Ok(replica) = follower else { unreachable!("an empty log always restores") };
             (replica, nobody, Some(bad.to_string()))
         }
     };
@@ -264,7 +262,7 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
     Ok(Chamber { inputs, archive, newest, tally })
 }
 
-/// What the log has of the council is of no use.
+/// Discards all council records in the log.
 async fn begin_anew<RT: AsyncRuntime, D: Disk>(
     log: &Log<RT, D>,
     written: u64,
@@ -278,7 +276,7 @@ async fn begin_anew<RT: AsyncRuntime, D: Disk>(
     match purged.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(OpenError::Log(error.to_string())),
-        Err(_ended) => Err(OpenError::Log("the log has ended".to_owned())),
+        Err(_ended) => Err(OpenError::Log("the log has stopped".to_owned())),
     }
 }
 
@@ -309,7 +307,7 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
             self.carry_out();
             self.tally.set(self.counted());
             if !self.inputs.is_empty() {
-                // Above all to write down what is to be said.
+                // Yield, above all so that the log writer can persist pending votes.
                 step_aside().await;
             }
         }
@@ -317,7 +315,7 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
         self.errands.close();
     }
 
-    /// The next input, or none where time is due; nothing at the end.
+    /// Returns the next input, `Some(None)` when a timeout is due, or `None` at shutdown.
     async fn next_input(&mut self) -> Option<Option<Input>> {
         let inputs = self.inputs.clone();
         let now = self.now();
@@ -339,7 +337,7 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
                     match cbor::decode::<Message>(&body, FRAME_BYTES_MAX) {
                         Ok(message) => self.replica.receive(now, key, message),
                         Err(error) => {
-                            tracing::warn!(%from, %error, "a member says what nobody can read")
+                            tracing::warn!(%from, %error, "cannot decode a council message")
                         }
                     }
                 }
@@ -378,7 +376,7 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
         }
     }
 
-    /// Has the replica move what clients want decided, in messages that fit a frame.
+    /// Submits this step's client commands, in chunks that fit a frame.
     fn put_forward(&mut self, now: Time) {
         let mut moved = std::mem::take(&mut self.moved).into_iter().peekable();
         while moved.peek().is_some() {

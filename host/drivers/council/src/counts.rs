@@ -1,27 +1,27 @@
-//! What a node's part in its council has counted since it started, for whoever watches it.
+//! Metrics of this node's council replica, counted since the node started.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Figures of one member, or of one who only follows.
+/// The metrics of one member or follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// The last height that is decided here.
+    /// The last height decided on this node.
     pub height: u64,
-    /// Grows with each change of the members.
+    /// The epoch, which increases with each reconfiguration.
     pub epoch: u64,
     /// Whether this node votes.
     pub votes: bool,
-    /// Members that were caught lying.
+    /// Members caught equivocating.
     pub liars: u64,
-    /// What was decided, commands.
+    /// Commands decided.
     pub decided: u64,
     /// Rounds that ended without a decision.
     pub rounds_lost: u64,
-    /// Signatures of votes that were looked at.
+    /// Vote signatures verified.
     pub signatures: u64,
 }
 
-/// Clones are the same figures.
+/// A shared handle to the latest metrics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally(Arc<Mutex<Counts>>);
 

@@ -1,4 +1,4 @@
-//! What clients ask of a council at this node, and who waits for what.
+//! Serves client requests to the council, and tracks the clients that wait for a decision.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -18,20 +18,19 @@ use crate::archive::Archive;
 use crate::chamber::Input;
 use crate::counts::{Counts, Tally};
 
-/// Heights that one answer looks through: those of a topic may be far apart.
+/// Heights scanned per page, since the decisions of one topic may be far apart.
 const HEIGHTS_MAX: u64 = 256;
-/// So many heights back it is known what was decided: longer than the council itself knows where each has many
-/// commands, so that what a client repeats late is decided once.
+/// Heights for which decided commands are remembered. Under load this reaches further back than the
+/// replica's own window, so that a late retry is still decided once.
 const KNOWN_HEIGHTS: usize = 1024;
-/// Who asks for one motion again while it is undecided takes the place of who asked first.
+/// Waiters per undecided proposal. One more evicts the oldest.
 const ASKERS_MAX: usize = 16;
 
-/// How a question ends.
 pub(crate) type Answer = Result<CouncilReply, Refusal>;
-/// Tells whoever asked.
+/// A callback that delivers the reply to a client.
 pub(crate) type Told = Box<dyn FnOnce(Answer) + Send>;
 
-/// A council's door at one node. Clones are the same one.
+/// A shared handle to this node's council replica.
 pub struct Chamber<RT: AsyncRuntime, D: Disk> {
     pub(crate) inputs: Queue<Input>,
     pub(crate) archive: Archive<D>,
@@ -54,14 +53,14 @@ impl<RT: AsyncRuntime, D: Disk> std::fmt::Debug for Chamber<RT, D> {
 }
 
 fn unreadable(error: &std::io::Error) -> Refusal {
-    Refusal::Unavailable(format!("this node cannot read what was decided: {error}"))
+    Refusal::Unavailable(format!("cannot read the decision archive on this node: {error}"))
 }
 
 impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
-    /// Asks, and waits for an answer at most so long, milliseconds.
+    /// Sends a request and waits up to `deadline_ms` for the reply.
     pub fn ask(&self, mut request: CouncilRequest, deadline_ms: u64) -> Pending<Answer> {
         if let CouncilRequest::Decisions { wait_ms, .. } = &mut request {
-            // That nothing was decided is an answer, and must come in time.
+            // End the long poll early enough to return an empty page before the deadline.
             *wait_ms = (*wait_ms).min(deadline_ms - deadline_ms / 8);
         }
         let this = self.clone();
@@ -76,12 +75,12 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
         })
     }
 
-    /// What this node's part in it has counted.
+    /// The replica's current metrics.
     pub fn counts(&self) -> Counts {
         self.tally.get()
     }
 
-    /// Ends it.
+    /// Stops the replica.
     pub fn close(&self) {
         self.inputs.close();
     }
@@ -95,7 +94,7 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
             CouncilRequest::Standing => self.hear(Input::Standing).await,
             CouncilRequest::Amend(Amend { amendment }) => {
                 let amendment = cbor::decode(&amendment.0, FRAME_BYTES_MAX).map_err(|error| {
-                    Refusal::Invalid(format!("this is no change of a council's members: {error}"))
+                    Refusal::Invalid(format!("invalid council reconfiguration: {error}"))
                 })?;
                 self.hear(|told| Input::Amend(amendment, told)).await
             }
@@ -118,7 +117,7 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
         let (sender, receiver) = <RT::Oneshot as Oneshot>::channel();
         let told: Told = Box::new(move |answer| drop(sender.send(answer)));
         let stopped =
-            || Refusal::Unavailable("this node's part in the council has ended".to_owned());
+            || Refusal::Unavailable("the council replica on this node has stopped".to_owned());
         if self.inputs.push(input(told)).is_err() {
             let what = "the council's mailbox".to_owned();
             let busy = Refusal::Busy { what, retry_after_ms: 50 };
@@ -132,7 +131,7 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
         let begun = <RT::Instant as openraft_rt::Instant>::now();
         let mut page = Decisions { decisions: Vec::new(), after };
         loop {
-            // Looked at before it is waited for, so that nothing falls between.
+            // Mark the height as seen before scanning, so that no decision is missed.
             let last = *newest.borrow_and_update();
             self.look(&mut page, topic, limit).await?;
             let waited = <RT::Instant as openraft_rt::Instant>::now() - begun;
@@ -148,7 +147,7 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
         }
     }
 
-    /// Goes on through what was decided until there is something to show.
+    /// Scans the archive after `page.after` and appends matching decisions to the page.
     async fn look(
         &self,
         page: &mut Decisions,
@@ -171,18 +170,18 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
     }
 }
 
-/// As the archive has it, and as one frame shows it to a member that is late.
+/// Decodes an archived decision.
 pub(crate) fn read(content: &[u8]) -> Option<Decision> {
     cbor::decode(content, FRAME_BYTES_MAX).ok()
 }
 
-/// Who waits for which motion, and what was decided lately.
+/// Clients that wait for a proposal, and recently decided proposals.
 #[derive(Default)]
 pub(crate) struct Askers {
     waiting: HashMap<Digest, Asked>,
-    /// Heights, and places there.
+    /// The height and index of each recently decided command.
     known: HashMap<Digest, (u64, u32), RandomState>,
-    /// The last of these heights, and what each has decided.
+    /// The newest height in `by_height`.
     last: u64,
     by_height: VecDeque<Vec<Digest>>,
 }
@@ -197,7 +196,7 @@ fn answer(motion: Motion, (height, place): (u64, u32)) -> Answer {
 }
 
 impl Askers {
-    /// Somebody waits for it. Whether it is to be moved: it may have been decided already.
+    /// Registers a waiter. Returns false, after replying, if the proposal is already decided.
     pub(crate) fn wait(&mut self, digest: Digest, motion: Motion, told: Told) -> bool {
         if let Some(place) = self.known.get(&digest) {
             told(answer(motion, *place));
@@ -209,20 +208,20 @@ impl Askers {
         if all.len() > ASKERS_MAX
             && let Some(first) = all.pop_front()
         {
-            first(Err(Refusal::Timeout("the same was asked for again and again".to_owned())));
+            first(Err(Refusal::Timeout("superseded by newer retries of this proposal".to_owned())));
         }
-        // Asked for again it is moved again: the first time may be lost.
+        // A retry is submitted again, because the first broadcast may have been lost.
         true
     }
 
-    /// It cannot be moved now.
+    /// Fails all waiters of a proposal that cannot be submitted now.
     pub(crate) fn refuse(&mut self, digest: &Digest, refusal: &Refusal) {
         for told in self.waiting.remove(digest).into_iter().flat_map(|asked| asked.told) {
             told(Err(refusal.clone()));
         }
     }
 
-    /// These were decided: who is to be told, with what.
+    /// Records a decision and returns the replies to deliver.
     pub(crate) fn decided(&mut self, height: u64, digests: Vec<Digest>) -> Vec<(Told, Answer)> {
         let mut told = Vec::new();
         for (place, digest) in (0..).zip(&digests) {
@@ -232,7 +231,7 @@ impl Askers {
                 );
             }
         }
-        // After a start the last heights are told again.
+        // The replica reports recent heights again after a restart.
         if height <= self.last {
             return told;
         }

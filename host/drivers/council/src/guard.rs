@@ -1,8 +1,9 @@
-//! What a member has said last, kept beside its key and apart from its log: a log that knows less is an old
-//! copy, and who votes by it contradicts himself.
+//! The last-signed position, stored with the key and apart from the log. A log that is behind this
+//! position is a stale copy, and voting with it could equivocate.
 //!
-//! The file `said-KEY`, after the first digits of the key, since another key has said nothing yet, has two pages of 512 bytes, written in turns, so that one is whole whatever befalls the
-//! other: the CRC-32 of what follows, its length (both little-endian, 4 bytes), and a `Mark` in CBOR.
+//! The file is `said-KEY`, named after the key's first digits so that a new key starts empty. Its
+//! two 512-byte pages are written alternately, so one is always intact. A page holds the CRC-32 of
+//! what follows, a length (both u32, little-endian), and a `Mark` in CBOR.
 
 use std::io;
 
@@ -14,15 +15,15 @@ use quorate_types::{Digest, Disk, DiskFile, Open, cbor};
 const PAGE_BYTES: usize = 512;
 const HEAD_BYTES: usize = 8;
 
-/// The last word of one key.
+/// The last-signed file of one key.
 pub(crate) struct Guard<D: Disk> {
     file: D::File,
-    /// Where the next word goes.
+    /// The page to write next.
     next: u64,
 }
 
 impl<D: Disk> Guard<D> {
-    /// The file beside the key, made where there is none, and what it says.
+    /// Opens or creates the file, and returns the stored position.
     pub(crate) async fn open(safe: &D, key: VoteKey) -> io::Result<(Self, Option<Mark>)> {
         let name = format!("said-{}", Digest::from(key).short());
         let file = safe.open(&name, Open::Any).await?;
@@ -30,9 +31,9 @@ impl<D: Disk> Guard<D> {
         let pages = bytes.chunks(PAGE_BYTES).map(read);
         let newest = (0..).zip(pages).filter_map(|(at, mark)| Some((mark?, at))).max();
         if newest.is_none() && !bytes.is_empty() {
-            // Of two pages one is always whole, but for the first word of all.
+            // Both pages can be invalid only if the very first write was torn.
             tracing::warn!(
-                "what this member has said last cannot be read, if it has said anything"
+                "cannot read the council's last-signed position; assuming that nothing was signed"
             );
         }
         safe.sync_dir("").await?;
@@ -40,7 +41,7 @@ impl<D: Disk> Guard<D> {
         Ok((Self { file, next }, newest.map(|(mark, _at)| mark)))
     }
 
-    /// On disk when this returns.
+    /// Stores `mark` durably.
     pub(crate) async fn write(&mut self, mark: Mark) -> io::Result<()> {
         let at = self.next * u64::try_from(PAGE_BYTES).unwrap_or(0);
         self.file.write_and_sync(at, page(&mark)).await?;

@@ -1,4 +1,4 @@
-//! Takes a council's frames out of what the wire brings, and passes the rest on.
+//! Diverts council frames from the network's inbound events, and passes the rest on.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,15 +10,15 @@ use quorate_types::{Inbox, Lane, NodeId, WireEvent};
 use crate::chamber::Input;
 use crate::lines::HEAD;
 
-/// Inputs that wait for the replica before clients' questions are refused.
+/// Queued inputs above which client requests are rejected.
 const INPUTS_MAX: usize = 16_384;
-/// Of them one peer has at most so many,
+/// Queued frames per peer.
 const FRAMES_MAX: usize = 1_024;
-/// and so many bytes; a frame has at most 4 MiB, and seldom more than some hundred bytes. What is beyond it is
-/// lost, which the council expects of a wire: who floods it takes nobody else's place.
+/// Queued bytes per peer. Frames are at most 4 MiB, usually a few hundred bytes. The excess is
+/// dropped, which the protocol tolerates, so a flooding peer cannot crowd out the others.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Where a member hears. Made before the wire, and given to the chamber when that opens.
+/// The replica's input queue. Created before the network, and passed to [`open`](crate::open).
 #[derive(Clone, Debug)]
 pub struct Ear {
     pub(crate) inputs: Queue<Input>,
@@ -31,16 +31,15 @@ impl Default for Ear {
     }
 }
 
-/// What a peer has in the mailbox.
+/// One peer's usage of the queue.
 #[derive(Debug, Default)]
 struct Share {
     frames: usize,
     bytes: usize,
-    /// It has lost some since it last had none there.
+    /// Whether frames were dropped since the peer last had none queued.
     overflows: bool,
 }
 
-/// What each has.
 #[derive(Clone, Debug, Default)]
 struct Shares(Arc<Mutex<BTreeMap<NodeId, Share>>>);
 
@@ -49,14 +48,14 @@ impl Shares {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place for so many bytes, unless the peer has its share already.
+    /// Reserves space for a frame, unless the peer has used up its quota.
     fn take(&self, peer: NodeId, bytes: usize) -> Option<Place> {
         let mut shares = self.lock();
         let share = shares.entry(peer).or_default();
         if share.frames == FRAMES_MAX || share.bytes + bytes > BYTES_MAX {
-            // Once: to say it each time would be work for whoever is flooded.
+            // Warn once, since logging every drop would add to the load.
             if !std::mem::replace(&mut share.overflows, true) {
-                tracing::warn!(from = %peer, "it says more than the council can hear; frames are lost");
+                tracing::warn!(from = %peer, "peer exceeds its council queue quota; dropping frames");
             }
             return None;
         }
@@ -66,7 +65,7 @@ impl Shares {
     }
 }
 
-/// A frame's place in the mailbox, given back when it is dropped.
+/// A frame's share of its peer's quota, released on drop.
 #[derive(Debug)]
 pub(crate) struct Place {
     shares: Shares,
@@ -84,12 +83,12 @@ impl Drop for Place {
     }
 }
 
-/// The way in for a node that belongs to a council, or may.
+/// An inbox that diverts council frames to the replica.
 #[derive(Clone, Debug)]
 pub struct Hall<I> {
-    /// Who hears of it; nobody on a node without a council.
+    /// The replica's queue, or `None` on a node without a council.
     pub ear: Option<Ear>,
-    /// Whatever else comes.
+    /// The inbox for all other events.
     pub inside: I,
 }
 
@@ -142,6 +141,6 @@ mod tests {
         for _ in 0..8 {
             say(liar, BYTES_MAX / 4);
         }
-        assert_eq!(ear.inputs.len(), 4, "what was heard has made room");
+        assert_eq!(ear.inputs.len(), 4, "handled frames release their quota");
     }
 }

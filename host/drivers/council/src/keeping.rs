@@ -1,4 +1,4 @@
-//! What was decided goes to the archive, and comes from there to whoever is late: one thing after the other.
+//! The archiver task: writes decisions to the archive and reads them for lagging peers, in order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,20 +16,19 @@ use crate::archive::Archive;
 use crate::chamber::{Fall, Input};
 use crate::door::{Answer, Told, read};
 
-/// Of what was decided so many bytes go to the disk at a time: more at once, and the members' votes wait behind
-/// them.
+/// Bytes written between syncs. Larger syncs would delay the members' votes.
 const SYNCED_BYTES: usize = 1 << 20;
-/// A full disk is tried again so much later.
+/// Retry interval while the disk is full.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// What the archive has to do.
+/// A job for the archiver.
 pub(crate) enum Errand {
     Keep { decision: Decision, epoch: Option<u64>, told: Vec<(Told, Answer)> },
     Recall(VoteKey, u64),
     Forget(u64),
 }
 
-/// Does the archive's errands, one after the other.
+/// Runs the archiver until its queue closes.
 pub(crate) async fn keep<RT: AsyncRuntime, D: Disk>(
     log: Log<RT, D>,
     archive: Archive<D>,
@@ -42,12 +41,12 @@ pub(crate) async fn keep<RT: AsyncRuntime, D: Disk>(
     let mut keeper = Keeper::<RT, D> { log, archive, newest, inputs, late, again, unsynced: 0 };
     while let Some(errand) = keeper.next(&errands).await {
         if let Err(error) = keeper.run(errand).await {
-            return fall.because("keep what was decided", &error);
+            return fall.because("archive a decision", &error);
         }
     }
 }
 
-/// What was decided, on its way to the archive.
+/// A decision that is not yet written.
 struct Late {
     height: u64,
     epoch: Option<u64>,
@@ -59,15 +58,15 @@ struct Keeper<RT: AsyncRuntime, D: Disk> {
     archive: Archive<D>,
     newest: <RT::Watch as Watch>::Sender<u64>,
     inputs: Queue<Input>,
-    /// In their order. More than one only where the disk is full: the members' logs have them too.
+    /// In height order. Longer than one only while the disk is full; the logs hold these too.
     late: VecDeque<Late>,
-    /// When there may be room again.
+    /// The time to retry after a full disk.
     again: Option<RT::Instant>,
     unsynced: usize,
 }
 
 impl<RT: AsyncRuntime, D: Disk> Keeper<RT, D> {
-    /// The next errand, or none where it is time to look for room; nothing at the end.
+    /// Returns the next job, `Some(None)` when a retry is due, or `None` at shutdown.
     async fn next(&mut self, errands: &Queue<Errand>) -> Option<Option<Errand>> {
         let Some(again) = self.again else { return errands.pop().await.map(Some) };
         match RT::select2(errands.pop(), RT::sleep_until(again)).await {
@@ -92,11 +91,11 @@ impl<RT: AsyncRuntime, D: Disk> Keeper<RT, D> {
                     self.inputs.push_always(Input::Recalled(to, decision));
                 }
             }
-            // Until all is in the archive the log keeps it; it is to forget more with the next one.
+            // Purge the log only when all is archived. Otherwise the next checkpoint purges more.
             Some(Errand::Forget(before)) if self.late.is_empty() => {
                 self.archive.sync().await?;
                 let upto = Index(before.saturating_sub(1));
-                // It is tried again with the next one.
+                // The next checkpoint retries a failed purge.
                 self.log.purge_upto(GroupId::COUNCIL, upto, Term(0), drop).ok();
             }
             Some(Errand::Forget(_)) => {}
@@ -105,7 +104,7 @@ impl<RT: AsyncRuntime, D: Disk> Keeper<RT, D> {
         Ok(())
     }
 
-    /// Writes what there is room for.
+    /// Writes pending decisions until the disk is full.
     async fn write_down(&mut self) -> io::Result<()> {
         let now = <RT::Instant as Instant>::now();
         if self.again.is_some_and(|again| now < again) {
@@ -115,7 +114,7 @@ impl<RT: AsyncRuntime, D: Disk> Keeper<RT, D> {
         while let Some(Late { height, epoch, content }) = self.late.front() {
             match write(&self.archive, *height, *epoch, content).await {
                 Err(error) if is_full(&error) => {
-                    tracing::warn!(height, "the disk has no room for what was decided");
+                    tracing::warn!(height, "disk full: cannot archive a decision; will retry");
                     self.again = Some(now + FULL_RETRY);
                     return Ok(());
                 }
@@ -126,7 +125,7 @@ impl<RT: AsyncRuntime, D: Disk> Keeper<RT, D> {
             if self.unsynced > SYNCED_BYTES {
                 self.unsynced = 0;
                 let archive = self.archive.clone();
-                // Its failure is the disk's, which takes nothing more then.
+                // The result can be ignored: a disk that fails a sync rejects all later writes.
                 drop(RT::spawn(async move { archive.sync().await }));
             }
             self.newest.send_if_greater(self.archive.last());

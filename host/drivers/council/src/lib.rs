@@ -1,15 +1,14 @@
-//! A council in a node: a member's replica with a log, a disk and links, and the door to it.
-//! Generic over the runtime, the disk and the wire, as the crank is.
+//! Runs a BFT replica inside a node, with a log, a disk, peer sessions and a client service.
+//! Generic over the async runtime, the disk and the network, like the `runtime` crate.
 //!
-//! * [`chamber`]: the loop that turns a replica over: inputs, time, effects.
-//! * [`hall`]: takes a council's frames out of what the wire brings.
-//! * `lines`: who speaks for which key, and that a frame is theirs.
-//! * `scribe`: what a member keeps, and what it has said last, before anybody hears of it.
-//! * `archive`, `keeping`: all that was decided, for whoever asks later.
-//! * `counts`: what it has counted.
-//! * `door`: what clients ask, and who waits for what.
+//! * [`event_loop`]: feeds inputs and time to the replica and executes its effects.
+//! * [`inbox`]: diverts council frames from the network.
+//! * `peer_auth`: maps keys to nodes and authenticates frames.
+//! * `log_writer`, `last_signed`: persist records and the last-signed position.
+//! * `archive`, `archiver`: store all decisions.
+//! * `service`: serves client requests. `metrics` holds the counters.
 //!
-//! Whatever decides is `bft`'s; nothing leaves here before `scribe` has it on disk.
+//! All consensus logic is in `bft`. No vote is sent before `log_writer` has made it durable.
 
 #![forbid(unsafe_code)]
 

@@ -1,10 +1,9 @@
-//! Links between members: who speaks for which key, and that a frame is theirs.
+//! Authenticated sessions between members: maps keys to nodes and verifies each frame.
 //!
-//! Each end of a connection greets the other with its keys, signed for its own node, and with chance that it
-//! drew for this connection. Both then share keys that nobody else has, and tag each frame (`proof::link`).
-//! A greeting that does not know the other's chance is answered, so that both know in the end whatever is
-//! lost or comes late. Frames go on two lanes, each in its own order: short ones where bulk does not delay
-//! them.
+//! Each side of a connection sends a greeting with its keys, signed for its node id, and a random
+//! nonce. Both derive shared session keys and tag each frame (see `signing`). A greeting that lacks
+//! the receiver's nonce gets a reply, so the handshake completes despite loss or delay. Frames use
+//! two separately ordered lanes, so that bulk data does not delay short frames.
 
 #[cfg(test)]
 mod compat_tests;
@@ -21,24 +20,24 @@ use quorate_types::{Digest, Lane, NodeId, cbor};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-/// Names frames of this room and their version.
+/// The prefix that identifies council frames and their version.
 pub(crate) const HEAD: [u8; 4] = *b"bft1";
-/// Before the seed of a vote key, for that of its links.
+/// Domain separator for deriving the key-exchange seed from the vote key's seed.
 const LINK_LABEL: &[u8] = b"quorate link seed 1\n";
 
-/// Gives chance.
+/// A source of random bytes.
 pub type Draw = Arc<dyn Fn() -> [u8; 16] + Send + Sync>;
 
-/// What an end of a connection drew for it.
+/// Random nonce chosen by one side of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 struct Drawn(#[serde(with = "serde_bytes")] [u8; 16]);
 
 #[derive(Serialize, Deserialize)]
 enum Word {
-    /// Who speaks, what it drew, and what it knows that the other drew.
+    /// The sender's greeting and nonce, and the receiver's nonce if known.
     Greets(Greeting, Drawn, Option<Drawn>),
-    /// A message, with its number and tag.
+    /// A message, with its sequence number and tag.
     Says(u64, Tag, Bytes),
 }
 
@@ -50,13 +49,12 @@ impl Word {
     }
 }
 
-/// What came of a frame.
+/// The result of receiving a frame.
 pub(crate) enum Heard {
-    /// A message of this member, in CBOR.
+    /// An authenticated message from this member, in CBOR.
     Message(VoteKey, Bytes),
-    /// To be answered so.
+    /// A handshake frame to send back.
     Answer(Bytes),
-    /// Nothing.
     Nothing,
 }
 
@@ -68,11 +66,11 @@ struct Peer {
 struct Open {
     key: VoteKey,
     drawn: Drawn,
-    /// For short frames, and for long ones.
+    /// Sessions for short frames and for long ones.
     lanes: [Session; 2],
 }
 
-/// The links of one member, or of one who only follows the council.
+/// The peer sessions of one member or follower.
 pub(crate) struct Lines {
     council: Digest,
     secret: LinkSecret,
@@ -81,7 +79,7 @@ pub(crate) struct Lines {
     peers: BTreeMap<NodeId, Peer>,
 }
 
-/// The lane that a message goes on.
+/// The lane that carries a message.
 pub(crate) const fn lane_of(message: &Message) -> Lane {
     match message {
         Message::Vote(_) | Message::Status(_) | Message::Lie(_) => Lane::Vote,
@@ -93,7 +91,7 @@ pub(crate) const fn lane_of(message: &Message) -> Lane {
     }
 }
 
-/// Which of a connection's sessions is for a lane.
+/// The index of a lane's session.
 const fn place(lane: Lane) -> Option<usize> {
     match lane {
         Lane::Vote => Some(0),
@@ -103,7 +101,6 @@ const fn place(lane: Lane) -> Option<usize> {
 }
 
 impl Lines {
-    /// Those of the member with this seed, at this node.
     pub(crate) fn new(seed: &[u8; 32], council: Digest, node: NodeId, draw: Draw) -> Self {
         let secret =
             LinkSecret::from_seed(Digest::of(&Zeroizing::new([LINK_LABEL, seed].concat())).0);
@@ -111,30 +108,29 @@ impl Lines {
         Self { council, secret, greeting, draw, peers: BTreeMap::new() }
     }
 
-    /// A connection begins: what to say on it first, on the lane for short frames.
+    /// Registers a new connection and returns the greeting to send on the vote lane.
     pub(crate) fn up(&mut self, node: NodeId) -> Bytes {
         let drawn = Drawn((self.draw)());
         self.peers.insert(node, Peer { drawn, line: None });
         Word::Greets(self.greeting, drawn, None).write()
     }
 
-    /// A connection is over.
     pub(crate) fn gone(&mut self, node: NodeId) {
         self.peers.remove(&node);
     }
 
-    /// The node that speaks for a member, if one is connected.
+    /// The connected node that holds `key`, if any.
     pub(crate) fn node_of(&self, key: VoteKey) -> Option<NodeId> {
         self.speakers(key).next()
     }
 
-    /// Where a key was stolen there are two.
+    /// All connected nodes that hold `key`. A stolen key has more than one.
     fn speakers(&self, key: VoteKey) -> impl Iterator<Item = NodeId> {
         let speaks = move |peer: &Peer| peer.line.as_ref().is_some_and(|line| line.key == key);
         self.peers.iter().filter(move |(_node, peer)| speaks(peer)).map(|(node, _peer)| *node)
     }
 
-    /// The frames that say this to a member: none where it is not connected.
+    /// Builds a tagged frame for each connected node that holds the key `to`.
     pub(crate) fn say(&mut self, to: VoteKey, lane: Lane, body: &Bytes) -> Vec<(NodeId, Bytes)> {
         let Some(place) = place(lane) else { return Vec::new() };
         let lines =
@@ -147,18 +143,18 @@ impl Lines {
         theirs.map(frame).collect()
     }
 
-    /// Takes a frame with [`HEAD`] of it from a node.
+    /// Handles a frame that starts with [`HEAD`].
     pub(crate) fn hear(&mut self, from: NodeId, lane: Lane, frame: &[u8]) -> Heard {
         let word = frame.strip_prefix(&HEAD).map(|word| cbor::decode(word, FRAME_BYTES_MAX));
         let (Some(Ok(word)), Some(place)) = (word, place(lane)) else {
-            tracing::warn!(%from, "a frame of the council cannot be read");
+            tracing::warn!(%from, "cannot decode a council frame");
             return Heard::Nothing;
         };
         let Some(peer) = self.peers.get_mut(&from) else { return Heard::Nothing };
         match word {
             Word::Greets(greeting, drawn, known) => {
                 if !greeting.is_true(&self.council, from.0) {
-                    tracing::warn!(%from, "a greeting is of another council, or not true");
+                    tracing::warn!(%from, "council greeting rejected: wrong council or invalid signature");
                     return Heard::Nothing;
                 }
                 if peer
@@ -192,10 +188,10 @@ impl Lines {
                 match told {
                     Some((key, Ok(()))) => Heard::Message(key, body),
                     Some((key, Err(error))) => {
-                        tracing::warn!(%from, %key, %error, "a frame of the council is dropped");
+                        tracing::warn!(%from, %key, %error, "council frame failed authentication; dropped");
                         Heard::Nothing
                     }
-                    // Its greeting was lost.
+                    // The peer's greeting was lost.
                     None => Heard::Answer(Word::Greets(self.greeting, peer.drawn, None).write()),
                 }
             }
@@ -209,7 +205,7 @@ mod tests {
 
     const COUNCIL: Digest = Digest([5; 32]);
 
-    /// Those of node 1 and of node 2.
+    /// The sessions of nodes 1 and 2.
     fn ends() -> [Lines; 2] {
         [1, 2].map(|node: u8| {
             let drawn = std::sync::atomic::AtomicU8::new(0);
@@ -227,12 +223,12 @@ mod tests {
         Signer::from_seed([seed; 32]).key()
     }
 
-    /// Greetings go to and fro until nobody has one.
+    /// Delivers greetings until the handshake is complete.
     fn greet(ends: &mut [Lines; 2], mut frames: Vec<(usize, Bytes)>) {
         let mut said = 0;
         while let Some((to, frame)) = frames.pop() {
             said += 1;
-            assert!(said < 10, "they greet for ever");
+            assert!(said < 10, "the handshake does not terminate");
             let from = NodeId(u64::try_from(2 - to).expect("small"));
             if let Heard::Answer(answer) = ends[to].hear(from, Lane::Vote, &frame) {
                 frames.push((1 - to, answer));
@@ -261,7 +257,7 @@ mod tests {
             for lane in [Lane::Vote, Lane::Append, Lane::Vote] {
                 assert_eq!(said(&mut ends, lane).as_deref(), Some(&b"word"[..]), "{lost:?}");
             }
-            // One end comes again, with other chance.
+            // One side reconnects with a new nonce.
             let again = ends[0].up(NodeId(2));
             greet(&mut ends, vec![(1, again)]);
             assert!(said(&mut ends, Lane::Append).is_some());
@@ -274,13 +270,13 @@ mod tests {
         let first = ends[0].up(NodeId(2));
         let second = ends[1].up(NodeId(1));
         ends[1].up(NodeId(3));
-        assert!(matches!(ends[1].hear(NodeId(3), Lane::Vote, &first), Heard::Nothing), "passed on");
+        assert!(matches!(ends[1].hear(NodeId(3), Lane::Vote, &first), Heard::Nothing), "relayed");
         greet(&mut ends, vec![(1, first), (0, second)]);
         let frames = ends[0].say(key(2), Lane::Vote, &Bytes::from_static(b"word"));
         let hear = |ends: &mut [Lines; 2], from| {
             matches!(ends[1].hear(NodeId(from), Lane::Vote, &frames[0].1), Heard::Message(..))
         };
         assert_eq!([3, 1, 1].map(|from| hear(&mut ends, from)), [false, true, false]);
-        assert!(ends[0].say(key(3), Lane::Vote, &Bytes::new()).is_empty(), "nobody speaks for it");
+        assert!(ends[0].say(key(3), Lane::Vote, &Bytes::new()).is_empty(), "no node holds the key");
     }
 }

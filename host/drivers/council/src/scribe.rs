@@ -1,6 +1,7 @@
-//! What a member keeps, in order, and what it has said last: both on disk before anybody hears of it.
+//! The log writer task: makes records and the last-signed position durable before votes are sent.
 //!
-//! One batch is written while the next is gathered, so that a slow disk is asked less often, and not later.
+//! Records accumulate while a batch is written, so a slow disk gets fewer writes and no added
+//! delay.
 
 use std::io;
 
@@ -14,19 +15,19 @@ use quorate_types::{Disk, GroupId, Index, Term};
 use crate::chamber::{Fall, Input};
 use crate::guard::Guard;
 
-/// Records that follow those before them.
+/// Consecutive log records.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// The number of the first.
+    /// The number of the first record.
     pub(crate) first: u64,
-    /// Their CBOR.
+    /// The records, in CBOR.
     pub(crate) records: Vec<Bytes>,
-    /// What the member says by the last of them that says anything.
+    /// The last position that these records sign.
     pub(crate) mark: Option<Mark>,
 }
 
 impl Batch {
-    /// The number of the next one after it.
+    /// The number of the record after this batch.
     const fn next(&self) -> u64 {
         self.first + self.records.len() as u64
     }
@@ -38,13 +39,13 @@ enum WriteError {
     Log(#[from] std::sync::Arc<LogError>),
     #[error(transparent)]
     Submit(#[from] SubmitError),
-    #[error("cannot keep what it says beside its key: {0}")]
+    #[error("cannot write the last-signed file in the key directory: {0}")]
     Guard(#[from] io::Error),
-    #[error("the log has ended")]
+    #[error("the log has stopped")]
     Ended,
 }
 
-/// Writes batches until there are no more, and says how far it is. The first failure is the last word.
+/// Writes batches and reports progress until the queue closes. Any failure stops the replica.
 pub(crate) async fn write<RT: AsyncRuntime, D: Disk>(
     log: Log<RT, D>,
     mut guard: Guard<D>,
@@ -59,7 +60,7 @@ pub(crate) async fn write<RT: AsyncRuntime, D: Disk>(
         }
         let next = batch.next();
         if let Err(error) = write_one(&log, &mut guard, batch).await {
-            return fall.because("keep what this member says", &error);
+            return fall.because("persist this member's votes", &error);
         }
         inputs.push_always(Input::Durable(next - 1));
     }
@@ -82,7 +83,7 @@ async fn write_one<RT: AsyncRuntime, D: Disk>(
         }
     };
     written.await.map_err(|_ended| WriteError::Ended)??;
-    // Only once the log has it: one that knows less than this is an old one.
+    // Written after the log, because a log that is behind this position counts as stale.
     if let Some(mark) = mark {
         guard.write(mark).await?;
     }

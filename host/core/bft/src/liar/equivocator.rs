@@ -1,4 +1,4 @@
-//! One thing to even seats, and another to odd ones.
+//! Sends one vote to even-numbered validators and a conflicting vote to odd-numbered ones.
 
 use quorate_proof::council::{Seat, Statement, Step};
 use quorate_types::Digest;
@@ -12,7 +12,7 @@ pub(super) fn says(to: Seat, message: Message, tools: &mut Tools<'_>) -> Vec<Mes
         return vec![message];
     }
     let said = signed.statement;
-    // Whatever the others have voted for, it has as well.
+    // Prefer a value that was really proposed at this height.
     let other = tools.said.iter().rev().find_map(|before| match before {
         Message::Proposal { signed, .. } | Message::Outline { signed, .. }
             if signed.statement.height == said.height =>

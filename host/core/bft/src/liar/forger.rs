@@ -1,4 +1,4 @@
-//! Its signatures are of nobody.
+//! Sends invalid signatures and incomplete certificates.
 
 use crate::message::Message;
 

@@ -1,4 +1,4 @@
-//! It votes for another, with the only key that it has, and calls it a liar.
+//! Forges another member's votes with its own key, and accuses that member of equivocation.
 
 use quorate_proof::council::{Evidence, Statement};
 use quorate_types::Digest;

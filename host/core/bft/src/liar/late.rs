@@ -1,9 +1,8 @@
-//! It says what it should have said some messages ago.
+//! Delays every message by a fixed number of messages.
 
 use super::Tools;
 use crate::message::Message;
 
-/// As many messages late.
 const LATE: usize = 12;
 
 pub(super) fn says(tools: &mut Tools<'_>) -> Vec<Message> {

@@ -1,4 +1,4 @@
-//! What it proposes, or shows as decided, is not what it sends.
+//! Sends proposals and decisions whose body does not match the signed digest.
 
 use bytes::Bytes;
 use quorate_proof::decision::Decision;

@@ -1,4 +1,4 @@
-//! It proposes more than fits into a batch, properly signed.
+//! Proposes a correctly signed batch that exceeds the size limit.
 
 use bytes::Bytes;
 use quorate_proof::council::Statement;

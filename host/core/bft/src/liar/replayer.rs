@@ -1,9 +1,9 @@
-//! Whatever it said before it says again, of any height.
+//! Replays random earlier messages, from any height.
 
 use super::Tools;
 use crate::message::Message;
 
-/// So many at a time.
+/// Replays per message sent.
 const AGAIN: usize = 3;
 
 pub(super) fn says(message: Message, tools: &mut Tools<'_>) -> Vec<Message> {

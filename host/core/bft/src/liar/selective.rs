@@ -1,4 +1,4 @@
-//! Half of the members never hear of it.
+//! Sends messages to only half of the members.
 
 use quorate_proof::council::Seat;
 

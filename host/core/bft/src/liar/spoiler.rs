@@ -1,4 +1,4 @@
-//! Its votes say more than they should, truly signed: no certificate that has one could be checked.
+//! Signs votes with an extra lock field, which would make any certificate that has them invalid.
 
 use quorate_proof::council::Statement;
 

@@ -1,4 +1,4 @@
-//! It votes in rounds that are over, and in some that are far away.
+//! Votes in past rounds and in rounds far in the future.
 
 use quorate_proof::council::Statement;
 

@@ -1,4 +1,4 @@
-//! Where it leads, one member alone hears what it proposes; else it does as it should.
+//! Sends its proposals to only one member, and is otherwise correct.
 
 use quorate_proof::council::Seat;
 

@@ -1,4 +1,4 @@
-//! The end of a height, by votes or by what another shows, and the beginning of the next.
+//! Commits a height, from votes or from a peer's decision, and starts the next.
 
 use quorate_proof::decision::Decision;
 use quorate_proof::members::Members;
@@ -16,12 +16,12 @@ impl Replica {
         let certificate = self.heard.decision(epoch, round, value);
         let body = self.bodies.get(&value).map(|content| content.body.clone());
         let (Some(certificate), Some(body)) = (certificate, body) else {
-            unreachable!("what is decided was proposed and voted for")
+            unreachable!("a decided value has a body and a quorum of precommits")
         };
         self.finish(now, Decision { certificate, body });
     }
 
-    /// Another member shows what was decided here.
+    /// Adopts a peer's decision for the current height, if it verifies.
     pub(super) fn adopt(&mut self, now: Time, decision: Decision) {
         let Decision { certificate, body } = &decision;
         let (council, faults) = (self.members.council(), &self.config.faults);
@@ -46,7 +46,7 @@ impl Replica {
         if self.sums_up() {
             self.begin_log_anew();
         }
-        // Who has no vote hears of the next height only by asking.
+        // A follower learns of the next height only by sending its status.
         if self.newest > self.height || self.seat.is_none() {
             self.status_at = now;
         }
@@ -64,8 +64,8 @@ impl Replica {
         Rules::new(self.members.council(), self.height, self.seat, self.config.faults)
     }
 
-    /// Whether the log begins anew here: at other heights for each member, since what it then writes is long,
-    /// and a quorum need not wait for it.
+    /// Whether a checkpoint is due. Checkpoints are large, so members stagger them and a quorum
+    /// never waits for one.
     fn sums_up(&self) -> bool {
         let members = u64::try_from(self.members.council().members.len()).unwrap_or(u64::MAX);
         let window = self.config.window.max(1);
@@ -73,7 +73,7 @@ impl Replica {
         (self.height + turn).is_multiple_of(window)
     }
 
-    /// What has been written so far is summed up, and need not be kept.
+    /// Logs a checkpoint, after which earlier records can be dropped.
     fn begin_log_anew(&mut self) {
         let (height, members) = (self.height, self.members.clone());
         let (lately, said) = (self.agenda.lately().clone(), self.said);
@@ -82,14 +82,14 @@ impl Replica {
         self.effects.push_back(Effect::Forget { before: self.records });
     }
 
-    /// These vote from now on, this member with them if its key is there.
+    /// Installs a validator set, which may or may not include this member.
     pub(super) fn sit(&mut self, members: Members) {
         self.seat = members.seat_of(self.config.signer.key());
         self.missing = 0;
         self.members = members;
     }
 
-    /// What the log has is told, and the next height is open.
+    /// Reports a logged decision and opens the next height.
     pub(super) fn settle(&mut self, decision: Decision) {
         let held = self.bodies.remove(&decision.certificate.value);
         let held = held.filter(|content| content.body == decision.body);
@@ -97,17 +97,17 @@ impl Replica {
             held.unwrap_or_else(|| self.agenda.read(decision.body.clone()));
         let amendment = batch.and_then(|batch| batch.amendment);
         let amends = amendment.is_some();
-        // It was sound, or no honest member would have voted for it.
+        // The batch is valid, or no honest member would have voted for it.
         if let Some(next) = amendment.and_then(|one| self.members.amended(&one).ok()) {
-            // Evidence counts in its own epoch: who lies on is named again.
+            // Evidence is valid for one epoch. A member that equivocates again is reported again.
             self.accused.clear();
             self.sit(next);
         }
         let Config { window, faults, .. } = self.config;
         let decided = (decision.certificate.value, digests.clone());
         self.agenda.settle(decided, &self.members, !faults.decided_forgotten);
-        // A quorum has this on disk once this member's own part in it is: every other honest one has signed what
-        // was there.
+        // The decision is durable on a quorum once this member's own votes are: every other honest
+        // member persisted its vote before sending it.
         let (height, after) = (self.height, if faults.told_early { 0 } else { self.spoken });
         let told = decision.clone();
         self.effects.push_back(Effect::Decided { decision: told, digests, amends, after });

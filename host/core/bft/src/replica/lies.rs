@@ -1,8 +1,9 @@
-//! Who says two things is found out, and everybody hears of it.
+//! Detects equivocation and spreads the evidence.
 //!
-//! A liar tells each member one thing, so that none of them sees both. So a vote in the round that has
-//! decided, for anything else, is shown to all: whoever was told what was decided has both then. That proof
-//! is kept, and whoever lacks it when it says how far it is gets it. None of this is waited for.
+//! An equivocator sends each member only one of its votes. So any vote of the deciding round that
+//! dissents from the decision is relayed to all, and members that got the other vote then hold
+//! both. Evidence is logged and sent to peers whose status lacks it. Consensus never waits for
+//! this.
 
 use quorate_proof::council::{Evidence, Signed, VoteKey};
 
@@ -12,7 +13,7 @@ use crate::io::{Effect, Kept};
 use crate::message::Message;
 
 impl Replica {
-    /// Names who said both, if that is true.
+    /// Verifies evidence and, if valid, reports the equivocator.
     pub(super) fn charge(&mut self, evidence: Evidence) {
         let seat = evidence.one.statement.seat;
         let known = self.members.key_at(seat).is_none_or(|key| self.accused.contains_key(&key));
@@ -21,14 +22,14 @@ impl Replica {
         }
     }
 
-    /// Names who said both, which is known to be true.
+    /// Reports and logs evidence that is already verified.
     pub(super) fn accuse(&mut self, evidence: Evidence) {
         if self.remember(evidence) {
             self.log(Kept::Lie(evidence));
         }
     }
 
-    /// The same for what is in the log. False if it was named before.
+    /// Reports evidence without logging it. Returns false if the equivocator is already known.
     pub(super) fn remember(&mut self, evidence: Evidence) -> bool {
         let liar = self.members.key_at(evidence.one.statement.seat);
         let Some(liar) = liar.filter(|liar| !self.accused.contains_key(liar)) else { return false };
@@ -37,13 +38,13 @@ impl Replica {
         true
     }
 
-    /// The seats of all who were named, a bit each.
+    /// A bitmask of the known equivocators.
     pub(super) fn named(&self) -> u32 {
         let seats = self.accused.keys().filter_map(|liar| self.members.seat_of(*liar));
         seats.fold(0, |seats, seat| seats | seat.bit())
     }
 
-    /// Gives a member the proofs that it lacks.
+    /// Sends a peer the evidence that it lacks.
     pub(super) fn prove_to(&mut self, to: VoteKey, named: u32) {
         let lacks = |liar: &VoteKey| {
             self.members.seat_of(*liar).is_some_and(|seat| named & seat.bit() == 0)
@@ -55,21 +56,21 @@ impl Replica {
         }
     }
 
-    /// A height of this epoch is over.
+    /// Retains the votes of the height just decided, and relays the dissenting ones.
     pub(super) fn look_back(&mut self, epoch: u64, over: Over) {
-        // Words are signed for their epoch.
+        // Signatures are bound to their epoch.
         let is_past = epoch != self.members.council().epoch;
         self.over = if is_past { Over::default() } else { over };
         let strays: Vec<Signed> = self.over.strays().collect();
         strays.into_iter().for_each(|stray| self.show(stray));
     }
 
-    /// Takes what is said of the height before, by its own member or another that shows it.
+    /// Handles a statement for the previous height, from its signer or relayed.
     pub(super) fn hear_late(&mut self, from: VoteKey, signed: Signed) {
         let is_own = self.members.key_at(signed.statement.seat) == Some(from);
         match self.over.compare(&signed) {
             Some(News::Lie(evidence)) => self.charge(*evidence),
-            // What another shows must not keep the true word away.
+            // A relayed forgery must not displace the real statement.
             Some(News::First) if is_own || self.is_true(&signed) => {
                 self.over.keep(signed);
                 if is_own && self.over.is_stray(&signed) {
@@ -80,8 +81,8 @@ impl Replica {
         }
     }
 
-    /// Shows all what was said to this member alone: one word of a member on each step between two words
-    /// on how far this one is, so that nobody can make much of it.
+    /// Relays a dissenting vote to all members. Limited to one per member and step in each status
+    /// interval, to prevent amplification.
     fn show(&mut self, stray: Signed) {
         let Some(member) = self.members.key_at(stray.statement.seat) else { return };
         let of = (member, stray.statement.step);

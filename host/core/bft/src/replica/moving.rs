@@ -1,4 +1,4 @@
-//! What clients want decided.
+//! Accepts client commands and reconfigurations.
 
 use bytes::Bytes;
 use quorate_proof::members::{Amendment, BadChange};
@@ -10,11 +10,11 @@ use crate::io::Refused;
 use crate::message::Message;
 
 impl Replica {
-    /// Has commands decided, once, whoever asks how often: all of them or, with an error, none. They go to
-    /// each member in one message, so there are fewer bytes of them than in a batch.
+    /// Submits all of `commands` or none. Each is decided once, however often it is submitted. They
+    /// are broadcast in one message, so their total size must be less than a batch.
     ///
     /// # Errors
-    /// One cannot be, or there is no room now.
+    /// Fails if a command is too large or the mempool is full.
     pub fn submit(&mut self, now: Time, commands: &[Bytes]) -> Result<(), Refused> {
         let limit = COMMAND_BYTES_MAX;
         if let Some(got) = commands.iter().map(Bytes::len).find(|got| *got > limit) {
@@ -27,7 +27,7 @@ impl Replica {
         let mut open = commands.to_vec();
         open.retain(|command| self.agenda.add(command.clone()) != Added::Refused);
         if !open.is_empty() {
-            // Whoever proposes next may be silent, and must be missed by all.
+            // The next proposer may be down, and all members must time out on it.
             self.tell_all(&Message::Commands(open), 0);
             self.take_up(now);
             self.take_due(now);
@@ -35,10 +35,10 @@ impl Replica {
         Ok(())
     }
 
-    /// Has the members changed, by a decision.
+    /// Submits a reconfiguration.
     ///
     /// # Errors
-    /// There is to be no such change, or not now.
+    /// Fails if the change is invalid or another one is pending.
     pub fn amend(&mut self, now: Time, amendment: Amendment) -> Result<(), BadChange> {
         self.pay(now);
         self.members.amended(&amendment)?;

@@ -1,4 +1,4 @@
-//! What is proposed, by this member and others.
+//! Builds this member's proposals and validates those of its peers.
 
 use std::collections::btree_map::Entry;
 
@@ -13,7 +13,7 @@ use crate::message::Message;
 use crate::rules::{Fed, Ruled};
 
 impl Replica {
-    /// Whether this is a proposal, truly of who leads its round, and was not heard before.
+    /// Whether this is a new proposal, validly signed by its round's proposer.
     pub(super) fn leads(&mut self, signed: &Signed) -> bool {
         let Statement { seat, height, round, step, value, lock } = signed.statement;
         let leads = step == Step::Propose
@@ -28,7 +28,7 @@ impl Replica {
         leads
     }
 
-    /// The content of a proposal that names its commands alone, where all of it is here.
+    /// Rebuilds the body of a compact proposal, if all its commands are available.
     pub(super) fn filled(
         &self,
         signed: &Signed,
@@ -40,7 +40,7 @@ impl Replica {
         held.or_else(|| self.agenda.fill(digests, amendment)).filter(|found| found.value == value)
     }
 
-    /// Takes a proposal that leads its round.
+    /// Handles a proposal whose proposer has been verified.
     pub(super) fn proposed(
         &mut self,
         now: Time,
@@ -77,7 +77,7 @@ impl Replica {
         }
     }
 
-    /// A statement as others are sent it: a proposal goes with all that it is judged by.
+    /// The full message for a statement. A proposal includes its body and its prevote quorum.
     pub(super) fn shown(&self, signed: Signed) -> Option<Message> {
         if signed.statement.step != Step::Propose {
             return Some(Message::Vote(signed));
@@ -88,7 +88,7 @@ impl Replica {
         Some(Message::Proposal { signed, body, polka })
     }
 
-    /// The same as this member says it first.
+    /// The message for a statement's first broadcast, in which a proposal is compact.
     pub(super) fn outlined(&self, signed: Signed) -> Option<Message> {
         let shown = self.shown(signed)?;
         let content = signed.statement.value.and_then(|value| self.bodies.get(&value));

@@ -1,4 +1,4 @@
-//! A start: what the log shows to be done is not done again, and what follows from it is.
+//! Recovery: replays the log, skipping outputs that it shows as done and queuing the rest.
 
 use quorate_proof::decision::Decision;
 use quorate_types::Time;
@@ -8,12 +8,13 @@ use crate::io::{BadLog, Config, Kept, Record, Summary};
 use crate::rules::{Fed, Ruled};
 
 impl Replica {
-    /// A member that goes on from its log, which is whole up to where it ends, but for the records that were
-    /// `forgotten`, as many as [`Effect::Forget`](crate::Effect::Forget) allowed. All that was decided since is
-    /// told again: whoever follows it may have missed the last. A member that begins has no log yet.
+    /// Restores a replica from its log, which is empty for a new member. The log must be complete
+    /// except for the first `forgotten` records, which [`Effect::Forget`](crate::Effect::Forget)
+    /// released. Decisions in the log are reported again, since the caller may have missed the
+    /// last.
     ///
     /// # Errors
-    /// It is not what this member has written, or not all of it.
+    /// Fails if the log is inconsistent or stale.
     pub fn restored(
         config: Config,
         forgotten: u64,
@@ -53,7 +54,7 @@ impl Replica {
         if replica.config.guard > replica.said { Err(BadLog::Old) } else { Ok(replica) }
     }
 
-    /// Does what the log had led to, before anything else happens.
+    /// Executes the outputs left over from replay. Must run before any new input.
     pub(super) fn pay(&mut self, now: Time) {
         let owed = std::mem::take(&mut self.owed);
         if !owed.is_empty() {
@@ -72,7 +73,7 @@ impl Replica {
         }
     }
 
-    /// Takes off what is owed what a record shows to be done; none where it does not follow.
+    /// Removes the pending output that a record shows as done. Returns `None` if replay diverges.
     fn redo(&mut self, fed: &Fed) -> Option<()> {
         self.begun = true;
         let done = match fed {
@@ -99,7 +100,7 @@ impl Replica {
         Some(())
     }
 
-    /// What `lock_forgotten` makes of a record: its own words, and the round.
+    /// Replay under the injected bug `lock_forgotten`: restores only own statements and the round.
     fn forget(&mut self, fed: &Fed) {
         self.begun = true;
         match fed {

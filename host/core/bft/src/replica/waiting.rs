@@ -1,10 +1,9 @@
-//! Who is waited for, and how long.
+//! Step timeouts, and rate limits on status replies.
 //!
-//! A wait is for whoever may still speak. One that has let its turn to propose go by is not expected until it
-//! proposes again: it gets a fraction of the others' time, and nobody waits for its vote. So a council that is
-//! short of a member loses some milliseconds where that should lead. A slow one comes to speak all the same:
-//! the time to propose grows with each round for all of them, and after the first round every vote is waited
-//! for.
+//! A member that misses its turn to propose is suspected until it proposes again: it gets a
+//! fraction of the proposal timeout, and nobody waits for its votes. A member that is down thus
+//! costs only milliseconds per turn. A slow member is still heard, because proposal timeouts grow
+//! with each round, and after the first round all votes are awaited.
 
 use quorate_proof::council::{Seat, Step, VoteKey};
 use quorate_types::Time;
@@ -13,12 +12,12 @@ use super::Replica;
 use crate::message::Status;
 use crate::rules::Clock;
 
-/// Answers to one member between two words on how far it is: on the height that is open, which may each have
-/// many messages, and on those before, by which it catches up.
+/// Replies to one peer per status interval: for the current height, where a reply may be many
+/// messages, and for past heights, by which the peer catches up.
 const OPEN_MAX: u32 = 2;
 const PAST_MAX: u32 = 64;
 
-/// How often one was answered lately.
+/// Replies sent to one peer in the current interval.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Answered {
     since: Time,
@@ -26,11 +25,11 @@ pub(super) struct Answered {
     past: u32,
 }
 
-/// Of the time to propose so small a part is for one that is not expected.
+/// Divides the proposal timeout of a suspected member.
 const HASTE: u32 = 4;
 
 impl Replica {
-    /// It speaks.
+    /// Stops suspecting a member.
     pub(super) fn expect(&mut self, seat: Seat) {
         self.missing &= !seat.bit();
     }
@@ -42,8 +41,8 @@ impl Replica {
         self.clocks.insert(clock, now + span);
     }
 
-    /// Says how far it is at once, so that others give it the proposal: once a round, or a liar could keep
-    /// everybody busy.
+    /// Sends the status at once to obtain the full proposal. Once per round, or a Byzantine
+    /// proposer could keep all members busy.
     pub(super) fn ask_for_round(&mut self, now: Time, round: u32) {
         let here = Some((self.height, round));
         if round == self.round && self.asked != here {
@@ -52,7 +51,7 @@ impl Replica {
         }
     }
 
-    /// Whether this is answered: whoever asks again and again keeps nobody busy.
+    /// Whether a peer's status is within its rate limit.
     pub(super) fn may_ask(&mut self, now: Time, from: VoteKey, status: &Status) -> bool {
         let span = self.config.pace.status;
         self.answered.retain(|_key, answered| answered.since + span > now);
@@ -66,7 +65,7 @@ impl Replica {
         *count <= most
     }
 
-    /// A wait is over.
+    /// Suspects the proposer if its proposal timeout expired.
     pub(super) fn miss(&mut self, clock: Clock) {
         let leads = self.members.council().proposer(self.height, clock.round);
         let has_spoken = self.heard.seats(clock.round, &[Step::Propose]) != 0;
@@ -75,7 +74,7 @@ impl Replica {
         }
     }
 
-    /// Ends each wait for votes where all have spoken who are expected.
+    /// Expires each vote timeout for which all unsuspected members have voted.
     pub(super) fn hurry(&mut self, now: Time) {
         let all = self.members.council().seats().fold(0, |all, seat| all | seat.bit());
         for (clock, at) in &mut self.clocks {

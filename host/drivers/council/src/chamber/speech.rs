@@ -1,4 +1,4 @@
-//! What leaves a member, once it may.
+//! Encodes and sends outgoing messages whose log records are durable.
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
@@ -10,7 +10,7 @@ use super::Turning;
 use crate::lines::lane_of;
 
 impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
-    /// Says it to whoever speaks for this key, or what a liar says in its place.
+    /// Sends `message` to the holder of the key `to`, after any injected tampering.
     pub(super) fn say(&mut self, to: VoteKey, message: Message) {
         match self.lies(to, &message) {
             Some(lies) => lies.into_iter().for_each(|lie| self.speak(to, lie)),
@@ -18,7 +18,7 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
         }
     }
 
-    /// What a member hears in the place of this from one that lies, where both have a seat.
+    /// The tampered messages, if this node is Byzantine and both sides are validators.
     fn lies(&mut self, to: VoteKey, message: &Message) -> Option<Vec<Message>> {
         let mouth = self.mouth.as_mut()?;
         let members = self.replica.members();
@@ -43,7 +43,7 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
 
     pub(super) fn send(&self, to: NodeId, lane: Lane, frame: Bytes) {
         if let Err(error) = self.wire.send(to, lane, frame) {
-            tracing::debug!(%to, ?lane, %error, "a frame of the council was not taken");
+            tracing::debug!(%to, ?lane, %error, "cannot send a council frame");
         }
     }
 }

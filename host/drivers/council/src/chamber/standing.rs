@@ -1,4 +1,4 @@
-//! How the council stands, as this member knows: who votes, and who was caught lying.
+//! The council's status as this member sees it: validators, equivocators and metrics.
 
 use openraft_rt::AsyncRuntime;
 use quorate_bft::{Amendment, Decision};
@@ -15,15 +15,14 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
     pub(super) fn accuse(&mut self, key: VoteKey, evidence: &Evidence) {
         let said = evidence.one.statement;
         let node = self.lines.node_of(key);
-        tracing::error!(%key, node = node.map(|node| node.0), height = said.height, "a member of the council has lied");
+        tracing::error!(%key, node = node.map(|node| node.0), height = said.height, "Byzantine council member detected: it signed conflicting votes");
         if self.liars.len() < LIARS_MAX || self.liars.contains_key(&key) {
             let evidence = Value(cbor::encode(evidence).into());
-            // The newest: it counts in its own epoch only.
+            // Retain the newest evidence, since evidence is valid only in its own epoch.
             self.liars.insert(key, Liar { key: key.into(), node, height: said.height, evidence });
         }
     }
 
-    /// The same in figures.
     pub(super) fn counted(&self) -> Counts {
         let members = self.replica.members();
         Counts {
@@ -55,12 +54,12 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
         }
     }
 
-    /// After a start a liar is named before its node is known.
+    /// Fills in the node id, which is unknown when evidence is replayed after a restart.
     fn at_its_node(&self, key: VoteKey, liar: &Liar) -> Liar {
         Liar { node: liar.node.or_else(|| self.lines.node_of(key)), ..liar.clone() }
     }
 
-    /// The members have changed: what those are told who wanted that, or something else.
+    /// Builds the replies for all pending reconfigurations after one has been decided.
     pub(super) fn amended(&mut self, decision: &Decision) -> Vec<(Told, Answer)> {
         let (decided, standing) = (decision.amendment(), Box::new(self.standing()));
         let answer = |amendment: Amendment| {
@@ -68,7 +67,7 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
                 return Ok(CouncilReply::Standing(standing.clone()));
             }
             let why =
-                "the members were changed otherwise meanwhile; have this signed anew".to_owned();
+                "another reconfiguration was decided first; sign this change again".to_owned();
             Err(Refusal::Conflict(why))
         };
         let all = std::mem::take(&mut self.amending).into_iter();
