@@ -1,4 +1,4 @@
-//! The whole cluster as one stream of bytes: whole, refused, or seen to break off.
+//! Backups are streamed completely, rejected with a status, or visibly aborted.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ async fn a_backup_comes_whole_or_is_refused_or_breaks_off() {
     problem(refused, ProblemKind::Unavailable).await;
     let broken = house.knock(Method::GET, ROUTE).send().await.expect("a head");
     assert_eq!(broken.status(), 200, "its first piece was there");
-    assert!(broken.bytes().await.is_err(), "what breaks off is not whole");
+    assert!(broken.bytes().await.is_err(), "an aborted backup must not look complete");
     let strange = house.knock(Method::GET, "/v1/cluster/backup?since=3").send().await;
     problem(strange.expect("an answer"), ProblemKind::Invalid).await;
     assert_eq!(house.bare(Method::GET, ROUTE).send().await.expect("an answer").status(), 401);
@@ -45,7 +45,7 @@ async fn the_client_reads_pieces_and_sees_the_break() {
     let broken = loop {
         match stream.next().await {
             Ok(Some(_piece)) => {}
-            Ok(None) => panic!("it was not whole"),
+            Ok(None) => panic!("an aborted backup looked complete"),
             Err(error) => break error,
         }
     };

@@ -1,4 +1,4 @@
-//! The Rust client at the same door, with nodes that die and answers that are lost.
+//! The Rust client against the HTTP server, with node failures and lost responses.
 
 use std::time::Duration;
 
@@ -19,18 +19,18 @@ fn client(urls: &[&str]) -> Client {
     Client::new(ClientOptions::new(urls, Some(TOKEN.to_owned()))).expect("sound addresses")
 }
 
-/// A port at which nobody listens.
+/// The URL of a closed port.
 async fn dead() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     format!("http://{}", listener.local_addr().expect("bound"))
 }
 
-/// A node that does what it is asked and dies before it can say so, once; then it is gone.
+/// A proxy that forwards one request and closes before relaying the response.
 async fn dies_before_it_answers(house: &House) -> String {
     dies_after(house, 0).await
 }
 
-/// The same, once so many bytes of its answer are said.
+/// A proxy that forwards one request and closes after `left` bytes of the response.
 async fn dies_after(house: &House, mut left: usize) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
@@ -46,7 +46,7 @@ async fn dies_after(house: &House, mut left: usize) -> String {
                     let read = read.expect("the request");
                     behind.write_all(&request[..read]).await.expect("passed on");
                 }
-                // The answer begins, so the deed is done.
+                // The response has started, so the request took effect.
                 answered = behind.read(&mut answer) => {
                     let said = answered.expect("the answer").min(left);
                     asker.write_all(&answer[..said]).await.expect("said");
@@ -129,7 +129,7 @@ async fn a_submission_whose_answer_was_lost_is_still_one_task() {
 async fn a_call_runs_twice_only_if_it_may() {
     let house = House::open().await;
     let once = client(&[&dies_before_it_answers(&house).await, &house.url]);
-    let lost = once.call(&CallRequest::new("echo", "x")).await.expect_err("nobody knows");
+    let lost = once.call(&CallRequest::new("echo", "x")).await.expect_err("the outcome is unknown");
     assert!(matches!(lost, ClientError::Unreachable { .. }), "{lost}");
     assert_eq!(house.toy.inside().calls.len(), 1, "not again");
     let twice = client(&[&dies_before_it_answers(&house).await, &house.url]);
@@ -221,7 +221,7 @@ async fn blobs_policies_and_pages_cross_in_their_types() {
     let again = PolicySource::Blob(applied.digest, "again".to_owned());
     let again = client.apply_policy("balancer", again, Plan::default()).await.expect("applied");
     let mut listed = client.policies(Consistency::Linearizable).await.expect("listed").policies;
-    // How nodes stand is asked anew.
+    // Listing fetches each node's current status.
     listed[0].nodes.clone_from(&again.nodes);
     assert_eq!(listed, [again]);
     client.submit(task("echo", "x")).await.expect("submitted");

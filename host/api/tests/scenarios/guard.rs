@@ -1,4 +1,4 @@
-//! What a request must pass before any route.
+//! The checks that precede every route: token, host name and limits.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ async fn a_token_is_needed_for_all_but_the_health_of_the_node() {
     let other = house.bare(Method::GET, "/v1").header("authorization", format!("Basic {TOKEN}"));
     problem(other.send().await.expect("an answer"), ProblemKind::Unauthorized).await;
     let lower = house.bare(Method::GET, "/v1").header("authorization", format!("bearer {TOKEN}"));
-    assert_eq!(lower.send().await.expect("an answer").status(), 200, "RFC 9110: case is no matter");
+    assert_eq!(lower.send().await.expect("an answer").status(), 200, "RFC 9110: the scheme ignores case");
 }
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn a_name_that_was_pointed_here_is_refused() {
         assert!(problem(refused, ProblemKind::Forbidden).await.next.contains("localhost"));
     }
     let health = house.bare(Method::GET, "/healthz").header("host", "evil.example");
-    assert_eq!(health.send().await.expect("an answer").status(), 403, "not even this");
+    assert_eq!(health.send().await.expect("an answer").status(), 403, "health checks too");
 }
 
 #[tokio::test]
@@ -101,7 +101,7 @@ async fn a_body_that_announces_too_much_is_refused_unread() {
              content-length: {length}\r\nexpect: 100-continue\r\n\r\n"
         );
         stream.write_all(head.as_bytes()).await.expect("sent");
-        // The body is never sent, so that an answer shows that nobody waited for it.
+        // The body is never sent, so a response proves that the server did not wait for it.
         let mut answer = String::new();
         let read = stream.read_to_string(&mut answer);
         tokio::time::timeout(Duration::from_secs(60), read).await.expect("in time").expect("read");

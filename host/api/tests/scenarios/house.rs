@@ -1,4 +1,4 @@
-//! A served door, and plain HTTP to knock at it.
+//! A test server over the in-memory node, and helpers for plain HTTP.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,9 @@ use tokio::task::JoinHandle;
 
 use crate::toy::Toy;
 
-/// The token of every house.
 pub(crate) const TOKEN: &str = "open sesame";
 
-/// A toy behind a port of its own.
+/// An in-memory node served on its own port.
 pub(crate) struct House {
     pub(crate) toy: Toy,
     pub(crate) url: String,
@@ -26,12 +25,10 @@ pub(crate) struct House {
 }
 
 impl House {
-    /// With default options.
     pub(crate) async fn open() -> Self {
         Self::with(Toy::default(), ApiOptions::new(TOKEN)).await
     }
 
-    /// Over this toy, with these options.
     pub(crate) async fn with(toy: Toy, options: ApiOptions) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
@@ -55,17 +52,17 @@ impl House {
         self.bare(method, path).bearer_auth(TOKEN)
     }
 
-    /// The JSON that a GET answers.
+    /// GETs `path` and returns the JSON of a 200 response.
     pub(crate) async fn get(&self, path: &str) -> Value {
         json(self.knock(Method::GET, path).send().await.expect("an answer"), 200).await
     }
 
-    /// The answer to a POST of this JSON.
+    /// POSTs a JSON body.
     pub(crate) async fn post(&self, path: &str, body: &Value) -> Response {
         self.knock(Method::POST, path).json(body).send().await.expect("an answer")
     }
 
-    /// Closes the door; returns when it is closed.
+    /// Shuts the server down and waits for it.
     pub(crate) async fn close(mut self) {
         drop(self.stop.take());
         let closed = tokio::time::timeout(Duration::from_secs(60), self.serving).await;
@@ -73,7 +70,7 @@ impl House {
     }
 }
 
-/// The JSON of an answer that has this status.
+/// Asserts the status and returns the JSON body.
 pub(crate) async fn json(response: Response, status: u16) -> Value {
     let got = response.status().as_u16();
     let text = response.text().await.expect("a body");
@@ -81,7 +78,7 @@ pub(crate) async fn json(response: Response, status: u16) -> Value {
     serde_json::from_str(&text).expect("JSON")
 }
 
-/// The problem that an answer carries; it must be whole and of this kind.
+/// Asserts that the response is a well-formed problem of this kind, and returns it.
 pub(crate) async fn problem(response: Response, kind: ProblemKind) -> Problem {
     let status = response.status().as_u16();
     let trace = response.headers()["quorate-trace"].to_str().expect("text").to_owned();
@@ -90,25 +87,24 @@ pub(crate) async fn problem(response: Response, kind: ProblemKind) -> Problem {
     assert_eq!(problem.kind, kind, "{problem:?}");
     assert_eq!(problem.status, status, "the body repeats the status");
     assert_eq!(problem.trace.map(|trace| trace.to_string()), Some(trace));
-    assert!(!problem.next.is_empty(), "{problem:?} says what to try");
+    assert!(!problem.next.is_empty(), "{problem:?} has no next step");
     problem
 }
 
-/// Server-sent events of an answer, as (id, event, data).
+/// Reads server-sent events as (id, event, data).
 pub(crate) struct Sent {
     response: Response,
     text: String,
 }
 
 impl Sent {
-    /// Of a stream.
     pub(crate) fn of(response: Response) -> Self {
         assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         Self { response, text: String::new() }
     }
 
-    /// The next one; none when the stream has ended.
+    /// Returns the next event, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<(String, String, Value)> {
         loop {
             if let Some((frame, rest)) = self.text.split_once("\n\n") {

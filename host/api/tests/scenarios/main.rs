@@ -1,6 +1,6 @@
-//! The HTTP door over a toy cluster, and the Rust client at the same door.
+//! Tests of the HTTP API and the Rust client against an in-memory node.
 
-#![expect(clippy::expect_used, reason = "a scenario that cannot go on must stop")]
+#![expect(clippy::expect_used, reason = "a failed step fails the test")]
 
 mod backups;
 mod calls;

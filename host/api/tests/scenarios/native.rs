@@ -1,4 +1,4 @@
-//! The native stream, from the client's end and by hand.
+//! The native stream, through the client and over raw sockets.
 
 use std::time::Duration;
 
@@ -130,7 +130,7 @@ async fn a_link_goes_on_at_another_node_and_does_nothing_twice() {
 async fn a_bound_lease_ends_with_its_stream_and_the_lock_goes_on() {
     let house = House::open().await;
     let (one, two) = (link(&house).await, link(&house).await);
-    // More than a stream has room for, were they still bound to it.
+    // Exceeds the stream's limit of bound leases, unless revoking unbinds them.
     for _ in 0..1_100 {
         let over = one.grant(SPACE, "app/lock", TTL).await.expect("granted").lease;
         one.bind(SPACE, over).await;
@@ -149,7 +149,7 @@ async fn a_bound_lease_ends_with_its_stream_and_the_lock_goes_on() {
         inside.asked.iter().filter(|(one, _)| format!("{one:?}").contains("Acquire")).count() == 2
     };
     house.toy.until(waits).await;
-    // The holder goes without a word.
+    // The holder disconnects without releasing.
     drop(one);
     let (second, two) = waiting.await.expect("no panic");
     assert!(second > first);
@@ -193,14 +193,14 @@ async fn only_the_token_opens_the_stream() {
     let options = ClientOptions::new([house.url.clone()], Some("wrong".to_owned()));
     let refused = Client::new(options).expect("an address").connect_stream().await;
     assert_eq!(refused.expect_err("no").kind(), Some(ProblemKind::Unauthorized));
-    // While it is changed, another node may take the old one still.
+    // During a token rotation, another node may still accept the old token.
     let changed = House::with(Toy::default(), ApiOptions::new("changed")).await;
     client(&[&changed.url, &house.url]).connect_stream().await.expect("by the second node");
     let plain = house.knock(reqwest::Method::GET, "/v1/stream").send().await.expect("an answer");
     crate::house::problem(plain, ProblemKind::Invalid).await;
 }
 
-/// A stream that is asked for by hand.
+/// Requests the upgrade on a raw socket.
 async fn socket(house: &House) -> TcpStream {
     let address = house.url.strip_prefix("http://").expect("our own");
     let mut socket = TcpStream::connect(address).await.expect("a port");
@@ -250,7 +250,7 @@ async fn a_stream_that_talks_nonsense_ends_and_nothing_is_allocated_for_it() {
         socket.read_to_end(&mut answer).await.expect("it ends");
         let answer = String::from_utf8_lossy(&answer);
         assert!(answer.starts_with("HTTP/1.1 101 "), "{answer}");
-        assert!(answer.ends_with("\r\n\r\n"), "no word after the head");
+        assert!(answer.ends_with("\r\n\r\n"), "nothing follows the headers");
     }
 }
 

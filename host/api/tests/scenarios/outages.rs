@@ -1,4 +1,4 @@
-//! Native streams whose connection breaks, or whose node falls silent.
+//! Native streams whose connection breaks, or whose node stops responding.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ const SOON: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Line {
     Whole,
-    /// Nothing passes, and neither end is told.
+    /// Traffic stops, and neither side notices.
     Silent,
-    /// The client is told, and the node is not.
+    /// The client sees a disconnect, and the node does not.
     Cut,
 }
 
-/// One connection to a house, and no other after it.
+/// A proxy that accepts a single connection to a server.
 struct Relay {
     url: String,
     line: watch::Sender<Line>,
@@ -47,7 +47,7 @@ impl Relay {
                 broken = state.wait_for(|line| *line != Line::Whole) => broken.map_or(Line::Cut, |line| *line),
             };
             let _near = (broken == Line::Silent).then_some(near);
-            // What is left stands until the test ends.
+            // Hold the remaining sockets open until the test ends.
             state.wait_for(|_line| false).await.expect_err("the test has ended");
         });
         Self { url, line }
@@ -61,7 +61,7 @@ async fn a_lock_is_lost_with_its_connection_and_given_back() {
     let one = client(&[&relay.url, &house.url]).connect_stream().await.expect("connected");
     let held = one.lock(SPACE, "app/lock", TTL).await.expect("free");
     relay.line.send_replace(Line::Cut);
-    timeout(SOON, held.lease().lost()).await.expect("before its next sign of life");
+    timeout(SOON, held.lease().lost()).await.expect("before the next keepalive");
     let two = link(&house).await;
     let next = timeout(SOON, two.lock(SPACE, "app/lock", TTL)).await.expect("before its term ends");
     assert!(next.expect("handed over").token() > held.token());
@@ -90,7 +90,7 @@ async fn a_node_without_a_quorum_is_left_for_one_that_has_one() {
     let (cut_off, whole) = (House::open().await, House::open().await);
     let link = client(&[&cut_off.url, &whole.url]).connect_stream().await.expect("connected");
     let bound = link.lease(SPACE, "app", TTL).await.expect("granted");
-    // A leader that changes is no reason to leave.
+    // A leader change must not cause a reconnect.
     cut_off.toy.refuse(Refusal::Unavailable("the leader changed".to_owned()));
     link.put(SPACE, "app/a", "0".into()).await.expect_err("this once");
     link.put(SPACE, "app/a", "0".into()).await.expect("by the same node");

@@ -1,4 +1,4 @@
-//! Policies: shipped, sent along, or stored before.
+//! Applying policies: built in, uploaded, or stored as a blob.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ async fn a_slot_takes_a_policy_by_name_by_bytes_or_by_digest() {
     let applied = body_of(house.post("/v1/policies/balancer", &body).await, 200).await;
     assert_eq!((&applied["name"], &applied["digest"]), (&json!("again"), &json!(digest)));
     let mut now = applied;
-    // One node says how it stands by now, and the other says nothing.
+    // One node reports its current status, and the other is unreachable.
     now["nodes"] = json!({ "1": "its component is being fetched", "2": "it does not answer" });
     assert_eq!(house.get("/v1/policies").await["policies"][0], now);
 }

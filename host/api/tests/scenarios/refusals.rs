@@ -1,4 +1,4 @@
-//! Every refusal has a status, and says what to try.
+//! Every error has its own status code and suggests a next step.
 
 use quorate_types::Refusal;
 use quorate_types::problem::ProblemKind;

@@ -1,4 +1,4 @@
-//! Events: in order, resumed without a gap, refused where they are lost.
+//! Event streams: ordering, resumption, compaction and limits.
 
 use quorate_api::ApiOptions;
 use quorate_types::problem::ProblemKind;
@@ -67,7 +67,7 @@ async fn streams_are_bounded_and_give_their_place_back() {
     assert_eq!(crowded.status(), 503);
     problem(crowded, ProblemKind::Busy).await;
     drop(first);
-    // The door notices at its next word; until then it may still be crowded.
+    // The server notices the disconnect at its next write, and is full until then.
     let freed = async {
         while events(&house, "", None).await.status() != 200 {
             submit(&house, "a").await;

@@ -237,7 +237,7 @@ async fn a_watch_outlives_a_lost_leader() {
     assert_eq!(why["waits"], "no agent has offered a slot");
     house.toy.act(|inside| {
         inside.answer(Request::Cancel(TaskId::new(0, 1))).expect("cancelled");
-        // The read that follows the event meets no leader; the one after that does.
+        // The read after the event finds no leader; the retry succeeds.
         inside.refusals.push_back(Refusal::Unavailable("election".to_owned()));
     });
     assert_eq!(sent.next().await.expect("the end").2["state"], "cancelled");

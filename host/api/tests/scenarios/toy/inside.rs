@@ -1,4 +1,4 @@
-//! What the toy remembers, and the rules by which it changes.
+//! The state of the in-memory node, and how requests change it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,35 +16,29 @@ use quorate_types::{
     Submission, TaskId, TaskSpec, TaskState, Term, Time, Token,
 };
 
-/// What a lease lasts, milliseconds; nothing here lets one end.
+/// The reported lease term. Leases never expire here.
 const TERM_MS: u64 = 5_000;
 
-/// What its one node says of the policy in use.
+/// The status that the node reports for the active policy.
 const FETCHING: &str = "its component is being fetched";
 
-/// What it remembers.
 pub(crate) struct Inside {
-    /// Every task.
     pub(crate) tasks: BTreeMap<TaskId, TaskView>,
-    /// Every agent.
     pub(crate) agents: BTreeMap<AgentId, AgentView>,
-    /// All that happened.
     pub(crate) events: Vec<Event>,
-    /// Events up to this index are forgotten.
+    /// Events up to this index are compacted.
     pub(crate) compacted: u64,
-    /// Every call that came.
     pub(crate) calls: Vec<CallSpec>,
-    /// Calls that were dropped before their end.
+    /// Calls that were cancelled before they finished.
     pub(crate) calls_dropped: usize,
-    /// Every question that came, with its deadline.
+    /// All requests received, with their deadlines.
     pub(crate) asked: Vec<(Request, u64)>,
-    /// Answers to the next questions, in place of the true ones.
+    /// Errors to return for the next requests.
     pub(crate) refusals: VecDeque<Refusal>,
-    /// Whether the node says that it is ready.
+    /// The reason that the node is not ready, if any.
     pub(crate) not_ready: Option<String>,
-    /// Whether keys under `slow/` wait, as those of a group without a leader do.
+    /// Whether keys under `slow/` block, like those of a group without a leader.
     pub(crate) slow: bool,
-    /// Every blob.
     pub(crate) blobs: BTreeMap<Digest, Bytes>,
     /// Keys, leases, locks and elections.
     pub(crate) ledger: Ledger,
@@ -76,7 +70,7 @@ impl Default for Inside {
 }
 
 impl Inside {
-    /// The true answer.
+    /// Executes a request.
     pub(crate) fn answer(&mut self, request: Request) -> Result<Reply, Refusal> {
         match request {
             Request::Submit(batch) => {
@@ -119,7 +113,7 @@ impl Inside {
                 self.held(id, token)?;
                 Ok(Reply::Renewed(TERM_MS))
             }
-            Request::Vouch(..) => Err(Refusal::Invalid("nothing is compared here".to_owned())),
+            Request::Vouch(..) => Err(Refusal::Invalid("attestation is not supported here".to_owned())),
             Request::Complete(id, token, result) => {
                 self.end(id, Some(token), TaskState::Completed, Some(result))
             }
@@ -154,12 +148,12 @@ impl Inside {
             | Request::Decisions(_)
             | Request::PolicyArms
             | Request::PreparePolicy { .. } => {
-                Err(Refusal::Invalid("no door asks this here".to_owned()))
+                Err(Refusal::Invalid("this request is not supported here".to_owned()))
             }
         }
     }
 
-    /// What an entry about keys comes to.
+    /// Applies a key-value command to the ledger.
     pub(crate) fn kv(&mut self, command: ShardCommand) -> Reply {
         let entry = Command::from(command).encode(Time(1));
         let index = Index(self.ledger.index().0 + 1);
@@ -195,11 +189,11 @@ impl Inside {
     }
 
     fn submit(&mut self, Submission { spec, nonce }: Submission) -> Result<Submitted, Refusal> {
-        assert_ne!(nonce, (0, 0, 0), "a door tells submissions without keys apart");
+        assert_ne!(nonce, (0, 0, 0), "the server assigns each submission a nonce");
         if let Some(key) = &spec.idempotency_key {
             let scoped = (spec.namespace.clone(), key.clone());
             if let Some(id) = self.keys.get(&scoped) {
-                // A trace says who asked when, not what was asked.
+                // The trace id is not part of a submission's identity.
                 let known = TaskSpec { trace: spec.trace, ..self.tasks[id].spec.clone() };
                 if known == spec {
                     return Ok(Submitted { id: *id, existed: true });

@@ -1,6 +1,5 @@
-//! A door that works, in memory, on one node: enough of a cluster for every route
-//! to be asked in earnest. It keeps its promises (keys, tokens, lives, order of
-//! events), so that a scenario shows what a user would see.
+//! An in-memory, single-node service that supports every route. It honours idempotency keys,
+//! fencing tokens, incarnations and event order, so tests see what a user would.
 
 mod inside;
 
@@ -21,7 +20,7 @@ use tokio::sync::watch;
 
 pub(crate) use inside::Inside;
 
-/// The door; clones share everything.
+/// A shared handle to the in-memory node.
 #[derive(Clone)]
 pub(crate) struct Toy(Arc<Shared>);
 
@@ -40,12 +39,12 @@ impl Default for Toy {
 }
 
 impl Toy {
-    /// What it remembers.
+    /// Locks the node's state.
     pub(crate) fn inside(&self) -> MutexGuard<'_, Inside> {
-        self.0.inside.lock().expect("no test panics while it looks")
+        self.0.inside.lock().expect("the lock is not poisoned")
     }
 
-    /// Does all this at once, before anyone sees it.
+    /// Changes the state atomically, then wakes waiters.
     pub(crate) fn act(&self, act: impl FnOnce(&mut Inside)) {
         act(&mut self.inside());
         self.tell();
@@ -55,12 +54,12 @@ impl Toy {
         self.0.changed.send_modify(|count| *count += 1);
     }
 
-    /// Refuses the next question.
+    /// Fails the next request with this error.
     pub(crate) fn refuse(&self, refusal: Refusal) {
         self.inside().refusals.push_back(refusal);
     }
 
-    /// Returns when this holds.
+    /// Waits until the predicate holds.
     pub(crate) async fn until(&self, holds: impl Fn(&Inside) -> bool) {
         let mut changed = self.0.changed.subscribe();
         while !holds(&self.inside()) {
@@ -104,7 +103,7 @@ impl Door for Toy {
         let pieces = match inside.refusals.pop_front() {
             Some(refusal) => vec![Err(refusal)],
             None => {
-                // The toy has lost its blobs: what is asked for with them breaks off.
+                // A backup that includes blobs fails midway.
                 let lost = Refusal::Unavailable("the disk".to_owned());
                 let rest = if blobs { Err(lost) } else { Ok(Bytes::from_static(b" and shards")) };
                 vec![Ok(Bytes::from_static(b"system")), rest]

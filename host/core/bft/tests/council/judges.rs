@@ -1,4 +1,4 @@
-//! What must hold, whoever lies: judged from what honest members say and decide.
+//! Safety and liveness checks over what honest members send and decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,25 +7,24 @@ use quorate_bft::{Decision, Members, Message};
 use quorate_proof::council::{Certificate, Evidence, Seat, Signed, Statement, Step, VoteKey};
 use quorate_types::Digest;
 
-/// All judges.
 pub(crate) struct Judges {
-    /// The members from these heights on.
+    /// Validator sets, by first height.
     members: BTreeMap<u64, Members>,
-    /// Keys by place.
+    /// Keys by process number.
     keys: Vec<VoteKey>,
     liars: BTreeSet<Seat>,
     submitted: BTreeSet<Digest>,
-    /// Those that were looked at.
+    /// Certificates already verified.
     certificates: Vec<Certificate>,
-    /// By height; the first to decide it.
+    /// The first value decided at each height.
     decided: BTreeMap<u64, Digest>,
     /// At which height each member has decided each command.
     by_member: BTreeMap<Seat, BTreeMap<Digest, u64>>,
     said: BTreeMap<(Seat, u64, u32, Step), Statement>,
-    /// Who has named whom.
+    /// Pairs of accuser and accused.
     accused: BTreeSet<(Seat, Seat)>,
     rounds: u32,
-    /// The heights that were decided when an honest member first met a misdeed.
+    /// The number of decided heights when a fault first reached an honest member.
     misdeed_at: Option<u64>,
     parted: bool,
     broken: Option<String>,
@@ -50,18 +49,18 @@ impl Judges {
         }
     }
 
-    /// Who votes at a height, as far as it is decided.
+    /// The validator set of a height, as far as it is decided.
     fn members_at(&self, height: u64) -> &Members {
         let found = self.members.range(..=height).next_back();
         found.map(|(_since, members)| members).unwrap()
     }
 
-    /// Who votes by now.
+    /// The latest validator set.
     pub(crate) fn newest(&self) -> &Members {
         self.members_at(u64::MAX)
     }
 
-    /// How many members the council has had.
+    /// The size of each validator set so far.
     pub(crate) fn sizes(&self) -> impl Iterator<Item = usize> {
         self.members.values().map(|members| members.council().members.len())
     }
@@ -82,7 +81,7 @@ impl Judges {
         self.broken.get_or_insert(what);
     }
 
-    /// An honest member says something: never two things on one step, whatever it forgot.
+    /// Checks that an honest member never equivocates, even across restarts.
     pub(crate) fn hears(&mut self, from: Seat, message: &Message) {
         let key = self.keys[usize::from(from.0)];
         let own = |signed: &Signed| {
@@ -102,7 +101,7 @@ impl Judges {
         let Some(said) = said else { return };
         let before = *self.said.entry((from, said.height, said.round, said.step)).or_insert(said);
         if before != said {
-            self.breaks(format!("honest {from} said {before:?} and {said:?}"));
+            self.breaks(format!("honest {from} signed both {before:?} and {said:?}"));
         }
     }
 
@@ -133,9 +132,9 @@ impl Judges {
         for command in commands {
             let digest = Digest::of(command);
             if !self.submitted.contains(&digest) {
-                self.breaks(format!("{seat} decided what nobody has asked for"));
+                self.breaks(format!("{seat} decided a command that was never submitted"));
             }
-            // What was decided is told again after a restart.
+            // Decisions are reported again after a restart.
             let known = self.by_member.entry(seat).or_default();
             if *known.entry(digest).or_insert(height) != height {
                 self.breaks(format!("{seat} decided one command twice"));
@@ -151,7 +150,7 @@ impl Judges {
             Some(liar) if self.liars.contains(&liar) => {
                 self.accused.insert((by, liar));
             }
-            named => self.breaks(format!("{by} names {named:?} by {evidence:?}")),
+            named => self.breaks(format!("{by} wrongly accuses {named:?} with {evidence:?}")),
         }
     }
 
@@ -160,7 +159,7 @@ impl Judges {
         all.filter(|seat| self.is_honest(*seat))
     }
 
-    /// Whether every honest member has decided all that was asked for.
+    /// Whether every honest member has decided all submitted commands.
     pub(crate) fn all_done(&self) -> bool {
         let done = |seat: Seat| {
             let decided = self.by_member.get(&seat);
@@ -171,17 +170,17 @@ impl Judges {
         self.honest().all(done)
     }
 
-    /// One tells this while something that it has said at the height is not on disk: where that is part of the
-    /// quorum, there may be none after a loss of power.
+    /// Called when a member reports a decision while a vote of that height is not durable. If its
+    /// vote is in the certificate, a power loss could undo the quorum.
     pub(crate) fn early(&mut self, seat: Seat, certificate: &Certificate) {
         let own = self.members_at(certificate.height).seat_of(self.keys[usize::from(seat.0)]);
         if certificate.signatures.iter().any(|(signer, _signature)| Some(*signer) == own) {
-            self.breaks(format!("{seat} tells a decision before its own vote for it is on disk"));
+            self.breaks(format!("{seat} reported a decision before its own vote was durable"));
         }
     }
 
     pub(crate) fn late(&mut self) {
-        self.breaks("in peace not all was decided".to_owned());
+        self.breaks("commands stayed undecided after the faults ended".to_owned());
     }
 
     pub(crate) fn broken(&self) -> Option<&str> {
@@ -192,13 +191,13 @@ impl Judges {
         self.parted
     }
 
-    /// A misdeed has reached an honest member: something false, or nothing where something was due.
+    /// Records that a Byzantine fault, a false or withheld message, reached an honest member.
     pub(crate) fn misdeed(&mut self) {
         let heights = self.heights();
         self.misdeed_at.get_or_insert(heights);
     }
 
-    /// Whether a misdeed was met, and the council went on for three heights after that.
+    /// Whether a fault occurred and at least three more heights were decided.
     pub(crate) fn counts(&self) -> bool {
         self.misdeed_at.is_some_and(|at| self.heights() >= at + 3)
     }
@@ -207,7 +206,7 @@ impl Judges {
         u64::try_from(self.decided.len()).unwrap()
     }
 
-    /// How many liars somebody has named.
+    /// The number of members that were accused.
     pub(crate) fn accused(&self) -> usize {
         self.accused.iter().map(|(_by, liar)| liar).collect::<BTreeSet<_>>().len()
     }

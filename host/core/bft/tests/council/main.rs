@@ -1,4 +1,4 @@
-//! Councils under seeds: members that lie, links that lose, disks that forget, and judges that see all.
+//! Seeded council simulations with Byzantine members, message loss and crashes.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed test")]
 
@@ -18,10 +18,9 @@ use quorate_types::Character;
 use quorate_types::rng::Rng;
 use world::World;
 
-/// The cores that a test run is given.
 const THREADS: usize = 2;
-/// Scenarios by size. One counts only where a misdeed has reached an honest member, and three heights
-/// followed.
+/// Scenarios per council size. A scenario counts only if a Byzantine fault reached an honest member
+/// and three more heights were decided.
 const SCENARIOS: [(u8, u64); 3] = [(4, 6_000), (7, 2_000), (10, 2_000)];
 
 /// The percentage of the scenarios to run. `.ci/soak councils` sets `QUORATE_SCENARIOS_PERCENT` to 100.
@@ -31,13 +30,13 @@ fn percent() -> u64 {
     asked.and_then(|percent| percent.parse().ok()).unwrap_or(2)
 }
 
-/// One of all, by chance.
+/// A random Byzantine behaviour.
 fn character(rng: &mut Rng) -> Character {
     let all = u64::try_from(Character::ALL.len()).unwrap();
     Character::ALL[usize::try_from(rng.below(all)).unwrap()]
 }
 
-/// A council of this size with as many liars, for some seconds of trouble and some of peace.
+/// Runs a council with Byzantine members through a faulty period and then a stable one.
 fn run(members: u8, seed: u64, liars: usize) -> World {
     run_with(members, seed, liars, Faults::default())
 }
@@ -74,14 +73,14 @@ fn liars_change_nothing() {
             });
         };
         say(&format!(
-            "{members} members: {counted} scenarios of {all} count, {heights} heights, {named} liars named"
+            "{members} members: {counted} of {all} scenarios count, {heights} heights, {named} accused"
         ));
-        assert!(4 * counted >= 3 * all, "{members} members: too many scenarios say nothing");
-        assert!(named > 0, "nobody was named");
+        assert!(4 * counted >= 3 * all, "{members} members: too few scenarios count");
+        assert!(named > 0, "no equivocator was accused");
     }
 }
 
-/// No member hears both of what such a liar says, and nothing goes slowly enough for any to be asked.
+/// No member receives both conflicting votes directly, and heights end before any status exchange.
 #[test]
 fn who_says_two_things_is_named_by_everybody() {
     for members in [4, 7, 10] {
@@ -96,7 +95,7 @@ fn who_says_two_things_is_named_by_everybody() {
     }
 }
 
-/// What a scenario came to: whether it counts, itself, its heights, and the liars that were named.
+/// Runs a scenario. Returns whether it counts, 1, its heights, and the number of members accused.
 fn judged(members: u8, seed: u64) -> [u64; 4] {
     let world = run(members, seed, liars_max(usize::from(members)));
     let judges = &world.judges;
@@ -107,16 +106,15 @@ fn judged(members: u8, seed: u64) -> [u64; 4] {
     [u64::from(judges.counts()), 1, judges.heights(), named]
 }
 
-/// Past the test runner, which would keep what a passing test prints to itself.
+/// Prints directly, bypassing the test runner's output capture.
 fn say(text: &str) {
-    // Where nobody reads it there is nothing to prove.
     writeln!(std::io::stderr(), "{text}").ok();
 }
 
-/// Plants a bug.
+/// Enables an injected bug.
 type Plant = fn(&mut Faults);
 
-/// Bugs by their names. Each must be found within a thousand seeds.
+/// Injected bugs by name. Each must be found within a thousand seeds.
 const BUGS: [(&str, Plant); 11] = [
     ("quorum-small", |faults| faults.quorum_small = true),
     ("votes-early", |faults| faults.votes_early = true),
@@ -159,11 +157,11 @@ fn one_liar_too_many_parts_a_council() {
             world.trouble(Duration::from_secs(2));
             world.judges.is_parted()
         };
-        assert!((0..200).any(parts), "{members} members with {liars} liars never fell apart");
+        assert!((0..200).any(parts), "{members} members, {liars} Byzantine: no fork");
     }
 }
 
-/// Runs each of so many numbers, on every core.
+/// Calls `run` for each number below `numbers`, in parallel.
 fn for_each(numbers: u64, run: impl Fn(u64) + Sync) {
     let next = AtomicU64::new(0);
     std::thread::scope(|scope| {
@@ -194,13 +192,13 @@ fn members_come_and_go_and_nothing_is_decided_twice() {
     assert_eq!(sizes.into_inner().unwrap(), (4..=10).collect());
 }
 
-/// A twin in each seat, and so in each place of the order in which members lead, and the five processes
-/// parted in two in each way, three times after each other for about a round.
+/// Puts a twin at each validator index, and so at each position in the proposer order, and splits
+/// the five processes in every way, for three consecutive phases of about one round.
 #[test]
 fn twins_under_every_plan_of_partitions_part_nobody() {
     const PLANS: u64 = 4 * 16 * 16 * 16;
     for_each((PLANS / 8 * percent() / 100).max(64), |number| {
-        // No factor of theirs is one of the step's, so that none comes twice.
+        // The step is coprime to `PLANS`, so no plan repeats.
         let plan = number * 10_007 % PLANS;
         let sides = [plan / 4, plan / 64, plan / 1024];
         let sides = sides.map(|sides| u16::try_from(sides % 16 * 2).unwrap());
@@ -232,5 +230,5 @@ fn one_decision_takes_three_hops() {
     let mut world = World::new(4, Rng::new(1));
     world.peace(Duration::from_secs(5));
     assert_eq!(world.judges.broken(), None);
-    assert_eq!(world.judges.rounds(), 0, "nobody was waited for");
+    assert_eq!(world.judges.rounds(), 0, "no round timed out");
 }

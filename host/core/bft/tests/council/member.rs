@@ -1,4 +1,4 @@
-//! One member of four by itself: what it makes of each thing that it hears.
+//! Tests of a single replica in a council of four, driven message by message.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ struct Member {
     members: Members,
     signers: Vec<Signer>,
     now: Time,
-    /// What was decided last.
+    /// The last decided value.
     parent: Digest,
 }
 
@@ -39,7 +39,7 @@ impl Member {
         Self::with_window(seat, 4096)
     }
 
-    /// One whose log begins anew after so many heights.
+    /// A member that checkpoints every `window` heights.
     fn with_window(seat: u8, window: u64) -> Self {
         let signers: Vec<Signer> = (1..=4).map(|seed| Signer::from_seed([seed; 32])).collect();
         let keys = signers.iter().map(Signer::key).collect();
@@ -57,7 +57,7 @@ impl Member {
         let replica = Replica::restored(config, 0, []).unwrap();
         let (now, parent) = (Time::from_millis(1), Digest::default());
         let mut member = Self { replica, seat, members, signers, now, parent };
-        // Its first word on how far it is.
+        // Discard the initial status.
         member.replica.tick(now);
         member.effects();
         member
@@ -67,7 +67,7 @@ impl Member {
         std::iter::from_fn(|| self.replica.poll_effect()).collect()
     }
 
-    /// What it tells the others: each thing once.
+    /// The messages sent to one peer, so that each broadcast appears once.
     fn says(&mut self) -> Vec<Message> {
         let other = self.signers[usize::from((self.seat + 1) % 4)].key();
         let told = self.effects().into_iter().filter_map(|effect| {
@@ -77,7 +77,7 @@ impl Member {
         told.collect()
     }
 
-    /// Its own votes among that, by step.
+    /// The member's own votes among those messages.
     fn votes(&mut self) -> Vec<(Step, Option<Digest>)> {
         let seat = Seat(self.seat);
         let own = self.says().into_iter().filter_map(|message| {
@@ -110,7 +110,7 @@ impl Member {
         self.members.council().sign(&self.signers[usize::from(by)], said)
     }
 
-    /// A vote of the open height, from its member.
+    /// Delivers a vote for the current height from its signer.
     fn hears_vote(&mut self, by: u8, round: u32, step: Step, value: Option<Digest>) {
         let vote = self.signed(by, (self.replica.height(), round), step, value);
         self.hears(by, Message::Vote(vote));
@@ -124,7 +124,7 @@ impl Member {
         (Message::Proposal { signed, body, polka: None }, value)
     }
 
-    /// Whether it votes for this.
+    /// Proposes `batch` and returns whether the member prevotes for it.
     fn takes(&mut self, batch: &Batch) -> bool {
         let (message, value) = self.proposal(batch);
         let leader = self.members.council().proposer(self.replica.height(), 0).0;
@@ -135,12 +135,12 @@ impl Member {
         }
     }
 
-    /// Others show it that these were decided.
+    /// Delivers a certified decision of these commands.
     fn learns(&mut self, commands: Vec<Bytes>) {
         self.adopts(commands);
     }
 
-    /// The same, with what it does then.
+    /// Like `learns`, but returns the effects.
     fn adopts(&mut self, commands: Vec<Bytes>) -> Vec<Effect> {
         let (height, parent) = (self.replica.height(), self.parent);
         let (body, value) = bodied(&Batch { parent, commands, amendment: None });
@@ -152,7 +152,7 @@ impl Member {
         self.effects()
     }
 
-    /// At which of the next heights its log begins anew.
+    /// Decides `heights` heights and returns those that caused a checkpoint.
     fn forgets(&mut self, heights: u64) -> Vec<u64> {
         let anew = |height: &u64| {
             let effects = self.adopts(vec![command(&height.to_string())]);
@@ -165,7 +165,7 @@ impl Member {
         Batch { parent: self.parent, commands, amendment: None }
     }
 
-    /// What it says next on how far it is.
+    /// Advances one status interval and returns the status sent.
     fn tells(&mut self) -> Option<Status> {
         self.now += STATUS;
         self.replica.tick(self.now);
@@ -175,7 +175,7 @@ impl Member {
         })
     }
 
-    /// How often it says how far it is, in this time.
+    /// Counts the status messages sent during `span`.
     fn statuses(&mut self, span: Duration) -> usize {
         let end = self.now + span;
         let mut count = 0;
@@ -193,7 +193,7 @@ fn operator() -> Signer {
     Signer::from_seed([99; 32])
 }
 
-/// A change that the operator wants.
+/// A reconfiguration signed by the operator.
 fn wanted(members: &Members, change: Change) -> Amendment {
     let signed = members.sign(&change, &operator()).unwrap();
     let warrant = members.warrant(&change, &[signed]).unwrap();
@@ -229,7 +229,7 @@ fn only_what_is_sound_gets_a_vote() {
         ("too many", with(many(4097, 8)), false),
         ("a large one", with(many(1, COMMAND_BYTES_MAX + 1)), false),
         ("too much", with(many(BATCH_BYTES_MAX / COMMAND_BYTES_MAX + 1, COMMAND_BYTES_MAX)), false),
-        ("a change that nobody wants", Batch { amendment: Some(forged), ..sound.clone() }, false),
+        ("an unauthorized change", Batch { amendment: Some(forged), ..sound.clone() }, false),
     ] {
         let mut member = Member::new(0);
         member.learns(vec![command("known")]);
@@ -301,7 +301,7 @@ fn a_proposal_needs_no_commands_that_are_there() {
     member.hears(1, outline.clone());
     assert_eq!((member.votes(), member.replica.poll_timeout()), (vec![], Some(member.now)));
     member.replica.tick(member.now);
-    assert!(matches!(member.says()[..], [Message::Status(_)]), "it asks for the whole");
+    assert!(matches!(member.says()[..], [Message::Status(_)]), "it requests the full proposal");
     member.hears(1, outline.clone());
     assert_ne!(member.replica.poll_timeout(), Some(member.now), "and does so once");
     member.hears(2, Message::Commands(vec![other]));
@@ -322,7 +322,7 @@ fn a_proposal_of_more_than_may_be_is_not_put_together() {
         member.effects();
         let digests = vec![Digest::of(&command); times];
         member.hears(1, Message::Outline { signed, digests, amendment: None, polka: None });
-        assert_eq!(member.effects(), [], "nothing is kept of it, and nothing said");
+        assert_eq!(member.effects(), [], "nothing is logged or sent");
     }
 }
 
@@ -354,7 +354,7 @@ fn signatures_are_looked_at_where_they_may_change_something() {
     };
     assert_eq!(heard(1, Step::Prevote), (1, vec![]), "the proposal, and no vote yet");
     assert_eq!(heard(2, Step::Prevote), (3, vec![(Step::Precommit, value)]), "both at once");
-    assert_eq!(heard(3, Step::Prevote), (3, vec![]), "it says nothing new");
+    assert_eq!(heard(3, Step::Prevote), (3, vec![]), "the quorum is already reached");
     assert_eq!(heard(1, Step::Precommit), (3, vec![]));
     assert_eq!(heard(2, Step::Precommit), (5, vec![]));
     assert_eq!(member.replica.height(), 2);
@@ -383,10 +383,10 @@ fn who_contradicts_himself_is_named_at_once() {
     member.hears_vote(1, 0, Step::Prevote, one);
     assert_eq!(member.liars(), []);
     member.hears_vote(1, 0, Step::Prevote, one);
-    assert_eq!(member.liars(), [], "it may say a thing twice");
+    assert_eq!(member.liars(), [], "a duplicate is not equivocation");
     member.hears_vote(1, 0, Step::Prevote, other);
     assert_eq!(member.liars(), [1]);
-    // The same by another's word, who has heard the other half.
+    // The conflicting vote may also be relayed by another member.
     let mut member = Member::new(0);
     member.hears_vote(1, 0, Step::Prevote, one);
     let shown = member.signed(1, (1, 0), Step::Prevote, other);
@@ -432,7 +432,7 @@ fn who_leads_waits_for_something_to_propose() {
     assert!(member.says().iter().any(is_proposal));
 }
 
-/// How long after there was something to decide it gives this height's leader up.
+/// Measures the proposal timeout of the current height.
 fn patience(member: &mut Member) -> Duration {
     let (begun, text) = (member.now, format!("{}", member.replica.height()));
     member.hears(1, Message::Commands(vec![command(&text)]));
@@ -454,7 +454,7 @@ fn who_has_let_its_turn_go_by_is_waited_for_less() {
         (0..4).for_each(|nth| member.learns(vec![command(&format!("{nth} of {}", member.now))]));
     };
     assert_eq!(patience(&mut member), ms(100));
-    // Who else is there votes for nothing, and the one that is missing is not waited for.
+    // The others vote nil, and the member does not wait for the suspected proposer.
     member.hears_vote(2, 0, Step::Prevote, None);
     member.hears_vote(3, 0, Step::Prevote, None);
     assert_eq!(member.votes(), [(Step::Precommit, None)]);
@@ -490,7 +490,7 @@ fn whoever_asks_again_and_again_is_answered_seldom() {
     assert_eq!(answered, 64);
     member.now += STATUS;
     assert_eq!(answers(&mut member, 1), 1);
-    // What is open has many messages.
+    // Replies about the current height are larger, so their limit is lower.
     member.hears(2, Message::Commands(vec![command("open")]));
     let batch = member.batch(vec![command("open")]);
     assert!(member.takes(&batch));
@@ -580,7 +580,7 @@ fn a_late_word_against_the_decision_is_shown_to_all() {
     let shown = |effects: Vec<Effect>| {
         effects.iter().filter(|effect| matches!(effect, Effect::Send { .. })).count()
     };
-    assert_eq!(shown(late(&mut member, 1, Some(Digest::of(b"x")))), 0, "that round is nobody's");
+    assert_eq!(shown(late(&mut member, 1, Some(Digest::of(b"x")))), 0, "a later round is ignored");
     assert_eq!(shown(late(&mut member, 0, value)), 0, "it was for the same");
     let both = late(&mut member, 0, Some(Digest::of(b"other")));
     assert!(both.iter().any(|effect| matches!(effect, Effect::Accuse { .. })), "{both:?}");
@@ -605,7 +605,7 @@ fn a_stray_is_shown_once() {
 
 #[test]
 fn what_comes_early_is_kept_for_the_next_height() {
-    // The most that is kept of one member.
+    // Messages buffered per member.
     const EARLY: u32 = 64;
     for (before, is_kept) in [(EARLY - 1, true), (EARLY, false)] {
         let mut member = Member::new(0);
@@ -648,7 +648,7 @@ fn a_member_that_is_idle_says_so_seldom() {
     assert_eq!(member.statuses(second), 10, "there is something to decide");
 }
 
-/// How far a member is, as programs said it that knew of no liars.
+/// `Status` as encoded by releases without the equivocator bitmask.
 #[derive(Serialize)]
 struct Older {
     height: u64,

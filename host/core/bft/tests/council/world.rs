@@ -1,4 +1,4 @@
-//! A council on an event heap: virtual time, links and disks under one seed.
+//! A discrete-event council simulator: virtual time, network and disks, driven by one seed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,51 +14,50 @@ use quorate_types::{Character, Time};
 
 use crate::judges::Judges;
 
-/// After so few heights logs begin anew, and who is late is told from what was kept.
+/// A small checkpoint interval, so that lagging members need the archive.
 const WINDOW: u64 = 3;
 
 enum Event {
     Arrives(usize, VoteKey, Box<Message>),
     Wakes(usize, u32),
-    /// So many records of this life are on disk.
+    /// The disk has synced this many records for this incarnation.
     Synced(usize, u32, u64),
     Starts(usize),
     Crashes(usize),
-    /// Its clock goes forward by so much, microseconds.
+    /// A process's clock jumps forward by this many microseconds.
     Jumps(usize, u64),
-    /// It crashes as soon as something it wrote is not on disk yet.
+    /// A process crashes as soon as it has an unsynced record.
     Ambush(usize),
     Submits,
-    /// The operator wants the members changed.
+    /// The operator submits a reconfiguration.
     Amends,
-    /// Whoever has no answer asks again.
+    /// Clients retry their commands.
     Repeats,
 }
 
-/// A process with a key; a twin's has two. Whoever begins as a member has the seat of its number, the others
-/// follow and may become members.
+/// A process with a key; a twin has two processes. A genesis member's validator index is its
+/// number. The other processes follow and may become members.
 struct Place {
     seat: Seat,
     liar: Option<Liar>,
-    /// It deals only with members of even, or odd, seats.
+    /// Restricts the process to even or odd validators.
     parity: Option<u8>,
     replica: Option<Replica>,
     life: u32,
-    /// So many records before these were let go.
+    /// The number of purged records.
     forgotten: u64,
     records: Vec<Record>,
-    /// What it says by some of them, by their numbers.
+    /// Signed positions that are not durable yet, by record number.
     marks: BTreeMap<u64, Mark>,
     guard: Option<Mark>,
     durable: u64,
-    /// What it knows to be decided.
     archive: BTreeMap<u64, Decision>,
-    /// On which side it is in each phase, where the world is parted by a plan.
+    /// The process's side in each phase of a partition plan.
     sides: Vec<bool>,
-    /// What waits for the disk.
+    /// Effects that wait for the disk.
     held: Vec<(u64, Effect)>,
     wakes_at: Option<Time>,
-    /// By how much its clock is ahead of the world's.
+    /// The process's clock skew.
     ahead: Duration,
 }
 
@@ -72,11 +71,10 @@ impl Place {
     }
 }
 
-/// The world.
 pub(crate) struct World {
     now: Time,
     rng: Rng,
-    /// As it began.
+    /// The genesis validator set.
     members: Members,
     operator: Signer,
     signers: Vec<Signer>,
@@ -86,15 +84,14 @@ pub(crate) struct World {
     loss_ppm: u32,
     slowest_us: u64,
     parted: bool,
-    /// How long a phase of the plan lasts; zero where there is none.
+    /// The length of a partition phase; zero without a plan.
     phase: Duration,
-    /// All lose power when the next decision is told.
+    /// Whether all processes lose power at the next reported decision.
     blackout: bool,
-    /// Nothing fails any more.
+    /// Whether fault injection has ended.
     peaceful: bool,
     commands: Vec<Bytes>,
     trace: u64,
-    /// Bugs that every member has.
     faults: Faults,
     pub(crate) judges: Judges,
 }
@@ -104,7 +101,7 @@ impl World {
         Self::with_followers(members, 0, rng)
     }
 
-    /// A council, and some who may join it.
+    /// A council, plus followers that may join it.
     pub(crate) fn with_followers(members: u8, followers: u8, rng: Rng) -> Self {
         let signers: Vec<Signer> =
             (0..members + followers).map(|seat| Signer::from_seed([seat + 1; 32])).collect();
@@ -169,12 +166,12 @@ impl World {
         self.queue.insert((self.now + Duration::from_micros(us), self.events), event);
     }
 
-    /// All members have these bugs.
+    /// Injects these bugs into all members.
     pub(crate) fn plant(&mut self, faults: Faults) {
         self.faults = faults;
     }
 
-    /// From now on this member lies.
+    /// Makes a member Byzantine.
     pub(crate) fn corrupt(&mut self, seat: u8, character: Character) {
         let at = usize::from(seat);
         self.judges.lies(Seat(seat));
@@ -190,13 +187,13 @@ impl World {
         Liar::new(character, self.signers[at].clone(), self.rng.fork())
     }
 
-    /// Honest members of even seats do not hear those of odd ones.
+    /// Partitions the honest members by the parity of their index.
     pub(crate) fn part(&mut self) {
         self.parted = true;
     }
 
-    /// In each phase members hear only their own side: a bit of `sides` for each place, from the first on. All
-    /// hear each other after the last.
+    /// Runs a partition plan. Each of `sides` is one phase, with a bit per process. The network
+    /// heals after the last phase.
     pub(crate) fn part_by(&mut self, phase: Duration, sides: &[u16]) {
         self.phase = phase;
         for (at, place) in self.places.iter_mut().enumerate() {
@@ -207,13 +204,13 @@ impl World {
         self.run(end, |_world| false);
     }
 
-    /// The operator wants other members, so many times while there is trouble.
+    /// Schedules `changes` reconfigurations, evenly spread over `span`.
     pub(crate) fn amend(&mut self, changes: u64, span: Duration) {
         let apart = u64::try_from(span.as_micros()).unwrap() / changes;
         (0..changes).for_each(|change| self.after(change * apart, Event::Amends));
     }
 
-    /// A log that was copied some records ago, and is put back.
+    /// Restores a replica from a log that lacks its last `records` records.
     pub(crate) fn put_old_log_back(&self, at: usize, records: usize) -> Result<Replica, BadLog> {
         let place = &self.places[at];
         let older = place.records.len().saturating_sub(records);
@@ -221,7 +218,7 @@ impl World {
         Replica::restored(config, place.forgotten, place.records[..older].iter().cloned())
     }
 
-    /// Links lose and delay, members crash, and clients ask.
+    /// Runs with client commands, message loss, delays and crashes.
     pub(crate) fn trouble(&mut self, span: Duration) {
         self.loss_ppm = u32::try_from(self.rng.below(200_000)).unwrap();
         self.slowest_us = 100 + self.rng.below(10_000);
@@ -248,7 +245,7 @@ impl World {
         self.run(end, |_world| false);
     }
 
-    /// Nothing fails any more but who lies: all that was asked for must be decided in this time.
+    /// Runs with only Byzantine faults. All submitted commands must be decided in this time.
     pub(crate) fn peace(&mut self, within: Duration) {
         (self.loss_ppm, self.slowest_us, self.peaceful) = (0, 1_000, true);
         for command in 0..2 {
@@ -265,7 +262,7 @@ impl World {
         }
     }
 
-    /// Whether every honest member comes to name this one.
+    /// Whether every honest member accuses this member in time.
     pub(crate) fn names(&mut self, liar: u8, within: Duration) -> bool {
         let end = self.now + within;
         self.run(end, |world| world.judges.all_name(Seat(liar)));
@@ -276,7 +273,7 @@ impl World {
         self.trace
     }
 
-    /// Where everybody is.
+    /// Describes the state of every process.
     pub(crate) fn told(&self) -> String {
         let place = |place: &Place| {
             format!("{}: {:?} {:?}\n", place.seat, place.character(), place.replica)
@@ -355,7 +352,7 @@ impl World {
                 let amendment = Amendment { change, warrant };
                 for at in 0..self.places.len() {
                     let amendment = amendment.clone();
-                    // There may be no room for it, or another under way; and some are late.
+                    // The change may be invalid, another may be pending, or the member may lag.
                     self.act(at, |replica, now| replica.amend(now, amendment).unwrap_or(()));
                 }
             }
@@ -370,13 +367,13 @@ impl World {
         }
     }
 
-    /// One of all places.
+    /// A random process.
     fn anybody(&mut self) -> usize {
         let places = u64::try_from(self.places.len()).unwrap();
         usize::try_from(self.rng.below(places)).unwrap()
     }
 
-    /// Some change of the newest members, which may be none that can be made.
+    /// A random change to the latest validator set, not necessarily a valid one.
     fn change(&mut self) -> Change {
         let members = self.judges.newest().council().members.clone();
         let keys: Vec<VoteKey> = self.signers.iter().map(Signer::key).collect();
@@ -422,7 +419,7 @@ impl World {
         place.life += 1;
         place.wakes_at = None;
         place.held.clear();
-        // Of what was not synced some may be there all the same.
+        // Some unsynced records may survive the crash.
         let (durable, all) = (place.durable, place.written());
         let mut left = durable + self.rng.below(all - durable + 1);
         if place.character() == Some(Character::Amnesiac) {
@@ -435,7 +432,7 @@ impl World {
         self.after(away, Event::Starts(at));
     }
 
-    /// Has a member do something, and does what follows.
+    /// Calls into a replica and executes the resulting effects.
     fn act(&mut self, at: usize, what: impl FnOnce(&mut Replica, Time)) {
         let now = self.now + self.places[at].ahead;
         let Some(replica) = &mut self.places[at].replica else { return };
@@ -469,7 +466,7 @@ impl World {
         }
         let place = &mut self.places[at];
         let due = place.replica.as_ref().and_then(Replica::poll_timeout);
-        // Whoever starts may hear others before it comes to do what it had begun.
+        // After a restart, messages may arrive before the replayed outputs run.
         let soon = Duration::from_micros(1 + self.rng.below(200));
         let due = due.map(|due| due.max(now + soon));
         if let Some(due) = due.filter(|due| place.wakes_at.is_none_or(|at| *due < at)) {
@@ -486,7 +483,7 @@ impl World {
         match effect {
             Effect::Send { to: key, message, .. } => {
                 let Some(to) = self.signers.iter().position(|signer| signer.key() == key) else {
-                    unreachable!("nobody has another key")
+                    unreachable!("every key belongs to a process")
                 };
                 let to = Seat(u8::try_from(to).unwrap());
                 let Some(liar) = &mut self.places[at].liar else {
@@ -495,7 +492,8 @@ impl World {
                 };
                 let character = liar.character();
                 let lies = liar.says(self.members.council(), seat, to, message.clone());
-                // A twin's other self has spoken as well; and what an amnesiac has forgotten was said.
+                // A twin misbehaves once its other copy has sent too, and an amnesiac once it has
+                // restarted.
                 let is_other =
                     |one: &Place| one.seat == seat && one.parity != self.places[at].parity;
                 let has_spoken = |one: &Place| one.liar.as_ref().is_some_and(Liar::has_spoken);
@@ -537,11 +535,11 @@ impl World {
                 self.judges.accuses(seat, liar, &evidence);
             }
             Effect::Accuse { .. } => {}
-            Effect::Log { .. } => unreachable!("it was kept"),
+            Effect::Log { .. } => unreachable!("log effects are handled earlier"),
         }
     }
 
-    /// Where a plan parts the world: whether these two are on one side now.
+    /// Whether two processes are on the same side of the current partition phase.
     fn are_together(&self, one: usize, other: usize) -> bool {
         let phase =
             self.now.since(Time::from_millis(1)).as_micros() / self.phase.as_micros().max(1);
@@ -557,7 +555,7 @@ impl World {
             let meets = |parity: Option<u8>, other: Seat| parity.is_none_or(|of| other.0 % 2 == of);
             let apart =
                 self.parted && honest && there.liar.is_none() && seat.0 % 2 != there.seat.0 % 2;
-            // Twins of different members keep to their own side as well.
+            // Twins of different members also stay on their own side.
             let sides = self.places[from].parity.zip(there.parity);
             let strangers = sides.is_some_and(|(one, other)| one != other);
             let meet = match sides {
