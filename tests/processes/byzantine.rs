@@ -169,7 +169,7 @@ async fn council_decides_under_every_byzantine_behavior() {
     let old = client([cluster.urls()[TWIN].clone()], &token);
     let status = old.council().await.expect("a reply");
     let barred = status.barred.unwrap_or_default();
-    assert!(barred.contains("has said more than its log knows"), "{barred}");
+    assert!(barred.contains("lacks votes that this member signed"), "{barred}");
     assert_eq!(Some(decided(&old, last).await), first, "it follows");
     assert_certificates_checked(dir.path(), &urls, &token);
 }

@@ -12,36 +12,10 @@
 
 #![forbid(unsafe_code)]
 
-mod agents;
-mod backup;
-mod blobs;
-mod calls;
-mod changes;
-mod cluster;
-mod council;
-mod events;
-mod failure;
-mod feed;
-mod fresh;
-mod guard;
-mod input;
-mod kv;
-mod leases;
-mod library;
-mod locks;
-mod membership;
-mod meter;
-mod numbers;
-mod options;
-mod outbox;
-mod params;
 mod routes;
 mod serve;
-mod state;
-mod stream;
-mod tasks;
-mod watch;
+mod server;
 
-pub use options::{ApiOptions, Secret};
-pub use params::unknown;
 pub use serve::{ServeError, serve};
+pub use server::options::{ApiOptions, Secret};
+pub use server::params::unknown;

@@ -1,5 +1,22 @@
 //! The router, and the route table served at `GET /v1`. A test requests every row of the table.
 
+mod agents;
+mod backup;
+mod blobs;
+mod calls;
+mod cluster;
+mod council;
+mod events;
+mod kv;
+mod kv_watch;
+mod leases;
+mod locks;
+mod membership;
+mod plugins;
+mod stream;
+mod task_watch;
+mod tasks;
+
 use std::sync::Arc;
 
 use axum::Router;
@@ -14,14 +31,10 @@ use quorate_types::metrics::Page;
 use quorate_types::problem::{Problem, ProblemKind};
 use serde::Serialize;
 
-use crate::failure::{Answer, Failure};
-use crate::guard::{HEALTH_PATH, READY_PATH, guard, is_trusted};
-use crate::locks::{Election, Lock};
-use crate::state::Shared;
-use crate::{
-    agents, backup, blobs, calls, cluster, council, events, kv, leases, library, locks, membership,
-    stream, tasks, watch,
-};
+use self::locks::{Election, Lock};
+use crate::server::error::{ApiError, ApiResult};
+use crate::server::middleware::{HEALTH_PATH, READY_PATH, is_trusted, middleware};
+use crate::server::state::Shared;
 
 /// A row of `GET /v1`.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -122,21 +135,13 @@ pub(crate) const ROUTES: &[Route] = &[
         "/v1/policies/{slot}/decisions",
         "this node's recent routing decisions and their inputs: ?limit=",
     ),
-    route(
-        "GET",
-        "/v1/plugins",
-        "list trusted publishers and registered plugins: ?consistency=",
-    ),
+    route("GET", "/v1/plugins", "list trusted publishers and registered plugins: ?consistency="),
     route(
         "POST",
         "/v1/plugins",
         "{trust: {key, name, grants}}, {distrust: KEY}, {add: {name, version, publisher, digest, size}}, {remove: [NAME, VERSION]}",
     ),
-    route(
-        "GET",
-        "/v1/audit",
-        "list changes and denials, newest first: ?limit= &consistency=",
-    ),
+    route("GET", "/v1/audit", "list changes and denials, newest first: ?limit= &consistency="),
     route(
         "POST",
         "/v1/decisions",
@@ -153,11 +158,7 @@ pub(crate) const ROUTES: &[Route] = &[
         "get a decision and its certificate, as CBOR for `quorate bft verify`",
     ),
     route("GET", "/v1/decisions:watch", "SSE: ?after=HEIGHT &topic=; resume by Last-Event-ID"),
-    route(
-        "GET",
-        "/v1/council",
-        "council status: members, height and detected Byzantine members",
-    ),
+    route("GET", "/v1/council", "council status: members, height and detected Byzantine members"),
     route("GET", "/v1/council/chain", "the decisions that reconfigured the council, as CBOR"),
     route(
         "POST",
@@ -240,9 +241,9 @@ async fn healthz() -> Response {
     axum::Json(serde_json::json!({ "status": "alive" })).into_response()
 }
 
-async fn readyz(State(api): State<Shared>, headers: HeaderMap) -> Answer {
+async fn readyz(State(api): State<Shared>, headers: HeaderMap) -> ApiResult {
     // The reason may name files and nodes, so only authenticated clients see it.
-    api.door.ready().map_err(|why| match is_trusted(&api, &headers) {
+    api.node.ready().map_err(|why| match is_trusted(&api, &headers) {
         true => Refusal::Unavailable(why),
         false => Refusal::Unavailable("this node is not ready to serve".to_owned()),
     })?;
@@ -253,20 +254,16 @@ async fn metrics(State(api): State<Shared>) -> Response {
     let mut page = Page::default();
     let build = [([("version", env!("CARGO_PKG_VERSION"))], 1)];
     page.gauges("quorate_build_info", "The binary's version, as a label.", build);
-    let text = page.into_text() + &api.door.metrics() + &api.meter.text();
+    let text = page.into_text() + &api.node.metrics() + &api.metrics.text();
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }
 
-async fn no_route() -> Failure {
-    Failure::from(Problem::new(
-        ProblemKind::NotFound,
-        "unknown route",
-        "GET /v1 lists the routes",
-    ))
+async fn no_route() -> ApiError {
+    ApiError::from(Problem::new(ProblemKind::NotFound, "unknown route", "GET /v1 lists the routes"))
 }
 
-async fn no_method() -> Failure {
-    Failure::from(Problem::new(
+async fn no_method() -> ApiError {
+    ApiError::from(Problem::new(
         ProblemKind::MethodNotAllowed,
         "method not allowed for this route",
         "the Allow header names the methods; GET /v1 lists the routes",
@@ -281,7 +278,7 @@ pub(crate) fn router(api: Shared) -> Router {
         .route("/v1/tasks/{id}", get(tasks::one))
         .route("/v1/tasks/{id}/why", get(tasks::why))
         .route("/v1/tasks/{id}/progress", get(tasks::progress))
-        .route("/v1/tasks/{id}/watch", get(watch::watch))
+        .route("/v1/tasks/{id}/watch", get(task_watch::watch))
         .route("/v1/tasks/{id}/cancel", post(tasks::cancel))
         .route("/v1/tasks/{id}/renew", post(tasks::renew))
         .route("/v1/tasks/{id}/complete", post(tasks::complete))
@@ -303,17 +300,17 @@ pub(crate) fn router(api: Shared) -> Router {
         .route("/v1/cluster/feature-level", post(membership::level))
         .route("/v1/policies", get(cluster::policies))
         .route("/v1/policies/{slot}", post(cluster::apply))
-        .route("/v1/policies/{slot}/{steer}", post(cluster::steer))
-        .route("/v1/policies/{slot}/trial", get(cluster::trial))
+        .route("/v1/policies/{slot}/{steer}", post(cluster::control_rollout))
+        .route("/v1/policies/{slot}/trial", get(cluster::canary))
         .route("/v1/policies/{slot}/decisions", get(cluster::decisions))
-        .route("/v1/plugins", get(library::library).post(library::change))
-        .route("/v1/audit", get(library::audit))
+        .route("/v1/plugins", get(plugins::registry).post(plugins::change))
+        .route("/v1/audit", get(plugins::audit))
         .route("/v1/decisions", post(council::decide).get(council::list))
         .route("/v1/decisions/{height}", get(council::proof))
         .route("/v1/decisions:watch", get(council::watch))
-        .route("/v1/council", get(council::standing))
+        .route("/v1/council", get(council::status))
         .route("/v1/council/chain", get(council::chain))
-        .route("/v1/council/members", post(council::amend))
+        .route("/v1/council/members", post(council::reconfigure))
         .route("/v1/events", get(events::events))
         .route("/v1/kv", get(kv::range).delete(kv::delete_range))
         .route("/v1/kv/{*key}", get(kv::one).put(kv::put).delete(kv::delete))
@@ -322,11 +319,11 @@ pub(crate) fn router(api: Shared) -> Router {
         .route("/v1/kv:watch", get(kv::watch))
         .route("/v1/leases", post(leases::grant).get(leases::list))
         .route("/v1/leases/{id}", get(leases::one).delete(leases::revoke))
-        .route("/v1/leases/{id}/keep", post(leases::keep))
+        .route("/v1/leases/{id}/keep", post(leases::keep_alive))
         .route("/v1/locks", get(locks::list::<Lock>))
         .route(
             "/v1/locks/{*name}",
-            get(locks::show::<Lock>).post(locks::acquire::<Lock>).delete(locks::leave::<Lock>),
+            get(locks::show::<Lock>).post(locks::acquire::<Lock>).delete(locks::release::<Lock>),
         )
         .route("/v1/elections", get(locks::list::<Election>))
         .route(
@@ -334,7 +331,7 @@ pub(crate) fn router(api: Shared) -> Router {
             get(locks::show::<Election>)
                 .post(locks::acquire::<Election>)
                 .put(locks::proclaim)
-                .delete(locks::leave::<Election>),
+                .delete(locks::release::<Election>),
         )
         .route("/v1/stream", get(stream::stream))
         .route(HEALTH_PATH, get(healthz))
@@ -342,6 +339,6 @@ pub(crate) fn router(api: Shared) -> Router {
         .route("/metrics", get(metrics))
         .fallback(no_route)
         .method_not_allowed_fallback(no_method)
-        .layer(from_fn_with_state(Arc::clone(&api), guard))
+        .layer(from_fn_with_state(Arc::clone(&api), middleware))
         .with_state(api)
 }

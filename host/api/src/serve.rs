@@ -14,23 +14,23 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use crate::fresh::Fresh;
-use crate::options::ApiOptions;
 use crate::routes::router;
-use crate::state::{Api, Closing};
+use crate::server::id_generator::IdGenerator;
+use crate::server::options::ApiOptions;
+use crate::server::state::{Api, Closing};
 
 /// Time to receive request headers, counted from when the connection became idle. Closes both slow
 /// senders and unused connections. Clients should use a shorter idle timeout.
-const HEAD_WITHIN: Duration = Duration::from_secs(30);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum size of request headers. Ours carry a token, a key and a trace id.
-const HEAD_BYTES_MAX: usize = 64 << 10;
+const HEADER_BYTES_MAX: usize = 64 << 10;
 
 /// Time that requests in flight get to finish at shutdown.
-const CLOSE_WITHIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Backoff after `accept` fails for lack of descriptors or memory, which only others can free.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A failure to start the server.
 #[derive(Debug, thiserror::Error)]
@@ -46,48 +46,48 @@ pub enum ServeError {
 /// The future is boxed, so that the calling crate does not compile every route again.
 pub fn serve(
     listener: TcpListener,
-    door: Arc<dyn Door>,
+    node: Arc<dyn Door>,
     options: ApiOptions,
     shutdown: Pending<()>,
 ) -> Pending<Result<(), ServeError>> {
-    Box::pin(keep_open(listener, door, options, shutdown))
+    Box::pin(accept_loop(listener, node, options, shutdown))
 }
 
-async fn keep_open(
+async fn accept_loop(
     listener: TcpListener,
-    door: Arc<dyn Door>,
+    node: Arc<dyn Door>,
     options: ApiOptions,
     mut shutdown: Pending<()>,
 ) -> Result<(), ServeError> {
-    let fresh = Fresh::new().map_err(ServeError::Entropy)?;
+    let ids = IdGenerator::new().map_err(ServeError::Entropy)?;
     let (close, closing) = watch::channel(false);
-    let room = Arc::new(Semaphore::new(options.connections_max));
-    let router = router(Arc::new(Api::new(door, options, fresh, closing.clone())));
+    let permits = Arc::new(Semaphore::new(options.connections_max));
+    let router = router(Arc::new(Api::new(node, options, ids, closing.clone())));
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
             () = &mut shutdown => break,
-            accepted = accept(&listener, &room) => accepted,
+            accepted = accept(&listener, &permits) => accepted,
             Some(_ended) = connections.join_next() => continue,
         };
         match accepted {
             Ok((stream, permit)) => {
                 let (router, closing) = (router.clone(), Closing::new(closing.clone()));
                 connections.spawn(async move {
-                    converse(stream, router, closing).await;
+                    serve_connection(stream, router, closing).await;
                     drop(permit);
                 });
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
     drop(listener);
     close.send_replace(true);
     let finished = async { while connections.join_next().await.is_some() {} };
-    if tokio::time::timeout(CLOSE_WITHIN, finished).await.is_err() {
+    if tokio::time::timeout(DRAIN_TIMEOUT, finished).await.is_err() {
         tracing::warn!("shutdown timed out; aborting requests in flight");
         connections.shutdown().await;
     }
@@ -96,12 +96,12 @@ async fn keep_open(
 
 type Accepted = io::Result<(TcpStream, tokio::sync::OwnedSemaphorePermit)>;
 
-async fn accept(listener: &TcpListener, room: &Arc<Semaphore>) -> Accepted {
-    let permit = match Arc::clone(room).try_acquire_owned() {
+async fn accept(listener: &TcpListener, permits: &Arc<Semaphore>) -> Accepted {
+    let permit = match Arc::clone(permits).try_acquire_owned() {
         Ok(permit) => permit,
         Err(_full) => {
             tracing::warn!("API connection limit reached; new connections wait");
-            Arc::clone(room).acquire_owned().await.map_err(io::Error::other)?
+            Arc::clone(permits).acquire_owned().await.map_err(io::Error::other)?
         }
     };
     let (stream, _peer) = listener.accept().await?;
@@ -109,13 +109,13 @@ async fn accept(listener: &TcpListener, room: &Arc<Semaphore>) -> Accepted {
     Ok((stream, permit))
 }
 
-async fn converse(stream: TcpStream, router: Router, mut closing: Closing) {
+async fn serve_connection(stream: TcpStream, router: Router, mut closing: Closing) {
     let service = TowerToHyperService::new(router);
     let mut connection = pin!(
         hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_WITHIN)
-            .max_buf_size(HEAD_BYTES_MAX)
+            .header_read_timeout(HEADER_TIMEOUT)
+            .max_buf_size(HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades()
     );

@@ -9,23 +9,22 @@ use quorate_types::http::{Agents, Beat, DEADLINE_MS_MAX, Leases, Register, Regis
 use quorate_types::service::{AgentFilter, Consistency};
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Reply, Request};
 
-use crate::failure::{Answer, Failure};
-use crate::params::{Named, Params};
-use crate::state::{Asked, DEADLINE_MS_DEFAULT, Shared, answered};
-use crate::tasks::{done, json_body};
+use super::tasks::done;
+use crate::server::{
+    ApiError, ApiResult, Context, DEADLINE_MS_DEFAULT, Params, Segment, Shared, fetch, json_body,
+};
 
-/// `POST /v1/agents`
 pub(crate) async fn register(
     State(api): State<Shared>,
-    asked: Asked,
+    ctx: Context,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let Register { namespace, name, capabilities, slots } = json_body(&api, &headers, body).await?;
     if name.is_empty() || capabilities.is_empty() || slots == 0 {
-        return Err(Failure::invalid(
+        return Err(ApiError::invalid(
             "an agent needs a name, at least one capability and at least one slot",
-            "give `name`, `capabilities` and `slots`",
+            "set `name`, `capabilities` and `slots`",
         ));
     }
     let spec = AgentSpec {
@@ -39,80 +38,76 @@ pub(crate) async fn register(
         node_incarnation: Incarnation::default(),
     };
     let Reply::Registered(id, incarnation) =
-        api.ask(Request::Register(spec), asked.deadline_or(DEADLINE_MS_DEFAULT)).await?
+        api.request(Request::Register(spec), ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?
     else {
-        return Err(Failure::unexpected("Registered"));
+        return Err(ApiError::unexpected("Registered"));
     };
     Ok((StatusCode::CREATED, Json(Registered { id, incarnation })).into_response())
 }
 
-/// `GET /v1/agents`
-pub(crate) async fn list(State(api): State<Shared>, asked: Asked, params: Params) -> Answer {
+pub(crate) async fn list(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
     let params = params.only(&["namespace", "capability", "consistency"])?;
     let filter =
         AgentFilter { namespace: params.one("namespace")?, capabilities: params.all("capability") };
     let consistency = params.consistency()?;
-    let agents = answered!(Agents, api, asked, Request::Agents(filter, consistency));
+    let agents = fetch!(Agents, api, ctx, Request::Agents(filter, consistency));
     let stale = consistency == Consistency::Stale;
     Ok(Json(Agents { agents, stale }).into_response())
 }
 
-/// `DELETE /v1/agents/{id}`
 pub(crate) async fn deregister(
     State(api): State<Shared>,
-    Named(id): Named<AgentId>,
-    asked: Asked,
+    Segment(id): Segment<AgentId>,
+    ctx: Context,
     params: Params,
-) -> Answer {
+) -> ApiResult {
     let incarnation = params.only(&["incarnation"])?.one("incarnation")?.ok_or_else(|| {
-        Failure::invalid(
+        ApiError::invalid(
             "missing query parameter `incarnation`",
             "pass ?incarnation= from the registration response or from GET /v1/agents",
         )
     })?;
     let request = Request::Deregister(id, incarnation);
-    done(api.ask(request, asked.deadline_or(DEADLINE_MS_DEFAULT)).await?)
+    done(api.request(request, ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?)
 }
 
-/// `POST /v1/agents/{id}/heartbeat`
 pub(crate) async fn heartbeat(
     State(api): State<Shared>,
-    Named(id): Named<AgentId>,
-    asked: Asked,
+    Segment(id): Segment<AgentId>,
+    ctx: Context,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let Beat { incarnation, reading } = json_body(&api, &headers, body).await?;
     let request = Request::Beat(id, incarnation, reading);
-    done(api.ask(request, asked.deadline_or(DEADLINE_MS_DEFAULT)).await?)
+    done(api.request(request, ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?)
 }
 
-/// `POST /v1/agents/{id}/leases`
 pub(crate) async fn take(
     State(api): State<Shared>,
-    Named(agent): Named<AgentId>,
-    asked: Asked,
+    Segment(agent): Segment<AgentId>,
+    ctx: Context,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let Take { incarnation, max, wait_ms, holding } = json_body(&api, &headers, body).await?;
     if max == 0 || wait_ms > DEADLINE_MS_MAX {
-        return Err(Failure::invalid(
+        return Err(ApiError::invalid(
             format!("cannot take {max} leases within {wait_ms} ms"),
             format!("set max to at least 1 and wait_ms to at most {DEADLINE_MS_MAX}"),
         ));
     }
     let request = Request::Take { agent, incarnation, max, wait_ms, holding };
     // The request deadline starts after the long poll's wait.
-    let deadline_ms = wait_ms + asked.deadline_or(DEADLINE_MS_DEFAULT);
+    let deadline_ms = wait_ms + ctx.deadline_or(DEADLINE_MS_DEFAULT);
     let mut closing = api.closing();
     let reply = tokio::select! {
-        reply = api.ask(request, deadline_ms) => reply?,
+        reply = api.request(request, deadline_ms) => reply?,
         // End the long poll at shutdown, so that the worker moves to another node.
         () = closing.wait() => Reply::Leases(Vec::new()),
     };
     let Reply::Leases(leases) = reply else {
-        return Err(Failure::unexpected("Leases"));
+        return Err(ApiError::unexpected("Leases"));
     };
     Ok(Json(Leases { leases }).into_response())
 }

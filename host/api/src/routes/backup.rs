@@ -12,23 +12,22 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use quorate_types::Refusal;
 
-use crate::failure::{Answer, Failure};
-use crate::params::Params;
-use crate::state::{Closing, Shared};
+use crate::server::{ApiError, ApiResult, Closing, Params, Shared};
 
-/// `GET /v1/cluster/backup`
-pub(crate) async fn backup(State(api): State<Shared>, params: Params) -> Answer {
+pub(crate) async fn backup(State(api): State<Shared>, params: Params) -> ApiResult {
     let params = params.only(&["blobs"])?;
     let blobs = params.one::<bool>("blobs")?.unwrap_or(true);
     let permit = api.backup_permit()?;
-    let mut source = api.door.backup(blobs);
+    let mut source = api.node.backup(blobs);
     // Wait for the first chunk before sending headers, so that an error keeps its status code.
     let first = match source.next().await {
         Some(first) => first?,
-        None => return Err(Failure::from(Refusal::Unavailable("this node is stopping".to_owned()))),
+        None => {
+            return Err(ApiError::from(Refusal::Unavailable("this node is stopping".to_owned())));
+        }
     };
-    let begun = Some((source, Some(first), api.closing(), permit));
-    let frames = stream::unfold(begun, |step| async move {
+    let initial = Some((source, Some(first), api.closing(), permit));
+    let frames = stream::unfold(initial, |step| async move {
         let (mut source, peeked, mut closing, permit) = step?;
         let next = match peeked {
             Some(piece) => Some(Ok(piece)),
@@ -42,11 +41,11 @@ pub(crate) async fn backup(State(api): State<Shared>, params: Params) -> Answer 
         match next? {
             Ok(piece) => Some((Ok(Frame::data(piece)), Some((source, None, closing, permit)))),
             // Abort the response, so that the client cannot mistake it for a complete backup.
-            Err(refusal) => {
-                tracing::warn!(%refusal, "backup stream aborted");
+            Err(error) => {
+                tracing::warn!(%error, "backup stream aborted");
                 // The error closes the connection at once, so let buffered data flush first.
                 tokio::task::yield_now().await;
-                Some((Err::<Frame<Bytes>, _>(io::Error::other(refusal.to_string())), None))
+                Some((Err::<Frame<Bytes>, _>(io::Error::other(error.to_string())), None))
             }
         }
     });

@@ -13,10 +13,7 @@ use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{Digest, Payload, Refusal};
 use std::time::Duration;
 
-use crate::failure::{Answer, Failure};
-use crate::input;
-use crate::params::Named;
-use crate::state::{Api, Asked, Shared, overdue};
+use crate::server::{Api, ApiError, ApiResult, Context, Segment, Shared, body, state::timed_out};
 
 /// A blob is fsynced on two nodes; the largest takes seconds.
 const DEADLINE_MS_DEFAULT: u64 = 60_000;
@@ -24,48 +21,48 @@ const DEADLINE_MS_DEFAULT: u64 = 60_000;
 /// Stores a body of at most `limit` bytes.
 pub(crate) async fn store(
     api: &Api,
-    asked: Asked,
+    ctx: Context,
     headers: &HeaderMap,
     mut body: Body,
     what: &str,
     limit: u64,
-) -> Result<Stored, Failure> {
-    let announced = input::announced(headers, &mut body, what, limit).await?;
-    let deadline_ms = asked.deadline_or(DEADLINE_MS_DEFAULT);
-    let _room = api.blob_permit(announced, deadline_ms).await?;
-    let content = input::read(headers, body, what, limit).await?;
+) -> Result<Stored, ApiError> {
+    let declared_length = body::declared_length(headers, &mut body, what, limit).await?;
+    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
+    let _permit = api.blob_permit(declared_length, deadline_ms).await?;
+    let content = body::read(headers, body, what, limit).await?;
     let size = u64::try_from(content.len()).unwrap_or(u64::MAX);
-    let sha256 = within(deadline_ms, api.door.put_blob(content)).await?;
+    let sha256 = with_deadline(deadline_ms, api.node.put_blob(content)).await?;
     Ok(Stored { sha256, size })
 }
 
 /// Checks that a referenced blob exists, here or on a peer, so that an acknowledged record never
 /// waits for a missing blob.
-pub(crate) async fn check_there(
+pub(crate) async fn check_exists(
     api: &Api,
     what: &str,
     payload: &Payload,
     deadline_ms: u64,
-) -> Result<(), Failure> {
+) -> Result<(), ApiError> {
     let Payload::Blob { digest, size } = payload else { return Ok(()) };
-    let _room = api.blob_permit(*size, deadline_ms).await?;
+    let _permit = api.blob_permit(*size, deadline_ms).await?;
     let found =
-        tokio::time::timeout(Duration::from_millis(deadline_ms), api.door.get_blob(*digest));
+        tokio::time::timeout(Duration::from_millis(deadline_ms), api.node.get_blob(*digest));
     let content = match found.await {
         Ok(Ok(content)) => content,
         Ok(Err(Refusal::NotFound(_))) => {
-            return Err(Failure::from(Problem::new(
+            return Err(ApiError::from(Problem::new(
                 ProblemKind::NotFound,
                 format!("{what} refers to blob {digest}, which no reachable node has"),
                 "upload the blob with PUT /v1/blobs, then retry",
             )));
         }
-        Ok(Err(refusal)) => return Err(refusal.into()),
-        Err(_elapsed) => return Err(overdue()),
+        Ok(Err(error)) => return Err(error.into()),
+        Err(_elapsed) => return Err(timed_out()),
     };
     let got = u64::try_from(content.len()).unwrap_or(u64::MAX);
     if got != *size {
-        return Err(Failure::invalid(
+        return Err(ApiError::invalid(
             format!("{what} refers to blob {digest}, which has {got} bytes, not {size}"),
             "use the size that PUT /v1/blobs returned",
         ));
@@ -73,22 +70,22 @@ pub(crate) async fn check_there(
     Ok(())
 }
 
-async fn within<T>(
+async fn with_deadline<T>(
     deadline_ms: u64,
     answer: impl Future<Output = Result<T, Refusal>>,
-) -> Result<T, Failure> {
+) -> Result<T, ApiError> {
     let answer = tokio::time::timeout(Duration::from_millis(deadline_ms), answer).await;
-    Ok(answer.map_err(|_elapsed| overdue())??)
+    Ok(answer.map_err(|_elapsed| timed_out())??)
 }
 
 /// `PUT /v1/blobs`, `POST /v1/blobs`
 pub(crate) async fn put(
     State(api): State<Shared>,
-    asked: Asked,
+    ctx: Context,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
-    let stored = store(&api, asked, &headers, body, "the blob", BLOB_BYTES_MAX).await?;
+) -> ApiResult {
+    let stored = store(&api, ctx, &headers, body, "the blob", BLOB_BYTES_MAX).await?;
     let location = [("location", format!("/v1/blobs/{}", stored.sha256))];
     Ok((StatusCode::CREATED, location, Json(stored)).into_response())
 }
@@ -96,11 +93,11 @@ pub(crate) async fn put(
 /// `GET /v1/blobs/{sha256}`, and `HEAD`
 pub(crate) async fn get(
     State(api): State<Shared>,
-    Named(digest): Named<Digest>,
-    asked: Asked,
-) -> Answer {
-    let deadline_ms = asked.deadline_or(DEADLINE_MS_DEFAULT);
-    let content: Bytes = within(deadline_ms, api.door.get_blob(digest)).await?;
+    Segment(digest): Segment<Digest>,
+    ctx: Context,
+) -> ApiResult {
+    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
+    let content: Bytes = with_deadline(deadline_ms, api.node.get_blob(digest)).await?;
     let headers = [
         (CONTENT_TYPE, "application/octet-stream".to_owned()),
         (ETAG, format!("\"{digest}\"")),

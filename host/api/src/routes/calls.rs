@@ -24,31 +24,27 @@ use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, PolicyEpoch, Refusal};
 use tokio::time::Instant;
 
-use crate::failure::{Answer, Failure};
-use crate::input;
-use crate::params::{Named, Params};
-use crate::state::{Asked, DEADLINE_MS_DEFAULT, Shared, checked_deadline, overdue};
-
-/// Time past the deadline after which the node counts as stuck.
-const GRACE: Duration = Duration::from_millis(500);
+use crate::server::{
+    ApiError, ApiResult, Context, DEADLINE_MS_DEFAULT, Params, Segment, Shared, body, state::GRACE,
+    state::checked_deadline, state::timed_out,
+};
 
 /// The agent that replied, the policy epoch and the number of attempts.
-type Signed = (AgentId, PolicyEpoch, u32);
+type Routing = (AgentId, PolicyEpoch, u32);
 
-/// `POST /v1/call/{capability}`
 pub(crate) async fn call(
     State(api): State<Shared>,
-    Named(capability): Named<String>,
-    asked: Asked,
+    Segment(capability): Segment<String>,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let known = ["capability", "namespace", "deadline_ms", "idempotent", "stream", "key"];
     let params = params.only(&known)?;
     let deadline_ms = match params.one::<u64>("deadline_ms")? {
         Some(given) => checked_deadline(Some(given))?,
-        None => asked.deadline_or(DEADLINE_MS_DEFAULT),
+        None => ctx.deadline_or(DEADLINE_MS_DEFAULT),
     };
     let streamed = params.one::<bool>("stream")?.unwrap_or(false);
     let limit = u64::try_from(CALL_BYTES_MAX).unwrap_or(u64::MAX);
@@ -57,19 +53,19 @@ pub(crate) async fn call(
         namespace: params.one("namespace")?.unwrap_or_else(|| NAMESPACE_DEFAULT.to_owned()),
         capabilities: std::iter::once(capability).chain(params.all("capability")).collect(),
         content_type: content_type.unwrap_or("application/octet-stream").to_owned(),
-        body: input::read(&headers, body, "the body of a call", limit).await?,
+        body: body::read(&headers, body, "the body of a call", limit).await?,
         deadline_ms,
         idempotent: params.one::<bool>("idempotent")?.unwrap_or(false),
-        trace: asked.trace,
+        trace: ctx.trace,
         key: params.one("key")?,
     };
     let mut source = Events {
         until: Instant::now() + Duration::from_millis(deadline_ms) + GRACE,
-        source: api.door.call(spec),
+        source: api.node.call(spec),
     };
     // Wait for the first event before sending headers, so that an error keeps its status code.
     let first = source.next().await?;
-    if streamed { Ok(stream_of(source, first)) } else { whole(source, first).await }
+    if streamed { Ok(stream_of(source, first)) } else { buffered(source, first).await }
 }
 
 /// The events of a call, bounded by its deadline.
@@ -79,17 +75,17 @@ struct Events {
 }
 
 impl Events {
-    async fn next(&mut self) -> Result<CallEvent, Failure> {
+    async fn next(&mut self) -> Result<CallEvent, ApiError> {
         let event = tokio::time::timeout_at(self.until, self.source.next()).await;
         let cut = || Refusal::Agent("the reply ended unexpectedly".to_owned());
-        Ok(event.map_err(|_elapsed| overdue())?.ok_or_else(cut)??)
+        Ok(event.map_err(|_elapsed| timed_out())?.ok_or_else(cut)??)
     }
 }
 
-async fn whole(mut source: Events, first: CallEvent) -> Answer {
+async fn buffered(mut source: Events, first: CallEvent) -> ApiResult {
     let mut reply = BytesMut::new();
     let mut event = first;
-    let signed = loop {
+    let routing = loop {
         match event {
             CallEvent::Done { agent, policy_epoch, attempts } => {
                 break (agent, policy_epoch, attempts);
@@ -109,11 +105,11 @@ async fn whole(mut source: Events, first: CallEvent) -> Answer {
         event = source.next().await?;
     };
     let mut response = (StatusCode::OK, reply.freeze()).into_response();
-    sign(response.headers_mut(), signed);
+    add_headers(response.headers_mut(), routing);
     Ok(response)
 }
 
-fn sign(headers: &mut HeaderMap, (agent, epoch, attempts): Signed) {
+fn add_headers(headers: &mut HeaderMap, (agent, epoch, attempts): Routing) {
     let values = [
         (HEADER_AGENT, agent.to_string()),
         (HEADER_POLICY_EPOCH, epoch.0.to_string()),
@@ -137,11 +133,11 @@ fn stream_of(source: Events, first: CallEvent) -> Response {
             Ok(CallEvent::Chunk(chunk)) => Some((Ok(Frame::data(chunk)), Some((source, None)))),
             Ok(CallEvent::Done { agent, policy_epoch, attempts }) => {
                 let mut trailers = HeaderMap::new();
-                sign(&mut trailers, (agent, policy_epoch, attempts));
+                add_headers(&mut trailers, (agent, policy_epoch, attempts));
                 Some((Ok::<Frame<Bytes>, io::Error>(Frame::trailers(trailers)), None))
             }
-            Err(failure) => {
-                let detail = failure.problem().detail.clone();
+            Err(error) => {
+                let detail = error.problem().detail.clone();
                 tracing::info!(detail, "streamed reply aborted");
                 // The error closes the connection at once, so let buffered data flush first.
                 tokio::task::yield_now().await;

@@ -15,73 +15,69 @@ use quorate_types::service::{Consistency, Steer};
 use quorate_types::view::{NodeView, PolicyView};
 use quorate_types::{Digest, Reply, Request};
 
-use crate::blobs;
-use crate::failure::{Answer, Failure};
-use crate::params::{Named, Params, unknown};
-use crate::state::{Api, Asked, Shared, answered};
-use crate::tasks::json_body;
+use super::blobs;
+use crate::server::{
+    Api, ApiError, ApiResult, Context, Params, Segment, Shared, fetch, json_body, params::unknown,
+};
 
 /// The maximum deadline, because every member compiles a component before it is applied.
 const APPLY_MS_DEFAULT: u64 = DEADLINE_MS_MAX;
 
 const DECISIONS_DEFAULT: u32 = 100;
 
-/// `GET /v1/members`
-pub(crate) async fn members(State(api): State<Shared>, asked: Asked) -> Answer {
-    let members = answered!(Members, api, asked, Request::Members);
+pub(crate) async fn members(State(api): State<Shared>, ctx: Context) -> ApiResult {
+    let members = fetch!(Members, api, ctx, Request::Members);
     Ok(Json(Members { members }).into_response())
 }
 
-/// `GET /v1/cluster`
-pub(crate) async fn cluster(State(api): State<Shared>, asked: Asked) -> Answer {
-    let nodes = answered!(Cluster, api, asked, Request::Cluster);
+pub(crate) async fn cluster(State(api): State<Shared>, ctx: Context) -> ApiResult {
+    let nodes = fetch!(Cluster, api, ctx, Request::Cluster);
     Ok(Json(Cluster { nodes }).into_response())
 }
 
-/// `GET /v1/policies`
-pub(crate) async fn policies(State(api): State<Shared>, asked: Asked, params: Params) -> Answer {
+pub(crate) async fn policies(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
     let consistency = params.only(&["consistency"])?.consistency()?;
-    let mut policies = answered!(Policies, api, asked, Request::Policies(consistency));
+    let mut policies = fetch!(Policies, api, ctx, Request::Policies(consistency));
     let stale = consistency == Consistency::Stale;
     if !stale {
-        let nodes = answered!(Cluster, api, asked, Request::Cluster);
-        policies.iter_mut().for_each(|policy| tell_stands(policy, &nodes));
+        let nodes = fetch!(Cluster, api, ctx, Request::Cluster);
+        policies.iter_mut().for_each(|policy| refresh_statuses(policy, &nodes));
     }
     Ok(Json(Policies { policies, stale }).into_response())
 }
 
 /// Replaces each node's recorded policy status with the status that the node reports now.
-fn tell_stands(policy: &mut PolicyView, nodes: &[NodeView]) {
+fn refresh_statuses(policy: &mut PolicyView, nodes: &[NodeView]) {
     // The status recorded when the policy was applied may be stale.
-    for (node, said) in &mut policy.nodes {
+    for (node, status) in &mut policy.nodes {
         if nodes.iter().all(|view| view.node != *node) {
-            "it does not answer".clone_into(said);
+            "it does not answer".clone_into(status);
         }
     }
-    let said = nodes.iter().filter_map(|view| Some((view.node, view.policies.get(&policy.slot)?)));
-    policy.nodes.extend(said.map(|(node, said)| (node, said.clone())));
+    let status =
+        nodes.iter().filter_map(|view| Some((view.node, view.policies.get(&policy.slot)?)));
+    policy.nodes.extend(status.map(|(node, status)| (node, status.clone())));
 }
 
-/// `POST /v1/policies/{slot}`
 pub(crate) async fn apply(
     State(api): State<Shared>,
-    Named(slot): Named<String>,
-    asked: Asked,
+    Segment(slot): Segment<String>,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let json = headers
         .get(CONTENT_TYPE)
         .and_then(|value| value.to_str().ok())
         .is_some_and(|value| value.to_ascii_lowercase().starts_with("application/json"));
     let chosen = if json {
         params.only(&[])?;
-        chosen(&api, asked, json_body(&api, &headers, body).await?).await?
+        resolve(&api, ctx, json_body(&api, &headers, body).await?).await?
     } else {
-        sent(
+        upload(
             &api,
-            asked,
+            ctx,
             &params.only(&["name", "force", "allow_slow", "plan", "config"])?,
             &headers,
             body,
@@ -90,22 +86,22 @@ pub(crate) async fn apply(
     };
     let ((name, digest), ApplyPolicy { force, allow_slow, plan, config, .. }) = chosen;
     let request = Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config };
-    let Reply::Applied(policy) = api.ask(request, asked.deadline_or(APPLY_MS_DEFAULT)).await?
+    let Reply::Applied(policy) = api.request(request, ctx.deadline_or(APPLY_MS_DEFAULT)).await?
     else {
-        return Err(Failure::unexpected("Applied"));
+        return Err(ApiError::unexpected("Applied"));
     };
     Ok(Json(policy).into_response())
 }
 
 /// `POST /v1/policies/{slot}/{steer}`: `promote`, `keep`, `rollback`
-pub(crate) async fn steer(
+pub(crate) async fn control_rollout(
     State(api): State<Shared>,
     path: Result<Path<(String, String)>, PathRejection>,
-    asked: Asked,
+    ctx: Context,
     params: Params,
-) -> Answer {
+) -> ApiResult {
     let Path((slot, steer)) = path.map_err(|bad| {
-        Failure::invalid(format!("the path is wrong: {bad}"), "encode the path as UTF-8")
+        ApiError::invalid(format!("invalid path: {bad}"), "encode the path as UTF-8")
     })?;
     let steer = match steer.as_str() {
         "promote" => Steer::Promote,
@@ -114,55 +110,53 @@ pub(crate) async fn steer(
         other => {
             let next = unknown(other, &["promote", "keep", "rollback"]);
             let what = format!("unknown rollout action `{other}`");
-            return Err(Failure::from(Problem::new(ProblemKind::NotFound, what, next)));
+            return Err(ApiError::from(Problem::new(ProblemKind::NotFound, what, next)));
         }
     };
     let epoch = params.only(&["epoch"])?.one("epoch")?.ok_or_else(|| {
-        Failure::invalid(
+        ApiError::invalid(
             "missing query parameter `epoch`",
             "pass ?epoch= with the version's epoch from GET /v1/policies",
         )
     })?;
     let request = Request::SteerPolicy { slot, epoch, steer };
-    let Reply::Done = api.ask(request, asked.deadline_or(APPLY_MS_DEFAULT)).await? else {
-        return Err(Failure::unexpected("Done"));
+    let Reply::Done = api.request(request, ctx.deadline_or(APPLY_MS_DEFAULT)).await? else {
+        return Err(ApiError::unexpected("Done"));
     };
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// `GET /v1/policies/{slot}/decisions`
 pub(crate) async fn decisions(
     State(api): State<Shared>,
-    Named(_slot): Named<String>,
-    asked: Asked,
+    Segment(_slot): Segment<String>,
+    ctx: Context,
     params: Params,
-) -> Answer {
+) -> ApiResult {
     let limit = params.only(&["limit"])?.one("limit")?.unwrap_or(DECISIONS_DEFAULT);
-    let decisions = answered!(Decisions, api, asked, Request::Decisions(limit));
+    let decisions = fetch!(Decisions, api, ctx, Request::Decisions(limit));
     Ok(Json(Decisions { decisions }).into_response())
 }
 
-/// `GET /v1/policies/{slot}/trial`
-pub(crate) async fn trial(
+pub(crate) async fn canary(
     State(api): State<Shared>,
-    Named(_slot): Named<String>,
-    asked: Asked,
-) -> Answer {
-    let arms = answered!(Arms, api, asked, Request::PolicyTrial);
+    Segment(_slot): Segment<String>,
+    ctx: Context,
+) -> ApiResult {
+    let arms = fetch!(Arms, api, ctx, Request::PolicyTrial);
     let arms = arms.into_iter().map(|(epoch, arm)| ArmView::of(epoch, &arm)).collect();
     Ok(Json(Trial { arms }).into_response())
 }
 
 /// A policy's name and component digest, and the options to apply it with.
-type Chosen = ((String, Digest), ApplyPolicy);
+type Resolved = ((String, Digest), ApplyPolicy);
 
 /// Resolves a component given by reference: a stored blob or a built-in policy.
-async fn chosen(api: &Api, asked: Asked, body: ApplyPolicy) -> Result<Chosen, Failure> {
+async fn resolve(api: &Api, ctx: Context, body: ApplyPolicy) -> Result<Resolved, ApiError> {
     match (body.builtin.clone(), body.digest, body.name.clone()) {
         (Some(builtin), None, name) => {
             let Some(component) = api.options.builtins.get(&builtin) else {
                 let known: Vec<&str> = api.options.builtins.keys().map(String::as_str).collect();
-                return Err(Failure::from(Problem::new(
+                return Err(ApiError::from(Problem::new(
                     ProblemKind::NotFound,
                     format!("unknown built-in policy `{builtin}`"),
                     unknown(&builtin, &known),
@@ -171,12 +165,11 @@ async fn chosen(api: &Api, asked: Asked, body: ApplyPolicy) -> Result<Chosen, Fa
             let content = Body::from(component.clone());
             let limit = api.options.component_bytes_max;
             let headers = HeaderMap::new();
-            let stored =
-                blobs::store(api, asked, &headers, content, "the component", limit).await?;
+            let stored = blobs::store(api, ctx, &headers, content, "the component", limit).await?;
             Ok(((name.unwrap_or(builtin), stored.sha256), body))
         }
         (None, Some(digest), Some(name)) => Ok(((name, digest), body)),
-        (Some(_), Some(_), _) | (None, Some(_), None) | (None, None, _) => Err(Failure::invalid(
+        (Some(_), Some(_), _) | (None, Some(_), None) | (None, None, _) => Err(ApiError::invalid(
             "the request must identify exactly one policy",
             "send {\"builtin\": NAME}, or {\"digest\": SHA256, \"name\": NAME}, \
              or the component as the body (not as application/json) with ?name=",
@@ -185,28 +178,31 @@ async fn chosen(api: &Api, asked: Asked, body: ApplyPolicy) -> Result<Chosen, Fa
 }
 
 /// Stores a component uploaded as the request body.
-async fn sent(
+async fn upload(
     api: &Api,
-    asked: Asked,
+    ctx: Context,
     params: &Params,
     headers: &HeaderMap,
     body: Body,
-) -> Result<Chosen, Failure> {
+) -> Result<Resolved, ApiError> {
     let name = params.one("name")?.ok_or_else(|| {
-        Failure::invalid("the component has no name", "pass ?name=, or send JSON as application/json")
+        ApiError::invalid(
+            "missing query parameter `name`",
+            "pass ?name=, or send JSON as application/json",
+        )
     })?;
     let force = params.one("force")?.unwrap_or(false);
     let allow_slow = params.one("allow_slow")?.unwrap_or(false);
     let plan = params.one::<String>("plan")?.map(|text| serde_json::from_str(&text)).transpose();
     let plan = plan.map_err(|error| {
-        Failure::invalid(
+        ApiError::invalid(
             format!("invalid rollout plan: {error}"),
-            r#"give it like {"stages": [{"share_ppm": 50000, "span_ms": 60000}], "soak_ms": 60000}"#,
+            r#"for example: {"stages": [{"share_ppm": 50000, "span_ms": 60000}], "soak_ms": 60000}"#,
         )
     })?;
     let limit = api.options.component_bytes_max;
-    let stored = blobs::store(api, asked, headers, body, "the component", limit).await?;
+    let stored = blobs::store(api, ctx, headers, body, "the component", limit).await?;
     let (plan, config) = (plan.unwrap_or_default(), params.one("config")?.unwrap_or_default());
-    let terms = ApplyPolicy { force, allow_slow, plan, config, ..ApplyPolicy::default() };
-    Ok(((name, stored.sha256), terms))
+    let options = ApplyPolicy { force, allow_slow, plan, config, ..ApplyPolicy::default() };
+    Ok(((name, stored.sha256), options))
 }

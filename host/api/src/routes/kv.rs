@@ -14,13 +14,12 @@ use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Refusal, Reply, Request};
 
-use crate::changes;
-use crate::failure::{Answer, Failure};
-use crate::input;
-use crate::numbers::{self, Numbered};
-use crate::params::{Named, Params};
-use crate::state::{Api, Asked, DEADLINE_MS_DEFAULT, Shared};
-use crate::tasks::json_body;
+use super::kv_watch;
+use crate::server::request_id::{self, RequestIdGuard};
+use crate::server::{
+    Api, ApiError, ApiResult, Context, DEADLINE_MS_DEFAULT, Params, Segment, Shared, body,
+    json_body,
+};
 
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const CONDITIONS: [&str; 4] = ["absent", "present", "version", "modified"];
@@ -30,87 +29,87 @@ const LIMIT_DEFAULT: u32 = 100;
 const LIMIT_MAX: u32 = 1000;
 
 /// The `namespace` parameter, or the default namespace.
-pub(crate) fn namespace(params: &Params) -> Result<String, Failure> {
+pub(crate) fn namespace(params: &Params) -> Result<String, ApiError> {
     Ok(params.one("namespace")?.unwrap_or_else(|| NAMESPACE_DEFAULT.to_owned()))
 }
 
 /// The validated page size.
-pub(crate) fn limit(params: &Params) -> Result<u32, Failure> {
+pub(crate) fn limit(params: &Params) -> Result<u32, ApiError> {
     let limit = params.one("limit")?.unwrap_or(LIMIT_DEFAULT);
     if (1..=LIMIT_MAX).contains(&limit) {
         return Ok(limit);
     }
-    Err(Failure::invalid(
+    Err(ApiError::invalid(
         format!("invalid page size {limit}"),
         format!("set limit to 1 to {LIMIT_MAX} and use the cursor for more"),
     ))
 }
 
 /// Executes operations exactly once, across internal retries and repeats of an idempotency key.
-pub(crate) async fn act_all(
+pub(crate) async fn execute_all(
     api: &Api,
     namespace: String,
     key: Option<&str>,
     acts: Vec<Act>,
     deadline_ms: u64,
-) -> Result<KvAnswer, Failure> {
-    let numbered = key.is_none().then(|| api.numbers.next(&api.fresh));
-    let own = key.map(|key| numbers::of_key(&namespace, key));
-    let nonce = own.or(numbered.as_ref().map(Numbered::nonce));
+) -> Result<KvAnswer, ApiError> {
+    let id_guard = key.is_none().then(|| api.request_ids.next(&api.ids));
+    let own = key.map(|key| request_id::of_key(&namespace, key));
+    let nonce = own.or(id_guard.as_ref().map(RequestIdGuard::nonce));
     let request = KvRequest { namespace, nonce, acts };
     request.check()?;
-    let Reply::Kv(answers) = api.ask(Request::Kv(vec![request]), deadline_ms).await? else {
-        return Err(Failure::unexpected("Kv"));
+    let Reply::Kv(replies) = api.request(Request::Kv(vec![request]), deadline_ms).await? else {
+        return Err(ApiError::unexpected("Kv"));
     };
     let [answer] =
-        <[_; 1]>::try_from(answers).map_err(|_more_or_none| Failure::unexpected("Kv"))?;
+        <[_; 1]>::try_from(replies).map_err(|_more_or_none| ApiError::unexpected("Kv"))?;
     Ok(answer)
 }
 
 /// Executes one operation.
-pub(crate) async fn act(
+pub(crate) async fn execute(
     api: &Api,
-    asked: Asked,
+    ctx: Context,
     namespace: String,
     key: Option<&str>,
     act: Act,
-) -> Result<Done, Failure> {
+) -> Result<Done, ApiError> {
     act.check()?;
-    let deadline_ms = asked.deadline_or(DEADLINE_MS_DEFAULT);
-    let answer = act_all(api, namespace, key, vec![act], deadline_ms).await?;
+    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
+    let answer = execute_all(api, namespace, key, vec![act], deadline_ms).await?;
     let [outcome] =
-        <[_; 1]>::try_from(answer).map_err(|_more_or_none| Failure::unexpected("Kv"))?;
+        <[_; 1]>::try_from(answer).map_err(|_more_or_none| ApiError::unexpected("Kv"))?;
     Ok(outcome?)
 }
 
 /// Performs one read. Also returns whether the result may be stale.
 pub(crate) async fn read(
     api: &Api,
-    asked: Asked,
+    ctx: Context,
     read: KvRead,
     consistency: Consistency,
-) -> Result<(KvFound, bool), Failure> {
-    let deadline_ms = asked.deadline_or(DEADLINE_MS_DEFAULT);
+) -> Result<(KvFound, bool), ApiError> {
+    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
     let request = Request::KvRead(vec![read], consistency);
-    let Reply::KvFound(found, stale) = api.ask(request, deadline_ms).await? else {
-        return Err(Failure::unexpected("KvFound"));
+    let Reply::KvFound(found, stale) = api.request(request, deadline_ms).await? else {
+        return Err(ApiError::unexpected("KvFound"));
     };
     let [found] =
-        <[_; 1]>::try_from(found).map_err(|_more_or_none| Failure::unexpected("KvFound"))?;
+        <[_; 1]>::try_from(found).map_err(|_more_or_none| ApiError::unexpected("KvFound"))?;
     Ok((found?, stale))
 }
 
 /// The `Idempotency-Key` header, if present.
-pub(crate) fn key_of(headers: &HeaderMap) -> Result<Option<&str>, Failure> {
+pub(crate) fn key_of(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     headers.get(IDEMPOTENCY_KEY).map_or(Ok(None), |key| {
         key.to_str().map(Some).map_err(|_opaque| {
-            Failure::invalid("the Idempotency-Key is not plain text", "use letters and digits")
+            ApiError::invalid("the Idempotency-Key is not plain text", "use letters and digits")
         })
     })
 }
 
-fn condition(params: &Params) -> Result<Option<Expect>, Failure> {
-    let flag = |name| Ok::<bool, Failure>(params.one::<bool>(name)?.unwrap_or(false));
+fn condition(params: &Params) -> Result<Option<Expect>, ApiError> {
+    let flag = |name| Ok::<bool, ApiError>(params.one::<bool>(name)?.unwrap_or(false));
     let given = [
         flag("absent")?.then_some(Expect::Absent),
         flag("present")?.then_some(Expect::Present),
@@ -120,148 +119,150 @@ fn condition(params: &Params) -> Result<Option<Expect>, Failure> {
     let mut given = given.into_iter().flatten();
     let (first, second) = (given.next(), given.next());
     if second.is_some() {
-        return Err(Failure::invalid(
+        return Err(ApiError::invalid(
             "more than one condition",
-            format!("give one of {}, or use POST /v1/kv:txn", CONDITIONS.join("pass one of {}, or use POST /v1/kv:txn")),
+            format!(
+                "give one of {}, or use POST /v1/kv:txn",
+                CONDITIONS.join("pass one of {}, or use POST /v1/kv:txn")
+            ),
         ));
     }
     Ok(first)
 }
 
-/// `GET /v1/kv/{key}`
 pub(crate) async fn one(
     State(api): State<Shared>,
-    Named(key): Named<String>,
-    asked: Asked,
+    Segment(key): Segment<String>,
+    ctx: Context,
     params: Params,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace", "consistency"])?;
-    let question = KvRead::Get { namespace: namespace(&params)?, key: key.clone() };
-    let (found, stale) = read(&api, asked, question, params.consistency()?).await?;
-    let KvFound::Get(record, as_of) = found else { return Err(Failure::unexpected("Get")) };
+    let query = KvRead::Get { namespace: namespace(&params)?, key: key.clone() };
+    let (found, stale) = read(&api, ctx, query, params.consistency()?).await?;
+    let KvFound::Get(record, as_of) = found else { return Err(ApiError::unexpected("Get")) };
     let record = record.ok_or_else(|| Refusal::NotFound(format!("key `{key}`")))?;
     Ok(Json(KvGot { record, as_of, stale }).into_response())
 }
 
-/// `PUT /v1/kv/{key}`
 pub(crate) async fn put(
     State(api): State<Shared>,
-    Named(key): Named<String>,
-    asked: Asked,
+    Segment(key): Segment<String>,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let known = ["namespace", "lease", "absent", "present", "version", "modified"];
     let params = params.only(&known)?;
     let (lease, expect) = (params.one("lease")?, condition(&params)?);
     let most = u64::try_from(KV_VALUE_BYTES_MAX).unwrap_or(u64::MAX);
-    let value = Value(input::read(&headers, body, "the value", most).await?);
+    let value = Value(body::read(&headers, body, "the value", most).await?);
     let op = Op::Put { key, value, lease, expect };
-    done(&api, asked, namespace(&params)?, key_of(&headers)?, op).await
+    done(&api, ctx, namespace(&params)?, key_of(&headers)?, op).await
 }
 
-/// `DELETE /v1/kv/{key}`
 pub(crate) async fn delete(
     State(api): State<Shared>,
-    Named(key): Named<String>,
-    asked: Asked,
+    Segment(key): Segment<String>,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace", "absent", "present", "version", "modified"])?;
     let op = Op::Delete { key, expect: condition(&params)? };
-    done(&api, asked, namespace(&params)?, key_of(&headers)?, op).await
+    done(&api, ctx, namespace(&params)?, key_of(&headers)?, op).await
 }
 
-/// `DELETE /v1/kv?prefix=`
 pub(crate) async fn delete_range(
     State(api): State<Shared>,
-    asked: Asked,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace", "prefix"])?;
     let op = Op::DeleteRange { prefix: params.one("prefix")?.unwrap_or_default() };
-    done(&api, asked, namespace(&params)?, key_of(&headers)?, op).await
+    done(&api, ctx, namespace(&params)?, key_of(&headers)?, op).await
 }
 
-async fn done(api: &Api, asked: Asked, namespace: String, key: Option<&str>, op: Op) -> Answer {
-    let Done::Op(done) = act(api, asked, namespace, key, Act::Op(op)).await? else {
-        return Err(Failure::unexpected("Op"));
+async fn done(api: &Api, ctx: Context, namespace: String, key: Option<&str>, op: Op) -> ApiResult {
+    let Done::Op(done) = execute(api, ctx, namespace, key, Act::Op(op)).await? else {
+        return Err(ApiError::unexpected("Op"));
     };
     Ok(Json(done).into_response())
 }
 
-/// `GET /v1/kv?prefix=`
-pub(crate) async fn range(State(api): State<Shared>, asked: Asked, params: Params) -> Answer {
+pub(crate) async fn range(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
     let params = params.only(&["namespace", "prefix", "limit", "cursor", "consistency"])?;
-    let question = KvRead::Range {
+    let query = KvRead::Range {
         namespace: namespace(&params)?,
         prefix: params.one("prefix")?.unwrap_or_default(),
         cursor: params.one("cursor")?,
         limit: limit(&params)?,
     };
-    let (found, stale) = read(&api, asked, question, params.consistency()?).await?;
-    let KvFound::Range(page) = found else { return Err(Failure::unexpected("Range")) };
+    let (found, stale) = read(&api, ctx, query, params.consistency()?).await?;
+    let KvFound::Range(page) = found else { return Err(ApiError::unexpected("Range")) };
     Ok(Json(KvPage { page, stale }).into_response())
 }
 
-/// `POST /v1/kv:txn`
 pub(crate) async fn txn(
     State(api): State<Shared>,
-    asked: Asked,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace"])?;
     let txn: Txn = json_body(&api, &headers, body).await?;
     let namespace = namespace(&params)?;
-    let done = act(&api, asked, namespace, key_of(&headers)?, Act::Txn(txn)).await?;
-    let Done::Txn { held, results } = done else { return Err(Failure::unexpected("Txn")) };
+    let done = execute(&api, ctx, namespace, key_of(&headers)?, Act::Txn(txn)).await?;
+    let Done::Txn { held, results } = done else { return Err(ApiError::unexpected("Txn")) };
     Ok(Json(TxnDone { held, results }).into_response())
 }
 
-/// `POST /v1/kv:batch`
 pub(crate) async fn batch(
     State(api): State<Shared>,
-    asked: Asked,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace"])?;
     let KvBatch { ops } = json_body(&api, &headers, body).await?;
     if !(1..=KV_ACTS_MAX).contains(&ops.len()) {
-        return Err(Failure::invalid(
+        return Err(ApiError::invalid(
             format!("invalid batch size: {} operations", ops.len()),
             format!("send 1 to {KV_ACTS_MAX} operations"),
         ));
     }
     let acts = ops.into_iter().map(Act::Op).collect();
-    let deadline_ms = asked.deadline_or(DEADLINE_MS_DEFAULT);
+    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
     let key = key_of(&headers)?;
-    let answer = act_all(&api, namespace(&params)?, key, acts, deadline_ms).await?;
+    let answer = execute_all(&api, namespace(&params)?, key, acts, deadline_ms).await?;
     let outcome = |one: Result<Done, Refusal>| match one {
         Ok(Done::Op(done)) => Ok(KvOutcome::Done(done)),
-        Ok(_other) => Err(Failure::unexpected("Op")),
-        Err(refusal) => Ok(KvOutcome::Problem(refusal.into())),
+        Ok(_other) => Err(ApiError::unexpected("Op")),
+        Err(error) => Ok(KvOutcome::Problem(error.into())),
     };
-    let results: Result<Vec<KvOutcome>, Failure> = answer.into_iter().map(outcome).collect();
+    let results: Result<Vec<KvOutcome>, ApiError> = answer.into_iter().map(outcome).collect();
     Ok(Json(KvOutcomes { results: results? }).into_response())
 }
 
-/// `GET /v1/kv:watch`
-pub(crate) async fn watch(State(api): State<Shared>, params: Params, headers: HeaderMap) -> Answer {
+pub(crate) async fn watch(
+    State(api): State<Shared>,
+    params: Params,
+    headers: HeaderMap,
+) -> ApiResult {
     let params = params.only(&["namespace", "key", "prefix", "after"])?;
     let subject = match (params.one("key")?, params.one("prefix")?) {
         (Some(key), None) => Subject::Key(key),
         (None, Some(prefix)) => Subject::Prefix(prefix),
         (Some(_), Some(_)) | (None, None) => {
-            return Err(Failure::invalid("a watch of what?", "pass either ?key= or ?prefix="));
+            return Err(ApiError::invalid(
+                "ambiguous watch target",
+                "pass either ?key= or ?prefix=",
+            ));
         }
     };
-    let after = changes::after(&headers, &params)?;
-    changes::stream(&api, KvWatch { namespace: namespace(&params)?, subject, after }).await
+    let after = kv_watch::after(&headers, &params)?;
+    kv_watch::stream(&api, KvWatch { namespace: namespace(&params)?, subject, after }).await
 }

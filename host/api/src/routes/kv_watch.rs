@@ -5,17 +5,14 @@
 use std::collections::VecDeque;
 
 use axum::http::HeaderMap;
-use axum::response::sse::Event as Sent;
+use axum::response::sse::Event as SseEvent;
 use quorate_types::kv::{Change, Changes, KvWatch, Revision, What};
 
-use crate::events::{problem_event, sse};
-use crate::failure::{Answer, Failure};
-use crate::feed::{Feed, last_event_id};
-use crate::params::{Params, parsed};
-use crate::state::Api;
+use crate::server::sse::{Feed, last_event_id, problem_event, sse};
+use crate::server::{Api, ApiError, ApiResult, Params, params::parsed};
 
 /// The revision after which a watch resumes.
-pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revision>, Failure> {
+pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revision>, ApiError> {
     match last_event_id(headers) {
         Some(text) => parsed("the Last-Event-ID", text).map(Some),
         None => params.one("after"),
@@ -23,49 +20,49 @@ pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revis
 }
 
 /// Opens `watch` and returns its event stream.
-pub(crate) async fn stream(api: &Api, watch: KvWatch) -> Answer {
-    let feed = Feed::open(api, true, |door| door.kv_watch(watch)).await?;
-    let reading = Reading { feed, ready: VecDeque::new() };
-    Ok(sse(futures::stream::unfold(Some(reading), step)))
+pub(crate) async fn stream(api: &Api, watch: KvWatch) -> ApiResult {
+    let feed = Feed::open(api, true, |node| node.kv_watch(watch)).await?;
+    let reader = WatchReader { feed, ready: VecDeque::new() };
+    Ok(sse(futures::stream::unfold(Some(reader), step)))
 }
 
-struct Reading {
+struct WatchReader {
     feed: Feed<Changes>,
     ready: VecDeque<Change>,
 }
 
-type Step = Option<(Result<Sent, axum::Error>, Option<Reading>)>;
+type Step = Option<(Result<SseEvent, axum::Error>, Option<WatchReader>)>;
 
-async fn step(reading: Option<Reading>) -> Step {
-    let mut reading = reading?;
-    if let Some(change) = reading.ready.pop_front() {
-        return Some((sent(&change), Some(reading)));
+async fn step(reader: Option<WatchReader>) -> Step {
+    let mut reader = reader?;
+    if let Some(change) = reader.ready.pop_front() {
+        return Some((to_event(&change), Some(reader)));
     }
-    match reading.feed.next().await? {
+    match reader.feed.next().await? {
         Ok(Changes { changes, seen }) => {
-            reading.ready.extend(changes);
-            let first = reading.ready.pop_front();
-            let sent = first.map_or_else(|| progress(seen), |change| sent(&change));
-            Some((sent, Some(reading)))
+            reader.ready.extend(changes);
+            let first = reader.ready.pop_front();
+            let sent = first.map_or_else(|| progress(seen), |change| to_event(&change));
+            Some((sent, Some(reader)))
         }
-        Err(refusal) => Some((problem_event(&refusal.into()), None)),
+        Err(error) => Some((problem_event(&error.into()), None)),
     }
 }
 
-fn progress(seen: Revision) -> Result<Sent, axum::Error> {
-    Ok(Sent::default().id(seen.to_string()).event("progress").data("{}"))
+fn progress(seen: Revision) -> Result<SseEvent, axum::Error> {
+    Ok(SseEvent::default().id(seen.to_string()).event("progress").data("{}"))
 }
 
-fn sent(Change { revision, what }: &Change) -> Result<Sent, axum::Error> {
-    let sent = Sent::default().id(revision.to_string());
+fn to_event(Change { revision, what }: &Change) -> Result<SseEvent, axum::Error> {
+    let sent = SseEvent::default().id(revision.to_string());
     match what {
         What::Put(record) => sent.event("put").json_data(record),
         What::Deleted { key, expired } => {
             sent.event("deleted").json_data(serde_json::json!({ "key": key, "expired": expired }))
         }
         What::Seat { kind, name, holder } => {
-            let seat = serde_json::json!({ "kind": kind, "name": name, "holder": holder });
-            sent.event("holder").json_data(seat)
+            let lock = serde_json::json!({ "kind": kind, "name": name, "holder": holder });
+            sent.event("holder").json_data(lock)
         }
     }
 }

@@ -20,16 +20,13 @@ use quorate_types::service::Consistency;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::changes;
-use crate::failure::{Answer, Failure};
-use crate::kv::{act, key_of, limit, namespace, read};
-use crate::params::{Named, Params};
-use crate::state::{Api, Asked, Shared};
-use crate::tasks::json_body;
+use super::kv::{execute, key_of, limit, namespace, read};
+use super::kv_watch;
+use crate::server::{Api, ApiError, ApiResult, Context, Params, Segment, Shared, json_body};
 
 /// Interval at which a waiter repeats its acquire, because another request with the same lease may
 /// have withdrawn it. Each repeat costs a log entry.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+const REACQUIRE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Selects locks or elections for a generic route.
 pub(crate) trait Kind {
@@ -53,51 +50,51 @@ impl Kind for Election {
 /// `GET`: lists the locks or elections of a namespace.
 pub(crate) async fn list<K: Kind>(
     State(api): State<Shared>,
-    asked: Asked,
+    ctx: Context,
     params: Params,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace", "limit", "cursor"])?;
-    let question = KvRead::Seats {
+    let query = KvRead::Seats {
         namespace: namespace(&params)?,
         kind: K::KIND,
         cursor: params.one("cursor")?,
         limit: limit(&params)?,
     };
-    let (found, _stale) = read(&api, asked, question, Consistency::Linearizable).await?;
-    let KvFound::Seats(page) = found else { return Err(Failure::unexpected("Seats")) };
+    let (found, _stale) = read(&api, ctx, query, Consistency::Linearizable).await?;
+    let KvFound::Seats(page) = found else { return Err(ApiError::unexpected("Seats")) };
     Ok(Json(page).into_response())
 }
 
-async fn look(
+async fn read_lock(
     api: &Api,
-    asked: Asked,
+    ctx: Context,
     namespace: String,
     kind: SeatKind,
     name: String,
-) -> Result<(SeatInfo, Revision), Failure> {
-    let question = KvRead::Seat { namespace, kind, name };
-    let (found, _stale) = read(api, asked, question, Consistency::Linearizable).await?;
-    let KvFound::Seat(seat, as_of) = found else { return Err(Failure::unexpected("Seat")) };
-    Ok((seat, as_of))
+) -> Result<(SeatInfo, Revision), ApiError> {
+    let query = KvRead::Seat { namespace, kind, name };
+    let (found, _stale) = read(api, ctx, query, Consistency::Linearizable).await?;
+    let KvFound::Seat(info, as_of) = found else { return Err(ApiError::unexpected("Seat")) };
+    Ok((info, as_of))
 }
 
 /// `GET`: shows or watches one lock or election.
 pub(crate) async fn show<K: Kind>(
     State(api): State<Shared>,
-    Named(name): Named<String>,
-    asked: Asked,
+    Segment(name): Segment<String>,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace", "watch", "after"])?;
     let namespace = namespace(&params)?;
     if params.one::<bool>("watch")?.unwrap_or(false) {
-        let after = changes::after(&headers, &params)?;
+        let after = kv_watch::after(&headers, &params)?;
         let subject = Subject::Seat(K::KIND, name);
-        return changes::stream(&api, KvWatch { namespace, subject, after }).await;
+        return kv_watch::stream(&api, KvWatch { namespace, subject, after }).await;
     }
-    let (seat, as_of) = look(&api, asked, namespace, K::KIND, name).await?;
-    Ok(Json(SeatGot { seat, as_of }).into_response())
+    let (info, as_of) = read_lock(&api, ctx, namespace, K::KIND, name).await?;
+    Ok(Json(SeatGot { seat: info, as_of }).into_response())
 }
 
 /// A lease's claim on a lock or election.
@@ -109,29 +106,29 @@ struct Claim {
 }
 
 impl Claim {
-    async fn act(
+    async fn apply(
         &self,
         api: &Api,
-        asked: Asked,
+        ctx: Context,
         key: Option<&str>,
         act_on: SeatAct,
-    ) -> Result<SeatStand, Failure> {
+    ) -> Result<SeatStand, ApiError> {
         let (kind, name, lease) = (self.kind, self.name.clone(), self.lease);
-        let seat = Act::Seat { kind, name, lease, act: act_on };
-        let Done::Seat(stand) = act(api, asked, self.namespace.clone(), key, seat).await? else {
-            return Err(Failure::unexpected("Seat"));
+        let op = Act::Seat { kind, name, lease, act: act_on };
+        let Done::Seat(status) = execute(api, ctx, self.namespace.clone(), key, op).await? else {
+            return Err(ApiError::unexpected("Seat"));
         };
-        Ok(stand)
+        Ok(status)
     }
 
     /// Queues for the lock until the lease holds it, the wait ends, or the client disconnects.
-    async fn sit(
+    async fn wait(
         &self,
         api: &Api,
-        asked: Asked,
+        ctx: Context,
         (value, after, wait): (Value, Revision, Duration),
-        asker: &mut Asker,
-    ) -> Result<SeatStand, Failure> {
+        reply: &mut ReplySender,
+    ) -> Result<SeatStand, ApiError> {
         let mut held = pin!(self.held(api, after));
         let mut closing = api.closing();
         let until = Instant::now() + wait;
@@ -139,18 +136,18 @@ impl Claim {
             // No idempotency key: a cached reply could describe a queue entry that was withdrawn,
             // and the lease would wait in vain.
             let acquire = SeatAct::Acquire { value: value.clone() };
-            let stand = self.act(api, asked, None, acquire).await?;
-            let again = until.min(Instant::now() + ASK_AGAIN);
-            if !matches!(stand, SeatStand::Waits { .. }) {
-                return Ok(stand);
+            let status = self.apply(api, ctx, None, acquire).await?;
+            let again = until.min(Instant::now() + REACQUIRE_INTERVAL);
+            if !matches!(status, SeatStand::Waits { .. }) {
+                return Ok(status);
             }
             tokio::select! {
                 held = &mut held => return held,
-                () = closing.wait() => return Ok(stand),
-                () = asker.closed() => return Ok(stand),
+                () = closing.wait() => return Ok(status),
+                () = reply.closed() => return Ok(status),
                 () = tokio::time::sleep_until(again) => {
                     if again == until {
-                        return Ok(stand);
+                        return Ok(status);
                     }
                 }
             }
@@ -158,10 +155,10 @@ impl Claim {
     }
 
     /// Returns when the lock is handed to the lease.
-    async fn held(&self, api: &Api, after: Revision) -> Result<SeatStand, Failure> {
+    async fn held(&self, api: &Api, after: Revision) -> Result<SeatStand, ApiError> {
         let subject = Subject::Seat(self.kind, self.name.clone());
         let (namespace, after) = (self.namespace.clone(), Some(after));
-        let mut source = api.door.kv_watch(KvWatch { namespace, subject, after });
+        let mut source = api.node.kv_watch(KvWatch { namespace, subject, after });
         while let Some(changes) = source.next().await {
             for change in changes?.changes {
                 if let What::Seat { holder: Some(holder), .. } = change.what
@@ -180,19 +177,19 @@ impl Claim {
     async fn serve(
         self,
         api: Shared,
-        asked: Asked,
+        ctx: Context,
         how: (Value, Revision, Duration),
-        mut asker: Asker,
+        mut reply: ReplySender,
     ) {
-        let withdraw = || self.act(&api, asked, None, SeatAct::Withdraw);
-        let mut sat = self.sit(&api, asked, how, &mut asker).await;
-        if let Ok(waits @ SeatStand::Waits { .. }) = sat {
+        let withdraw = || self.apply(&api, ctx, None, SeatAct::Withdraw);
+        let mut outcome = self.wait(&api, ctx, how, &mut reply).await;
+        if let Ok(waits @ SeatStand::Waits { .. }) = outcome {
             // Withdraw keeps a lock acquired meanwhile: another request may have been told of it.
-            sat = withdraw().await.map(|now| if now == SeatStand::Gone { waits } else { now });
+            outcome = withdraw().await.map(|now| if now == SeatStand::Gone { waits } else { now });
         }
-        let is_unknown = sat.is_err();
+        let is_unknown = outcome.is_err();
         // An error means that the client has disconnected.
-        asker.send(sat).ok();
+        reply.send(outcome).ok();
         if is_unknown {
             withdraw().await.ok();
         }
@@ -200,70 +197,72 @@ impl Claim {
 }
 
 /// The reply channel. Closes when the client disconnects and its route future is dropped.
-type Asker = oneshot::Sender<Result<SeatStand, Failure>>;
+type ReplySender = oneshot::Sender<Result<SeatStand, ApiError>>;
 
-fn stopping() -> Failure {
+fn stopping() -> ApiError {
     Refusal::Unavailable("this node is stopping".to_owned()).into()
 }
 
 /// `POST`: acquires a lock, or campaigns in an election.
 pub(crate) async fn acquire<K: Kind>(
     State(api): State<Shared>,
-    Named(name): Named<String>,
-    asked: Asked,
+    Segment(name): Segment<String>,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace"])?;
     let Acquire { lease, wait_ms, value } = json_body(&api, &headers, body).await?;
     let kind = K::KIND;
     let claim = Claim { namespace: namespace(&params)?, kind, name, lease };
     let (namespace, name) = (claim.namespace.clone(), claim.name.clone());
-    let (_seat, as_of) = look(&api, asked, namespace, kind, name).await?;
+    let (_info, as_of) = read_lock(&api, ctx, namespace, kind, name).await?;
     let wait = Duration::from_millis(wait_ms.min(DEADLINE_MS_MAX));
-    let (asker, answer) = oneshot::channel();
+    let (reply, answer) = oneshot::channel();
     let what = format!("{kind} `{}` is held", claim.name);
     // Spawned, because a disconnect cancels this future and would leave the queue entry behind.
-    tokio::spawn(claim.serve(api, asked, (value, as_of, wait), asker));
+    tokio::spawn(claim.serve(api, ctx, (value, as_of, wait), reply));
     match answer.await.map_err(|_lost| stopping())?? {
         SeatStand::Waits { before } => {
             let what = format!("{what}; {before} were ahead in the queue");
             Err(Refusal::Timeout(what).into())
         }
-        stand @ (SeatStand::Holds { .. } | SeatStand::Gone) => Ok(Json(stand).into_response()),
+        status @ (SeatStand::Holds { .. } | SeatStand::Gone) => Ok(Json(status).into_response()),
     }
 }
 
 /// `DELETE`: releases the lock, or leaves its queue.
-pub(crate) async fn leave<K: Kind>(
+pub(crate) async fn release<K: Kind>(
     State(api): State<Shared>,
-    Named(name): Named<String>,
-    asked: Asked,
+    Segment(name): Segment<String>,
+    ctx: Context,
     params: Params,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace", "lease"])?;
     let lease = params.one("lease")?.ok_or_else(|| {
-        Failure::invalid("whose hold is to end?", "pass ?lease= with the id from POST /v1/leases")
+        ApiError::invalid(
+            "missing parameter `lease`",
+            "pass ?lease= with the id from POST /v1/leases",
+        )
     })?;
     let claim = Claim { namespace: namespace(&params)?, kind: K::KIND, name, lease };
-    claim.act(&api, asked, None, SeatAct::Release).await?;
+    claim.apply(&api, ctx, None, SeatAct::Release).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// `PUT /v1/elections/{name}`
 pub(crate) async fn proclaim(
     State(api): State<Shared>,
-    Named(name): Named<String>,
-    asked: Asked,
+    Segment(name): Segment<String>,
+    ctx: Context,
     params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let params = params.only(&["namespace"])?;
     let Proclaim { lease, value } = json_body(&api, &headers, body).await?;
     let claim = Claim { namespace: namespace(&params)?, kind: SeatKind::Election, name, lease };
     let key = key_of(&headers)?;
-    let stand = claim.act(&api, asked, key, SeatAct::Proclaim { value }).await?;
-    Ok(Json(stand).into_response())
+    let status = claim.apply(&api, ctx, key, SeatAct::Proclaim { value }).await?;
+    Ok(Json(status).into_response())
 }

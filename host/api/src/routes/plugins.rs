@@ -9,36 +9,32 @@ use quorate_types::http::Audit;
 use quorate_types::plugin::{LibraryChange, Manifest, Release};
 use quorate_types::{Refusal, Request};
 
-use crate::council;
-use crate::failure::Answer;
-use crate::params::Params;
-use crate::state::{Asked, DEADLINE_MS_DEFAULT, Shared, answered};
-use crate::tasks::{done, json_body};
+use super::council;
+use super::tasks::done;
+use crate::server::{ApiResult, Context, DEADLINE_MS_DEFAULT, Params, Shared, fetch, json_body};
 
 const AUDIT_DEFAULT: u32 = 100;
 
-/// `GET /v1/plugins`
-pub(crate) async fn library(State(api): State<Shared>, asked: Asked, params: Params) -> Answer {
+pub(crate) async fn registry(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
     let consistency = params.only(&["consistency"])?.consistency()?;
-    let library = answered!(Library, api, asked, Request::Library(consistency));
+    let library = fetch!(Library, api, ctx, Request::Library(consistency));
     Ok(Json(library).into_response())
 }
 
-/// `POST /v1/plugins`
 pub(crate) async fn change(
     State(api): State<Shared>,
-    asked: Asked,
+    ctx: Context,
     headers: HeaderMap,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let change: LibraryChange = json_body(&api, &headers, body).await?;
     if let LibraryChange::Add(release) = &change {
-        check(release, &api.door.get_blob(release.digest).await?)?;
+        check(release, &api.node.get_blob(release.digest).await?)?;
     }
-    if let LibraryChange::Heed(heed) = &change {
-        council::check_own(&api, asked, heed).await?;
+    if let LibraryChange::Heed(decision) = &change {
+        council::check_own(&api, ctx, decision).await?;
     }
-    done(api.ask(Request::ChangeLibrary(change), asked.deadline_or(DEADLINE_MS_DEFAULT)).await?)
+    done(api.request(Request::ChangeLibrary(change), ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?)
 }
 
 /// Checks that the release metadata matches the manifest that the publisher signed.
@@ -54,14 +50,15 @@ fn check(release: &Release, component: &[u8]) -> Result<(), Refusal> {
         return Ok(());
     }
     let Manifest { name, version, publisher, .. } = manifest;
-    Err(wrong(&format!("the signed manifest is for `{name}` {version} by {publisher}, {size} bytes")))
+    Err(wrong(&format!(
+        "the signed manifest is for `{name}` {version} by {publisher}, {size} bytes"
+    )))
 }
 
-/// `GET /v1/audit`
-pub(crate) async fn audit(State(api): State<Shared>, asked: Asked, params: Params) -> Answer {
+pub(crate) async fn audit(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
     let params = params.only(&["limit", "consistency"])?;
     let limit = params.one("limit")?.unwrap_or(AUDIT_DEFAULT);
     let consistency = params.consistency()?;
-    let entries = answered!(Audit, api, asked, Request::Audit(limit, consistency));
+    let entries = fetch!(Audit, api, ctx, Request::Audit(limit, consistency));
     Ok(Json(Audit { entries }).into_response())
 }

@@ -1,7 +1,7 @@
 //! `/v1/stream`: the native stream. Key-value frames that arrive together go to the node as one
 //! request, which the leader merges with other pending requests into one log entry.
 //!
-//! [`UNDER_WAY_MAX`] bounds the frames and bytes in flight, and the [`Outbox`] bounds unsent
+//! [`IN_FLIGHT_MAX`] bounds the frames and bytes in flight, and the [`Outbox`] bounds unsent
 //! replies. At either limit the server stops reading, which blocks the client. However a stream
 //! ends, its bound leases are revoked and its watches stop.
 
@@ -30,42 +30,44 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
-use crate::failure::{Answer, Failure};
-use crate::outbox::Outbox;
-use crate::state::{Asked as Head, Shared};
+use crate::server::outbox::Outbox;
+use crate::server::{ApiError, ApiResult, Context, Shared};
 
 /// Frames in flight per stream: four full log entries. A large request or reply counts as several
 /// frames, for 64 MiB in total.
-const UNDER_WAY_MAX: u32 = 4096;
-const UNDER_WAY_BYTES: usize = 16 << 10;
+const IN_FLIGHT_MAX: u32 = 4096;
+const PERMIT_BYTES: usize = 16 << 10;
 const READ_BYTES: usize = 256 << 10;
 /// Capacity that the write buffer retains after a burst.
 const WRITE_BYTES: usize = 256 << 10;
 /// Limit on a multi-frame batch or its replies: half a command and a quarter of a peer frame, so
 /// that no request is rejected for the size of the others.
-const TOGETHER_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// Watches per stream.
 const WATCHES_MAX: usize = 1024;
 /// Bound leases per stream.
 const BOUND_MAX: usize = 1024;
 /// Timeout for revoking a closed stream's leases. On failure they expire normally.
-const REVOKE_WITHIN_MS: u64 = 10_000;
+const REVOKE_TIMEOUT_MS: u64 = 10_000;
 /// Leases revoked per request. Each may have a thousand keys, and other clients need a turn.
-const REVOKED_TOGETHER: usize = 16;
+const REVOKE_BATCH: usize = 16;
 
-/// `GET /v1/stream`
-pub(crate) async fn stream(State(api): State<Shared>, head: Head, request: HttpRequest) -> Answer {
+pub(crate) async fn stream(
+    State(api): State<Shared>,
+    ctx: Context,
+    request: HttpRequest,
+) -> ApiResult {
     if !wants_stream(request.headers()) {
-        return Err(Failure::invalid(
+        return Err(ApiError::invalid(
             "this route requires a protocol upgrade",
             format!("send `Connection: upgrade` and `Upgrade: {PROTOCOL}`"),
         ));
     }
-    let permit = api.link_permit()?;
+    let permit = api.session_permit()?;
     let upgrade = hyper::upgrade::on(request);
     tokio::spawn(async move {
         match upgrade.await {
-            Ok(upgraded) => converse(api, head.trace, upgraded).await,
+            Ok(upgraded) => run(api, ctx.trace, upgraded).await,
             Err(error) => tracing::debug!(%error, "stream upgrade failed"),
         }
         drop(permit);
@@ -79,23 +81,23 @@ fn switching() -> Response {
 }
 
 fn wants_stream(headers: &HeaderMap) -> bool {
-    let says = |name, wanted: &str| {
+    let has = |name, wanted: &str| {
         let value = headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         value.split(',').any(|one| one.trim().eq_ignore_ascii_case(wanted))
     };
-    says(CONNECTION, "upgrade") && says(UPGRADE, PROTOCOL)
+    has(CONNECTION, "upgrade") && has(UPGRADE, PROTOCOL)
 }
 
 /// The error that ended a stream.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum StreamError {
     #[error("connection failed: {0}")]
-    Broken(#[from] io::Error),
+    Io(#[from] io::Error),
     #[error(transparent)]
-    Wrong(#[from] LinkError),
+    Frame(#[from] LinkError),
 }
 
-async fn converse(api: Shared, trace: TraceId, upgraded: Upgraded) {
+async fn run(api: Shared, trace: TraceId, upgraded: Upgraded) {
     let Ok(parts) = upgraded.downcast::<TokioIo<TcpStream>>() else {
         return tracing::error!("the upgraded stream is not a TCP connection");
     };
@@ -103,10 +105,10 @@ async fn converse(api: Shared, trace: TraceId, upgraded: Upgraded) {
     buffer.extend_from_slice(&parts.read_buf);
     let (mut reader, mut writer) = parts.io.into_inner().into_split();
     let mut closing = api.closing();
-    let link = Arc::new(Link {
+    let session = Arc::new(Session {
         api,
         outbox: Outbox::default(),
-        under_way: Arc::new(Semaphore::new(usize::try_from(UNDER_WAY_MAX).unwrap_or(usize::MAX))),
+        in_flight: Arc::new(Semaphore::new(usize::try_from(IN_FLIGHT_MAX).unwrap_or(usize::MAX))),
         bound: Mutex::default(),
         trace,
     });
@@ -114,7 +116,7 @@ async fn converse(api: Shared, trace: TraceId, upgraded: Upgraded) {
         let mut out = BytesMut::new();
         loop {
             // The writer sends heartbeats unprompted, because a full stream is not being read.
-            if !link.outbox.take(&mut out, BEAT_EVERY).await {
+            if !session.outbox.take(&mut out, BEAT_EVERY).await {
                 out.extend_from_slice(BEAT);
             }
             writer.write_all(&out).await?;
@@ -128,7 +130,7 @@ async fn converse(api: Shared, trace: TraceId, upgraded: Upgraded) {
     let reading = async {
         let mut watches = BTreeMap::new();
         loop {
-            link.take(&mut buffer, &mut tasks, &mut watches).await?;
+            session.handle_frames(&mut buffer, &mut tasks, &mut watches).await?;
             buffer.reserve(READ_BYTES);
             if reader.read_buf(&mut buffer).await? == 0 {
                 return Ok(());
@@ -136,84 +138,84 @@ async fn converse(api: Shared, trace: TraceId, upgraded: Upgraded) {
             while tasks.try_join_next().is_some() {}
         }
     };
-    let ended: Result<(), Ended> = tokio::select! {
-        ended = reading => ended,
-        ended = writing => ended,
+    let result: Result<(), StreamError> = tokio::select! {
+        result = reading => result,
+        result = writing => result,
         () = closing.wait() => Ok(()),
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         tracing::debug!(%error, "stream ended");
     }
     tasks.abort_all();
-    link.revoke_bound().await;
+    session.revoke_bound().await;
 }
 
-struct Link {
+struct Session {
     api: Shared,
     outbox: Outbox,
-    under_way: Arc<Semaphore>,
+    in_flight: Arc<Semaphore>,
     bound: Mutex<BTreeSet<(LeaseId, String)>>,
     trace: TraceId,
 }
 
 /// Key-value requests that go to the node as one request.
 #[derive(Default)]
-struct Together {
+struct Batch {
     ids: Vec<u64>,
     requests: Vec<KvRequest>,
-    within_ms: u64,
+    timeout_ms: u64,
     bytes: usize,
     permits: Option<OwnedSemaphorePermit>,
 }
 
 type Watches = BTreeMap<u64, tokio::task::AbortHandle>;
 
-impl Link {
+impl Session {
     /// Handles every complete frame in `buffer`.
-    async fn take(
+    async fn handle_frames(
         self: &Arc<Self>,
         buffer: &mut BytesMut,
         tasks: &mut JoinSet<()>,
         watches: &mut Watches,
-    ) -> Result<(), Ended> {
-        let mut groups: BTreeMap<Option<GroupId>, Together> = BTreeMap::new();
+    ) -> Result<(), StreamError> {
+        let mut groups: BTreeMap<Option<GroupId>, Batch> = BTreeMap::new();
         while let Some(frame) = take_frame(buffer)? {
-            let asked: Asked = read_frame(&frame)?;
-            if let Asked::Kv { ask: (id, within_ms), request } = asked {
-                let weight = weight(frame.len().max(answer_bytes(&request)));
+            let message: Asked = read_frame(&frame)?;
+            if let Asked::Kv { ask: (id, timeout_ms), request } = message {
+                let weight = weight(frame.len().max(reply_bytes(&request)));
                 let permit = self.permit(&mut groups, tasks, weight).await;
                 let Some(permit) = permit else { return Ok(()) };
                 match request.check() {
                     Ok(()) => {
-                        let group = request.group(self.api.door.layout());
-                        let held = groups.get(&group).map_or(0, |together| together.bytes);
-                        let bytes = frame.len().max(answer_bytes(&request));
-                        if held > 0 && held + bytes > TOGETHER_BYTES {
-                            self.send_together(&mut groups, tasks);
+                        let group = request.group(self.api.node.layout());
+                        let held = groups.get(&group).map_or(0, |batch| batch.bytes);
+                        let bytes = frame.len().max(reply_bytes(&request));
+                        if held > 0 && held + bytes > BATCH_BYTES {
+                            self.flush(&mut groups, tasks);
                         }
-                        let together = groups.entry(group).or_default();
-                        together.bytes += bytes;
-                        together.ids.push(id);
-                        together.requests.push(request);
-                        together.within_ms = together.within_ms.max(bounded(within_ms));
-                        match &mut together.permits {
+                        let batch = groups.entry(group).or_default();
+                        batch.bytes += bytes;
+                        batch.ids.push(id);
+                        batch.requests.push(request);
+                        batch.timeout_ms = batch.timeout_ms.max(bounded(timeout_ms));
+                        match &mut batch.permits {
                             Some(permits) => permits.merge(permit),
                             none @ None => *none = Some(permit),
                         }
                     }
-                    Err(refusal) => self.say(&Said::Kv(id, Err(refusal))).await,
+                    Err(err) => self.send(&Said::Kv(id, Err(err))).await,
                 }
                 continue;
             }
             // The unsent batches may hold the permits that this frame needs.
-            let weight = weight(frame.len().max(found_bytes(&asked)));
-            let free = self.under_way.available_permits();
+            let weight = weight(frame.len().max(read_reply_bytes(&message)));
+            let free = self.in_flight.available_permits();
             if u32::try_from(free).is_ok_and(|free| free < weight) {
-                self.send_together(&mut groups, tasks);
+                self.flush(&mut groups, tasks);
             }
-            self.take_other(asked, weight, tasks, watches).await;
+            self.handle_frame(message, weight, tasks, watches).await;
         }
-        self.send_together(&mut groups, tasks);
+        self.flush(&mut groups, tasks);
         Ok(())
     }
 
@@ -221,41 +223,41 @@ impl Link {
     /// hold would never be released.
     async fn permit(
         self: &Arc<Self>,
-        groups: &mut BTreeMap<Option<GroupId>, Together>,
+        groups: &mut BTreeMap<Option<GroupId>, Batch>,
         tasks: &mut JoinSet<()>,
         weight: u32,
     ) -> Option<OwnedSemaphorePermit> {
-        if let Ok(permit) = Arc::clone(&self.under_way).try_acquire_many_owned(weight) {
+        if let Ok(permit) = Arc::clone(&self.in_flight).try_acquire_many_owned(weight) {
             return Some(permit);
         }
-        self.send_together(groups, tasks);
-        Arc::clone(&self.under_way).acquire_many_owned(weight).await.ok()
+        self.flush(groups, tasks);
+        Arc::clone(&self.in_flight).acquire_many_owned(weight).await.ok()
     }
 
-    fn send_together(
+    fn flush(
         self: &Arc<Self>,
-        groups: &mut BTreeMap<Option<GroupId>, Together>,
+        groups: &mut BTreeMap<Option<GroupId>, Batch>,
         tasks: &mut JoinSet<()>,
     ) {
-        for (_group, together) in std::mem::take(groups) {
-            tasks.spawn(Arc::clone(self).ask_together(together));
+        for (_group, batch) in std::mem::take(groups) {
+            tasks.spawn(Arc::clone(self).send_batch(batch));
         }
     }
 
-    async fn ask_together(self: Arc<Self>, together: Together) {
-        let Together { ids, requests, within_ms, permits, .. } = together;
-        let result = self.api.ask_door(Request::Kv(requests), within_ms).await;
+    async fn send_batch(self: Arc<Self>, batch: Batch) {
+        let Batch { ids, requests, timeout_ms, permits, .. } = batch;
+        let result = self.api.request_raw(Request::Kv(requests), timeout_ms).await;
         self.outbox
             .put(|out| match result {
-                Ok(Reply::Kv(answers)) if answers.len() == ids.len() => {
-                    for (id, answer) in ids.into_iter().zip(answers) {
+                Ok(Reply::Kv(replies)) if replies.len() == ids.len() => {
+                    for (id, answer) in ids.into_iter().zip(replies) {
                         put(out, &Said::Kv(id, Ok(answer)));
                     }
                 }
                 other => {
-                    let refusal = refusal_of(other);
+                    let err = error_of(other);
                     for id in ids {
-                        put(out, &Said::Kv(id, Err(refusal.clone())));
+                        put(out, &Said::Kv(id, Err(err.clone())));
                     }
                 }
             })
@@ -263,14 +265,14 @@ impl Link {
         drop(permits);
     }
 
-    async fn take_other(
+    async fn handle_frame(
         self: &Arc<Self>,
-        asked: Asked,
+        message: Asked,
         weight: u32,
         tasks: &mut JoinSet<()>,
         watches: &mut Watches,
     ) {
-        match asked {
+        match message {
             Asked::Kv { .. } => unreachable!("key-value frames are batched"),
             Asked::Bind { namespace, lease } => {
                 let mut bound = self.bound();
@@ -290,95 +292,95 @@ impl Link {
                 if watches.len() >= WATCHES_MAX {
                     let what = "the table of this stream's watches".to_owned();
                     let busy = Refusal::Busy { what, retry_after_ms: 1000 };
-                    return self.say(&Said::Changed(id, Err(busy))).await;
+                    return self.send(&Said::Changed(id, Err(busy))).await;
                 }
                 watches.insert(id, tasks.spawn(Arc::clone(self).watch(id, watch)));
             }
             Asked::Read { ask, reads, consistency } => {
-                self.later(tasks, weight, |link| link.read(ask, reads, consistency)).await;
+                self.spawn(tasks, weight, |session| session.read(ask, reads, consistency)).await;
             }
             Asked::Keep { ask, lease } => {
-                self.later(tasks, weight, |link| link.keep(ask, lease)).await;
+                self.spawn(tasks, weight, |session| session.keep_alive(ask, lease)).await;
             }
             Asked::Submit { ask, specs } => {
-                self.later(tasks, weight, |link| link.submit(ask, specs)).await;
+                self.spawn(tasks, weight, |session| session.submit(ask, specs)).await;
             }
         }
     }
 
     /// Spawns `answer` to run concurrently with the other requests in flight.
-    async fn later<F: Future<Output = Said> + Send + 'static>(
+    async fn spawn<F: Future<Output = Said> + Send + 'static>(
         self: &Arc<Self>,
         tasks: &mut JoinSet<()>,
         weight: u32,
         answer: impl FnOnce(Arc<Self>) -> F,
     ) {
-        let permit = Arc::clone(&self.under_way).acquire_many_owned(weight).await;
+        let permit = Arc::clone(&self.in_flight).acquire_many_owned(weight).await;
         let Ok(permit) = permit else { return };
-        let (answer, link) = (answer(Arc::clone(self)), Arc::clone(self));
+        let (answer, session) = (answer(Arc::clone(self)), Arc::clone(self));
         tasks.spawn(async move {
-            let said = answer.await;
-            link.say(&said).await;
+            let reply = answer.await;
+            session.send(&reply).await;
             drop(permit);
         });
     }
 
     async fn read(
         self: Arc<Self>,
-        (id, within_ms): (u64, u64),
+        (id, timeout_ms): (u64, u64),
         reads: Vec<KvRead>,
         consistency: Consistency,
     ) -> Said {
         let request = Request::KvRead(reads, consistency);
         Said::Found(
             id,
-            match self.api.ask_door(request, bounded(within_ms)).await {
+            match self.api.request_raw(request, bounded(timeout_ms)).await {
                 Ok(Reply::KvFound(found, stale)) => Ok((found, stale)),
-                other => Err(refusal_of(other)),
+                other => Err(error_of(other)),
             },
         )
     }
 
-    async fn keep(self: Arc<Self>, (id, within_ms): (u64, u64), lease: LeaseId) -> Said {
+    async fn keep_alive(self: Arc<Self>, (id, timeout_ms): (u64, u64), lease: LeaseId) -> Said {
         let request = Request::KvKeep(lease);
         Said::Kept(
             id,
-            match self.api.ask_door(request, bounded(within_ms)).await {
+            match self.api.request_raw(request, bounded(timeout_ms)).await {
                 Ok(Reply::Renewed(term_ms)) => Ok(term_ms),
-                other => Err(refusal_of(other)),
+                other => Err(error_of(other)),
             },
         )
     }
 
-    async fn submit(self: Arc<Self>, (id, within_ms): (u64, u64), specs: Vec<TaskSpec>) -> Said {
+    async fn submit(self: Arc<Self>, (id, timeout_ms): (u64, u64), specs: Vec<TaskSpec>) -> Said {
         let submission = |mut spec: TaskSpec| {
             if spec.trace == TraceId::default() {
                 spec.trace = self.trace;
             }
-            Submission { spec, nonce: self.api.fresh.nonce() }
+            Submission { spec, nonce: self.api.ids.nonce() }
         };
         let submissions = specs.into_iter().map(submission).collect();
         let request = Request::Submit(submissions);
         Said::Submitted(
             id,
-            match self.api.ask_door(request, bounded(within_ms)).await {
+            match self.api.request_raw(request, bounded(timeout_ms)).await {
                 Ok(Reply::Submitted(each)) => Ok(each),
-                other => Err(refusal_of(other)),
+                other => Err(error_of(other)),
             },
         )
     }
 
     async fn watch(self: Arc<Self>, id: u64, watch: KvWatch) {
-        let mut source = self.api.door.kv_watch(watch);
+        let mut source = self.api.node.kv_watch(watch);
         while let Some(changes) = source.next().await {
-            self.say(&Said::Changed(id, changes)).await;
+            self.send(&Said::Changed(id, changes)).await;
         }
         let stopped = Refusal::Unavailable("this node is stopping".to_owned());
-        self.say(&Said::Changed(id, Err(stopped))).await;
+        self.send(&Said::Changed(id, Err(stopped))).await;
     }
 
-    async fn say(&self, said: &Said) {
-        self.outbox.put(|out| put(out, said)).await;
+    async fn send(&self, reply: &Said) {
+        self.outbox.put(|out| put(out, reply)).await;
     }
 
     fn bound(&self) -> MutexGuard<'_, BTreeSet<(LeaseId, String)>> {
@@ -393,27 +395,28 @@ impl Link {
             let acts = vec![Act::Revoke(lease)];
             // Revoking is idempotent, so it needs no request id.
             let request = KvRequest { namespace, nonce: None, acts };
-            let group = request.group(self.api.door.layout());
+            let group = request.group(self.api.node.layout());
             groups.entry(group).or_default().push(request);
         }
-        let together = groups.values().flat_map(|requests| requests.chunks(REVOKED_TOGETHER));
-        for requests in together {
-            let asked = self.api.ask_door(Request::Kv(requests.to_vec()), REVOKE_WITHIN_MS).await;
-            if let Err(why) = asked {
-                tracing::info!(%why, "cannot revoke a closed stream's leases; they will expire");
+        let batch = groups.values().flat_map(|requests| requests.chunks(REVOKE_BATCH));
+        for requests in batch {
+            let message =
+                self.api.request_raw(Request::Kv(requests.to_vec()), REVOKE_TIMEOUT_MS).await;
+            if let Err(error) = message {
+                tracing::info!(%error, "cannot revoke a closed stream's leases; they will expire");
             }
         }
     }
 }
 
 /// Upper bound on the reply size: an error may quote a key, and a get may return a maximal value.
-fn answer_bytes(request: &KvRequest) -> usize {
+fn reply_bytes(request: &KvRequest) -> usize {
     request.acts.len() * KEY_BYTES_MAX + request.gets() * KV_VALUE_BYTES_MAX
 }
 
 /// Upper bound on the reply size of a read frame. Other frames have short replies and count as 0.
-fn found_bytes(asked: &Asked) -> usize {
-    let Asked::Read { reads, .. } = asked else { return 0 };
+fn read_reply_bytes(message: &Asked) -> usize {
+    let Asked::Read { reads, .. } = message else { return 0 };
     let found = |read: &KvRead| match read {
         KvRead::Get { .. } | KvRead::Lease(_) | KvRead::Seat { .. } => KV_VALUE_BYTES_MAX,
         KvRead::Range { .. } | KvRead::Leases { .. } | KvRead::Seats { .. } => FRAME_BYTES_MAX / 4,
@@ -423,16 +426,16 @@ fn found_bytes(asked: &Asked) -> usize {
 
 /// The number of permits for a frame of this size.
 fn weight(bytes: usize) -> u32 {
-    u32::try_from(1 + bytes / UNDER_WAY_BYTES)
-        .map_or(UNDER_WAY_MAX, |weight| weight.min(UNDER_WAY_MAX))
+    u32::try_from(1 + bytes / PERMIT_BYTES)
+        .map_or(IN_FLIGHT_MAX, |weight| weight.min(IN_FLIGHT_MAX))
 }
 
-fn bounded(within_ms: u64) -> u64 {
-    within_ms.clamp(1, DEADLINE_MS_MAX)
+fn bounded(timeout_ms: u64) -> u64 {
+    timeout_ms.clamp(1, DEADLINE_MS_MAX)
 }
 
-fn put(out: &mut BytesMut, said: &Said) {
-    let Err(error) = put_frame(out, said) else { return };
+fn put(out: &mut BytesMut, reply: &Said) {
+    let Err(error) = put_frame(out, reply) else { return };
     // A single reply is far smaller than a frame, but a batch of replies may not be.
     tracing::debug!(%error, "reply exceeds the frame limit");
     let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
@@ -441,26 +444,26 @@ fn put(out: &mut BytesMut, said: &Said) {
         LinkError::Garbled(_) => unreachable!("encoding never reports a decode error"),
     };
     let what = "the combined reply".to_owned();
-    let refusal = Refusal::TooLarge { what, got, limit: wide(FRAME_BYTES_MAX) };
-    let short = match said {
-        Said::Kv(id, _) => Said::Kv(*id, Err(refusal)),
-        Said::Found(id, _) => Said::Found(*id, Err(refusal)),
-        Said::Kept(id, _) => Said::Kept(*id, Err(refusal)),
-        Said::Submitted(id, _) => Said::Submitted(*id, Err(refusal)),
-        Said::Changed(id, _) => Said::Changed(*id, Err(refusal)),
+    let err = Refusal::TooLarge { what, got, limit: wide(FRAME_BYTES_MAX) };
+    let short = match reply {
+        Said::Kv(id, _) => Said::Kv(*id, Err(err)),
+        Said::Found(id, _) => Said::Found(*id, Err(err)),
+        Said::Kept(id, _) => Said::Kept(*id, Err(err)),
+        Said::Submitted(id, _) => Said::Submitted(*id, Err(err)),
+        Said::Changed(id, _) => Said::Changed(*id, Err(err)),
     };
     if let Err(error) = put_frame(out, &short) {
         unreachable!("an error reply fits in a frame: {error}");
     }
 }
 
-fn refusal_of(result: Result<Reply, Refusal>) -> Refusal {
+fn error_of(result: Result<Reply, Refusal>) -> Refusal {
     match result {
         Ok(reply) => {
             tracing::error!(?reply, "unexpected reply type from the node");
             Refusal::Unavailable("unexpected reply type from the node".to_owned())
         }
-        Err(refusal) => refusal,
+        Err(err) => err,
     }
 }
 
@@ -471,19 +474,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_goes_together_has_answers_that_go_together() {
+    fn batch_size_accounts_for_replies() {
         let request = |op: Op, count| {
             let acts = vec![Act::Op(op); count];
             KvRequest { namespace: "default".to_owned(), nonce: None, acts }
         };
         let get = Op::Get { key: "app/a".to_owned() };
-        assert!(answer_bytes(&request(get, 16)) > TOGETHER_BYTES, "gets may return large values");
+        assert!(reply_bytes(&request(get, 16)) > BATCH_BYTES, "gets may return large values");
         let delete = Op::Delete { key: "app/a".to_owned(), expect: None };
-        assert!(answer_bytes(&request(delete, 128)) < TOGETHER_BYTES / 4, "writes batch well");
+        assert!(reply_bytes(&request(delete, 128)) < BATCH_BYTES / 4, "writes batch well");
     }
 
     #[test]
-    fn an_answer_that_fits_no_frame_is_a_refusal() {
+    fn oversized_reply_becomes_error() {
         let value = quorate_types::kv::Value(vec![7; FRAME_BYTES_MAX / 4].into());
         let at = Revision::default();
         let record =
@@ -492,8 +495,8 @@ mod tests {
         let mut out = BytesMut::new();
         put(&mut out, &Said::Found(7, Ok((found, false))));
         let frame = take_frame(&mut out).expect("short").expect("whole");
-        let said: Said = read_frame(&frame).expect("ours");
-        let Said::Found(7, Err(Refusal::TooLarge { got, .. })) = said else { panic!("{said:?}") };
+        let reply: Said = read_frame(&frame).expect("ours");
+        let Said::Found(7, Err(Refusal::TooLarge { got, .. })) = reply else { panic!("{reply:?}") };
         assert!(got > 4 << 20 && out.is_empty(), "{got}");
     }
 }

@@ -9,18 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::response::sse::Event as Sent;
+use axum::response::sse::Event as SseEvent;
 use quorate_types::http::TaskAnswer;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::{Consistency, Source};
 use quorate_types::{Event, EventKind, Refusal, TaskId, TaskState};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::events::{problem_event, sse};
-use crate::failure::{Answer, Failure};
-use crate::params::Named;
-use crate::state::{Asked, Closing, DEADLINE_MS_DEFAULT, Shared};
-use crate::tasks::read;
+use super::tasks::read;
+use crate::server::sse::{problem_event, sse};
+use crate::server::{ApiError, ApiResult, Closing, Context, DEADLINE_MS_DEFAULT, Segment, Shared};
 
 /// Delay before retrying a read without a leader, or resubscribing after lost events.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -39,7 +37,7 @@ const fn progress(attempts: u32, state: TaskState) -> Progress {
     (attempts, way)
 }
 
-struct Watching {
+struct Watcher {
     api: Shared,
     id: TaskId,
     deadline_ms: u64,
@@ -49,15 +47,14 @@ struct Watching {
     _permit: OwnedSemaphorePermit,
 }
 
-/// `GET /v1/tasks/{id}/watch`
 pub(crate) async fn watch(
     State(api): State<Shared>,
-    Named(id): Named<TaskId>,
-    asked: Asked,
-) -> Answer {
-    let mut watching = Watching {
+    Segment(id): Segment<TaskId>,
+    ctx: Context,
+) -> ApiResult {
+    let mut watcher = Watcher {
         id,
-        deadline_ms: asked.deadline_or(DEADLINE_MS_DEFAULT),
+        deadline_ms: ctx.deadline_or(DEADLINE_MS_DEFAULT),
         source: None,
         shown: None,
         closing: api.closing(),
@@ -65,36 +62,36 @@ pub(crate) async fn watch(
         api: Arc::clone(&api),
     };
     // The first read determines the status code, so it precedes the headers.
-    watching.source = Some(api.door.events(None));
-    let first = read(&api, id, Consistency::Linearizable, watching.deadline_ms).await?;
-    Ok(sse(futures::stream::unfold((Some(watching), Some(first)), step)))
+    watcher.source = Some(api.node.events(None));
+    let first = read(&api, id, Consistency::Linearizable, watcher.deadline_ms).await?;
+    Ok(sse(futures::stream::unfold((Some(watcher), Some(first)), step)))
 }
 
-type Step = (Option<Watching>, Option<TaskAnswer>);
+type Step = (Option<Watcher>, Option<TaskAnswer>);
 
-async fn step((watching, first): Step) -> Option<(Result<Sent, axum::Error>, Step)> {
-    let mut watching = watching?;
+async fn step((watcher, first): Step) -> Option<(Result<SseEvent, axum::Error>, Step)> {
+    let mut watcher = watcher?;
     let answer = match first {
         Some(first) => Ok(first),
-        None => watching.change().await?,
+        None => watcher.change().await?,
     };
     match answer {
         Ok(answer) => {
             let task = &answer.task;
-            watching.shown = Some(progress(task.attempts, task.state));
-            let go_on = (!task.state.is_final()).then_some(watching);
-            Some((Sent::default().event("task").json_data(&answer), (go_on, None)))
+            watcher.shown = Some(progress(task.attempts, task.state));
+            let next = (!task.state.is_final()).then_some(watcher);
+            Some((SseEvent::default().event("task").json_data(&answer), (next, None)))
         }
-        Err(failure) => Some((problem_event(failure.problem()), (None, None))),
+        Err(error) => Some((problem_event(error.problem()), (None, None))),
     }
 }
 
-impl Watching {
+impl Watcher {
     /// Returns the next state not yet sent, or `None` at shutdown.
-    async fn change(&mut self) -> Option<Result<TaskAnswer, Failure>> {
+    async fn change(&mut self) -> Option<Result<TaskAnswer, ApiError>> {
         loop {
             let resubscribed = self.source.is_none();
-            let mut source = self.source.take().unwrap_or_else(|| self.api.door.events(None));
+            let mut source = self.source.take().unwrap_or_else(|| self.api.node.events(None));
             if !resubscribed {
                 let event = tokio::select! {
                     event = source.next() => event,
@@ -115,15 +112,15 @@ impl Watching {
             }
             self.source = Some(source);
             match read(&self.api, self.id, Consistency::Linearizable, self.deadline_ms).await {
-                Ok(answer) if self.is_news(answer.task.attempts, answer.task.state) => {
+                Ok(answer) if self.is_newer(answer.task.attempts, answer.task.state) => {
                     return Some(Ok(answer));
                 }
                 Ok(_known) => {}
-                Err(failure) if passes(failure.problem().kind) => {
+                Err(error) if is_retryable(error.problem().kind) => {
                     self.source = None;
                     self.pause().await?;
                 }
-                Err(failure) => return Some(Err(failure)),
+                Err(error) => return Some(Err(error)),
             }
         }
     }
@@ -131,7 +128,7 @@ impl Watching {
     fn concerns(&self, event: &Event) -> bool {
         match &event.kind {
             EventKind::Task { task, attempt, state, .. } => {
-                *task == self.id && self.is_news(*attempt, *state)
+                *task == self.id && self.is_newer(*attempt, *state)
             }
             EventKind::AgentUp { .. } | EventKind::AgentDown { .. } | EventKind::Policy { .. } => {
                 false
@@ -139,7 +136,7 @@ impl Watching {
         }
     }
 
-    fn is_news(&self, attempts: u32, state: TaskState) -> bool {
+    fn is_newer(&self, attempts: u32, state: TaskState) -> bool {
         self.shown.is_none_or(|shown| progress(attempts, state) > shown)
     }
 
@@ -152,7 +149,7 @@ impl Watching {
 }
 
 /// Whether a retry may succeed after this error.
-const fn passes(kind: ProblemKind) -> bool {
+const fn is_retryable(kind: ProblemKind) -> bool {
     match kind {
         ProblemKind::Busy | ProblemKind::Unavailable | ProblemKind::Timeout => true,
         ProblemKind::Invalid

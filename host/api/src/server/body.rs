@@ -11,8 +11,9 @@ use quorate_types::Refusal;
 use quorate_types::problem::{Problem, ProblemKind};
 use serde::de::DeserializeOwned;
 
-use crate::failure::Failure;
-use crate::params::unknown;
+use crate::server::error::ApiError;
+use crate::server::params::unknown;
+use crate::server::state::Api;
 
 /// Base timeout for a body. Large bodies get more time, at the minimum rate below.
 const BODY_BASE: Duration = Duration::from_secs(20);
@@ -23,12 +24,12 @@ const BODY_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 const LINGER: Duration = Duration::from_secs(2);
 
 /// Returns `Content-Length`, or `limit` if the header is absent. Fails above `limit`.
-pub(crate) async fn announced(
+pub(crate) async fn declared_length(
     headers: &HeaderMap,
     body: &mut Body,
     what: &str,
     limit: u64,
-) -> Result<u64, Failure> {
+) -> Result<u64, ApiError> {
     let Some(length) = headers.get(CONTENT_LENGTH) else { return Ok(limit) };
     let got = length.to_str().ok().and_then(|text| text.parse().ok()).unwrap_or(u64::MAX);
     if got <= limit {
@@ -36,13 +37,13 @@ pub(crate) async fn announced(
     }
     // A client that sent `Expect` has not sent the body yet.
     if !headers.contains_key(EXPECT) {
-        throw_away(body).await;
+        drain(body).await;
     }
     Err(too_large(what, got, limit))
 }
 
-async fn throw_away(body: &mut Body) {
-    let rest = async { while let Some(Ok(_thrown)) = body.frame().await {} };
+async fn drain(body: &mut Body) {
+    let rest = async { while let Some(Ok(_discarded)) = body.frame().await {} };
     tokio::time::timeout(LINGER, rest).await.ok();
 }
 
@@ -52,29 +53,32 @@ pub(crate) async fn read(
     mut body: Body,
     what: &str,
     limit: u64,
-) -> Result<Bytes, Failure> {
-    let announced = announced(headers, &mut body, what, limit).await?;
-    let patience = BODY_BASE + Duration::from_secs(announced / BODY_BYTES_PER_SECOND_MIN);
+) -> Result<Bytes, ApiError> {
+    let declared_length = declared_length(headers, &mut body, what, limit).await?;
+    let timeout = BODY_BASE + Duration::from_secs(declared_length / BODY_BYTES_PER_SECOND_MIN);
     let late = |_elapsed| {
-        Failure::from(Problem::new(
+        ApiError::from(Problem::new(
             ProblemKind::Timeout,
-            format!("{what} did not arrive within {} s", patience.as_secs()),
+            format!("{what} did not arrive within {} s", timeout.as_secs()),
             "retry over a faster connection",
         ))
     };
-    tokio::time::timeout(patience, gather(body, what, limit)).await.map_err(late)?
+    tokio::time::timeout(timeout, collect(body, what, limit)).await.map_err(late)?
 }
 
-async fn gather(mut body: Body, what: &str, limit: u64) -> Result<Bytes, Failure> {
+async fn collect(mut body: Body, what: &str, limit: u64) -> Result<Bytes, ApiError> {
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
-            Failure::invalid(format!("{what} broke off: {error}"), "resend the complete request")
+            ApiError::invalid(
+                format!("{what} was truncated: {error}"),
+                "resend the complete request",
+            )
         })?;
         let Ok(data) = frame.into_data() else { continue };
         let got = u64::try_from(whole.len() + data.len()).unwrap_or(u64::MAX);
         if got > limit {
-            throw_away(&mut body).await;
+            drain(&mut body).await;
             return Err(too_large(what, got, limit));
         }
         whole.extend_from_slice(&data);
@@ -82,12 +86,21 @@ async fn gather(mut body: Body, what: &str, limit: u64) -> Result<Bytes, Failure
     Ok(whole.freeze())
 }
 
-fn too_large(what: &str, got: u64, limit: u64) -> Failure {
-    Failure::from(Refusal::TooLarge { what: what.to_owned(), got, limit })
+fn too_large(what: &str, got: u64, limit: u64) -> ApiError {
+    ApiError::from(Refusal::TooLarge { what: what.to_owned(), got, limit })
+}
+
+/// Reads a small JSON body.
+pub(crate) async fn json_body<T: DeserializeOwned>(
+    api: &Api,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<T, ApiError> {
+    json(&read(headers, body, "the JSON body", api.options.json_bytes_max).await?)
 }
 
 /// Parses `bytes` as JSON.
-pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let value = serde_path_to_error::deserialize(&mut reader).map_err(|error| {
         let path = error.path().to_string();
@@ -97,19 +110,16 @@ pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     Ok(value)
 }
 
-fn explain(path: &str, error: &serde_json::Error) -> Failure {
+fn explain(path: &str, error: &serde_json::Error) -> ApiError {
     let text = error.to_string();
     if let Some((name, known)) = unknown_field(&text) {
         // The path ends with the unknown field itself, so report its parent.
         let inside =
             path.rsplit_once('.').map_or(String::new(), |(head, _)| format!(" in `{head}`"));
-        return Failure::invalid(
-            format!("unknown field `{name}`{inside}"),
-            unknown(name, &known),
-        );
+        return ApiError::invalid(format!("unknown field `{name}`{inside}"), unknown(name, &known));
     }
-    let place = if path == "." { String::new() } else { format!(" at `{path}`") };
-    Failure::invalid(format!("the JSON body is wrong{place}: {text}"), "GET /v1 lists the routes")
+    let location = if path == "." { String::new() } else { format!(" at `{path}`") };
+    ApiError::invalid(format!("invalid JSON body{location}: {text}"), "GET /v1 lists the routes")
 }
 
 /// Extracts the unknown field and the known ones from serde's message, or `None` for other errors.
@@ -127,30 +137,27 @@ mod tests {
 
     use super::*;
 
-    fn complaint<T: DeserializeOwned + std::fmt::Debug>(text: &str) -> (String, String) {
+    fn json_error<T: DeserializeOwned + std::fmt::Debug>(text: &str) -> (String, String) {
         let problem = json::<T>(text.as_bytes()).expect_err("refused").problem().clone();
         (problem.detail, problem.next)
     }
 
     #[test]
-    fn an_unknown_field_is_named_with_its_place_and_its_nearest() {
-        let (detail, next) = complaint::<TaskSpec>(r#"{"prioritty": 3}"#);
+    fn unknown_field_error_has_path_and_suggestion() {
+        let (detail, next) = json_error::<TaskSpec>(r#"{"prioritty": 3}"#);
         assert_eq!(detail, "unknown field `prioritty`");
         assert!(next.starts_with("did you mean `priority`?"), "{next}");
         let (detail, next) =
-            complaint::<SubmitMany>(r#"{"tasks": [{}, {"retry": {"attempt_max": 3}}]}"#);
+            json_error::<SubmitMany>(r#"{"tasks": [{}, {"retry": {"attempt_max": 3}}]}"#);
         assert_eq!(detail, "unknown field `attempt_max` in `tasks[1].retry`");
         assert!(next.starts_with("did you mean `attempts_max`?"), "{next}");
     }
 
     #[test]
-    fn a_wrong_value_is_placed_and_what_follows_a_value_is_refused() {
-        let (detail, _) = complaint::<TaskSpec>(r#"{"priority": "high"}"#);
-        assert!(
-            detail.starts_with("invalid JSON body at `priority`: invalid type"),
-            "{detail}"
-        );
-        let (detail, _) = complaint::<TaskSpec>("{} {}");
+    fn invalid_value_and_trailing_data_are_rejected() {
+        let (detail, _) = json_error::<TaskSpec>(r#"{"priority": "high"}"#);
+        assert!(detail.starts_with("invalid JSON body at `priority`: invalid type"), "{detail}");
+        let (detail, _) = json_error::<TaskSpec>("{} {}");
         assert!(detail.contains("trailing characters"), "{detail}");
     }
 }

@@ -9,11 +9,11 @@ use quorate_types::{Refusal, TraceId};
 
 /// A problem that the middleware has yet to render.
 #[derive(Clone, Debug)]
-pub(crate) struct Failure(Box<Problem>);
+pub(crate) struct ApiError(Box<Problem>);
 
-pub(crate) type Answer = Result<Response, Failure>;
+pub(crate) type ApiResult = Result<Response, ApiError>;
 
-impl Failure {
+impl ApiError {
     /// A 400 error, with its cause and the next step.
     pub(crate) fn invalid(detail: impl Into<String>, next: impl Into<String>) -> Self {
         Self::from(Problem::new(ProblemKind::Invalid, detail, next))
@@ -21,9 +21,9 @@ impl Failure {
 
     /// A server-side limit was reached. The status is 503, because the caller's rate is not at
     /// fault.
-    pub(crate) fn crowded(what: &str) -> Self {
-        let refusal = Refusal::Busy { what: what.to_owned(), retry_after_ms: 1000 };
-        Self::from(Problem { status: 503, ..Problem::from(refusal) })
+    pub(crate) fn overloaded(what: &str) -> Self {
+        let error = Refusal::Busy { what: what.to_owned(), retry_after_ms: 1000 };
+        Self::from(Problem { status: 503, ..Problem::from(error) })
     }
 
     /// The node returned a reply of another kind than `due`.
@@ -41,19 +41,19 @@ impl Failure {
     }
 }
 
-impl From<Problem> for Failure {
+impl From<Problem> for ApiError {
     fn from(problem: Problem) -> Self {
         Self(Box::new(problem))
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
-        Self::from(Problem::from(refusal))
+impl From<Refusal> for ApiError {
+    fn from(error: Refusal) -> Self {
+        Self::from(Problem::from(error))
     }
 }
 
-impl IntoResponse for Failure {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let mut response = StatusCode::INTERNAL_SERVER_ERROR.into_response();
         response.extensions_mut().insert(self);
@@ -62,8 +62,8 @@ impl IntoResponse for Failure {
 }
 
 /// Renders the error as `application/problem+json`.
-pub(crate) fn render(failure: Failure, trace: TraceId) -> Response {
-    let problem = Problem { trace: Some(trace), ..*failure.0 };
+pub(crate) fn render(error: ApiError, trace: TraceId) -> Response {
+    let problem = Problem { trace: Some(trace), ..*error.0 };
     let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = (status, axum::Json(&problem)).into_response();
     let headers = response.headers_mut();

@@ -6,12 +6,12 @@ use quorate_types::TraceId;
 use quorate_types::kv::ClientId;
 
 /// The id source of one server run. 128 random bits distinguish it from all others.
-pub(crate) struct Fresh {
+pub(crate) struct IdGenerator {
     origin: u128,
     count: AtomicU64,
 }
 
-impl Fresh {
+impl IdGenerator {
     pub(crate) fn new() -> Result<Self, getrandom::Error> {
         let mut origin = [0; 16];
         getrandom::fill(&mut origin)?;

@@ -19,7 +19,7 @@ const BUCKETS: [(u64, &str); 8] = [
 
 /// Histograms by (method, route, status). Routes are patterns, so callers cannot add series.
 #[derive(Debug, Default)]
-pub(crate) struct Meter(Mutex<BTreeMap<Key, Row>>);
+pub(crate) struct RequestMetrics(Mutex<BTreeMap<Key, Row>>);
 
 type Key = (&'static str, String, u16);
 
@@ -30,7 +30,7 @@ struct Row {
     sum_us: u128,
 }
 
-impl Meter {
+impl RequestMetrics {
     pub(crate) fn record(&self, method: &str, route: &str, status: u16, took: Duration) {
         let us = took.as_micros();
         // Clients choose the method, so all unsupported methods share one label.
@@ -49,9 +49,10 @@ impl Meter {
 
     /// Renders the Prometheus text format, version 0.0.4.
     pub(crate) fn text(&self) -> String {
-        let mut text = "# HELP quorate_api_request_seconds Time until response headers are ready.\n\
+        let mut text =
+            "# HELP quorate_api_request_seconds Time until response headers are ready.\n\
                         # TYPE quorate_api_request_seconds histogram\n"
-            .to_owned();
+                .to_owned();
         let rows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for ((method, route, status), row) in rows.iter() {
             let labels = format!("method=\"{method}\",route=\"{route}\",status=\"{status}\"");
@@ -81,10 +82,10 @@ mod tests {
 
     #[test]
     fn buckets_are_cumulative() {
-        let meter = Meter::default();
-        meter.record("GET", "/v1", 200, Duration::from_micros(900));
-        meter.record("GET", "/v1", 200, Duration::from_millis(15));
-        let text = meter.text();
+        let metrics = RequestMetrics::default();
+        metrics.record("GET", "/v1", 200, Duration::from_micros(900));
+        metrics.record("GET", "/v1", 200, Duration::from_millis(15));
+        let text = metrics.text();
         let labels = "{method=\"GET\",route=\"/v1\",status=\"200\"";
         for line in [
             format!("quorate_api_request_seconds_bucket{labels},le=\"0.005\"}} 1"),

@@ -13,8 +13,8 @@ use quorate_types::http::{HEADER_TRACE, trace_of, traceparent};
 use quorate_types::problem::{Problem, ProblemKind};
 use tracing::Instrument as _;
 
-use crate::failure::{Failure, render};
-use crate::state::{Api, Shared};
+use crate::server::error::{ApiError, render};
+use crate::server::state::{Api, Shared};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACE: HeaderName = HeaderName::from_static(HEADER_TRACE);
@@ -23,10 +23,14 @@ const TRACE: HeaderName = HeaderName::from_static(HEADER_TRACE);
 pub(crate) const HEALTH_PATH: &str = "/healthz";
 pub(crate) const READY_PATH: &str = "/readyz";
 
-pub(crate) async fn guard(State(api): State<Shared>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn middleware(
+    State(api): State<Shared>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let started = Instant::now();
     let given = request.headers().get(TRACEPARENT).and_then(|header| header.to_str().ok());
-    let trace = given.and_then(trace_of).unwrap_or_else(|| api.fresh.trace());
+    let trace = given.and_then(trace_of).unwrap_or_else(|| api.ids.trace());
     request.extensions_mut().insert(trace);
     let route = request
         .extensions()
@@ -37,11 +41,11 @@ pub(crate) async fn guard(State(api): State<Shared>, mut request: Request, next:
         let method = request.method().clone();
         let response = match admit(&api, &request) {
             Ok(()) => next.run(request).await,
-            Err(failure) => render(failure, trace),
+            Err(error) => render(error, trace),
         };
-        let response = dressed(response, trace);
+        let response = finish_response(response, trace);
         let (status, took) = (response.status().as_u16(), started.elapsed());
-        api.meter.record(method.as_str(), &route, status, took);
+        api.metrics.record(method.as_str(), &route, status, took);
         tracing::debug!(status, took_us = took.as_micros(), "answered");
         response
     }
@@ -49,7 +53,7 @@ pub(crate) async fn guard(State(api): State<Shared>, mut request: Request, next:
     .await
 }
 
-fn admit(api: &Api, request: &Request) -> Result<(), Failure> {
+fn admit(api: &Api, request: &Request) -> Result<(), ApiError> {
     let headers = request.headers();
     check_host(api, headers, request.uri())?;
     if [HEALTH_PATH, READY_PATH].contains(&request.uri().path()) {
@@ -60,7 +64,7 @@ fn admit(api: &Api, request: &Request) -> Result<(), Failure> {
         Some(_wrong) => "invalid bearer token",
         None => "missing bearer token",
     };
-    Err(Failure::from(Problem::new(
+    Err(ApiError::from(Problem::new(
         ProblemKind::Unauthorized,
         detail,
         "send `Authorization: Bearer TOKEN` with the token that the cluster was started with",
@@ -80,23 +84,23 @@ pub(crate) fn is_trusted(api: &Api, headers: &HeaderMap) -> bool {
 
 /// Blocks DNS rebinding. A foreign page can make a browser send requests here through a name that
 /// resolves to this address, but `Host` or `Origin` then names the foreign site.
-fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), Failure> {
+fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), ApiError> {
     let allowed =
         |host: &str| api.options.allowed_hosts.iter().any(|a| a.eq_ignore_ascii_case(host));
     let text = |header: &HeaderValue| header.to_str().unwrap_or("?").to_owned();
     let named = uri.authority().map(ToString::to_string);
     let host = named.or_else(|| headers.get(HOST).map(text)).unwrap_or_default();
     let origin = headers.get(ORIGIN).map(text);
-    let stranger = if !allowed(without_port(&host)) {
-        format!("the host `{host}`")
+    let foreign = if !allowed(without_port(&host)) {
+        format!("host `{host}`")
     } else if let Some(origin) = origin.filter(|origin| !allowed(of_origin(origin))) {
-        format!("the origin `{origin}`")
+        format!("origin `{origin}`")
     } else {
         return Ok(());
     };
-    Err(Failure::from(Problem::new(
+    Err(ApiError::from(Problem::new(
         ProblemKind::Forbidden,
-        format!("{stranger} is not allowed"),
+        format!("{foreign} is not allowed"),
         format!("use one of: {}", api.options.allowed_hosts.join(", ")),
     )))
 }
@@ -113,10 +117,10 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-fn dressed(mut response: Response, trace: TraceId) -> Response {
-    if let Some(failure) = response.extensions_mut().remove::<Failure>() {
+fn finish_response(mut response: Response, trace: TraceId) -> Response {
+    if let Some(error) = response.extensions_mut().remove::<ApiError>() {
         let allow = response.headers_mut().remove(axum::http::header::ALLOW);
-        response = render(failure, trace);
+        response = render(error, trace);
         if let Some(allow) = allow {
             response.headers_mut().insert(axum::http::header::ALLOW, allow);
         }
@@ -136,7 +140,7 @@ mod tests {
     use super::{of_origin, without_port};
 
     #[test]
-    fn a_host_is_compared_without_its_port() {
+    fn host_is_compared_without_port() {
         assert_eq!(without_port("localhost:7400"), "localhost");
         assert_eq!(without_port("[::1]:7400"), "[::1]");
         assert_eq!(without_port("[::1]"), "[::1]");

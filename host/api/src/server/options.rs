@@ -48,13 +48,14 @@ pub struct ApiOptions {
     /// components, which embed an engine, tens of MB.
     pub component_bytes_max: u64,
     /// Total blob and component bytes in flight; further requests wait. Fits four maximal blobs.
-    pub blob_bytes_in_hand_max: u64,
+    pub blob_bytes_in_flight_max: u64,
     /// Maximum open connections. More wait in the listen backlog; idle ones close after 30 s. A
     /// long poll holds one, so this also bounds external workers. Each costs a file and some kB.
     pub connections_max: usize,
     /// Maximum open event streams and watches; more are rejected.
     pub streams_max: usize,
     /// Maximum open native streams; more are rejected. Each holds up to 64 MiB plus its outbox.
+    // RENAME: sessions_max
     pub links_max: usize,
 }
 
@@ -67,7 +68,7 @@ impl ApiOptions {
             builtins: BTreeMap::new(),
             json_bytes_max: 4 << 20,
             component_bytes_max: 32 << 20,
-            blob_bytes_in_hand_max: 256 << 20,
+            blob_bytes_in_flight_max: 256 << 20,
             connections_max: CONNECTIONS_MAX,
             streams_max: 256,
             links_max: 1024,
@@ -80,7 +81,7 @@ mod tests {
     use super::Secret;
 
     #[test]
-    fn only_the_whole_token_is_the_token() {
+    fn only_exact_token_matches() {
         let secret = Secret::new("correct horse");
         assert!(secret.is(b"correct horse"));
         for other in ["", "correct", "correct horse ", "correct hors"] {

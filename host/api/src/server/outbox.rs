@@ -42,8 +42,8 @@ impl Outbox {
     }
 
     /// Swaps the empty `written` for the buffered bytes. Returns false if none arrive in time.
-    pub(crate) async fn take(&self, written: &mut BytesMut, within: Duration) -> bool {
-        let taken = tokio::time::timeout(within, async {
+    pub(crate) async fn take(&self, written: &mut BytesMut, timeout: Duration) -> bool {
+        let taken = tokio::time::timeout(timeout, async {
             loop {
                 std::mem::swap(&mut *self.waiting(), written);
                 if !written.is_empty() {
@@ -67,12 +67,13 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_more_to_say_than_is_read_waits() {
+    async fn producers_wait_when_full() {
         let outbox = Arc::new(Outbox::default());
-        let mut said = tokio::task::JoinSet::new();
+        let mut status = tokio::task::JoinSet::new();
         for _ in 0..64 {
             let outbox = Arc::clone(&outbox);
-            said.spawn(async move { outbox.put(|out| out.resize(out.len() + (1 << 18), 7)).await });
+            status
+                .spawn(async move { outbox.put(|out| out.resize(out.len() + (1 << 18), 7)).await });
         }
         let mut written = BytesMut::new();
         let mut bytes = 0;
@@ -82,7 +83,7 @@ mod tests {
             bytes += written.len();
             written.clear();
         }
-        assert_eq!(said.join_all().await.len(), 64);
+        assert_eq!(status.join_all().await.len(), 64);
         assert!(!outbox.take(&mut written, LONG).await, "the outbox is drained");
     }
 }

@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use quorate_types::service::Consistency;
 use quorate_types::suggest::nearest;
 
-use crate::failure::Failure;
+use crate::server::error::ApiError;
 
 /// The query string.
 #[derive(Debug, Default)]
@@ -26,10 +26,10 @@ impl<S: Sync> FromRequestParts<S> for Params {
 
 impl Params {
     /// Rejects any parameter that is not in `known`.
-    pub(crate) fn only(self, known: &[&str]) -> Result<Self, Failure> {
+    pub(crate) fn only(self, known: &[&str]) -> Result<Self, ApiError> {
         match self.0.iter().find(|(name, _)| !known.contains(&name.as_str())) {
             None => Ok(self),
-            Some((name, _)) => Err(Failure::invalid(
+            Some((name, _)) => Err(ApiError::invalid(
                 format!("unknown query parameter `{name}`"),
                 unknown(name, known),
             )),
@@ -42,11 +42,11 @@ impl Params {
     }
 
     /// The value of the parameter `name`. Fails if it is repeated or does not parse.
-    pub(crate) fn one<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Failure> {
+    pub(crate) fn one<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, ApiError> {
         let mut given = self.0.iter().filter(|(n, _)| n == name).map(|(_, value)| value);
         let Some(value) = given.next() else { return Ok(None) };
         if given.next().is_some() {
-            return Err(Failure::invalid(
+            return Err(ApiError::invalid(
                 format!("duplicate query parameter `{name}`"),
                 "pass it once",
             ));
@@ -55,11 +55,11 @@ impl Params {
     }
 
     /// `consistency=linearizable|stale`.
-    pub(crate) fn consistency(&self) -> Result<Consistency, Failure> {
+    pub(crate) fn consistency(&self) -> Result<Consistency, ApiError> {
         match self.one::<String>("consistency")?.as_deref() {
             None | Some("linearizable") => Ok(Consistency::Linearizable),
             Some("stale") => Ok(Consistency::Stale),
-            Some(other) => Err(Failure::invalid(
+            Some(other) => Err(ApiError::invalid(
                 format!("unknown consistency `{other}`"),
                 "use `linearizable` (the default) or `stale`",
             )),
@@ -67,10 +67,10 @@ impl Params {
     }
 }
 
-/// Parses `text`. An error names `place` as the source of the value.
-pub(crate) fn parsed<T: FromStr<Err: Display>>(place: &str, text: &str) -> Result<T, Failure> {
+/// Parses `text`. An error names `location` as the source of the value.
+pub(crate) fn parsed<T: FromStr<Err: Display>>(location: &str, text: &str) -> Result<T, ApiError> {
     text.parse().map_err(|error| {
-        Failure::invalid(format!("{place} is wrong: {error}"), "correct it and retry")
+        ApiError::invalid(format!("{location} is invalid: {error}"), "correct it and retry")
     })
 }
 
@@ -78,22 +78,22 @@ pub(crate) fn parsed<T: FromStr<Err: Display>>(place: &str, text: &str) -> Resul
 pub fn unknown(name: &str, known: &[&str]) -> String {
     match (nearest(name, known.iter().copied()), known) {
         (Some(near), _) => format!("did you mean `{near}`? known are: {}", known.join(", ")),
-        (None, []) => "leave it out".to_owned(),
+        (None, []) => "remove it".to_owned(),
         (None, _) => format!("known are: {}", known.join(", ")),
     }
 }
 
 /// The single variable segment of a path.
 #[derive(Debug)]
-pub(crate) struct Named<T>(pub(crate) T);
+pub(crate) struct Segment<T>(pub(crate) T);
 
-impl<T: FromStr<Err: Display>, S: Send + Sync> FromRequestParts<S> for Named<T> {
-    type Rejection = Failure;
+impl<T: FromStr<Err: Display>, S: Send + Sync> FromRequestParts<S> for Segment<T> {
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
         let Path(text) = Path::<String>::from_request_parts(parts, state).await.map_err(|bad| {
-            Failure::invalid(format!("the path is wrong: {bad}"), "encode the path as UTF-8")
+            ApiError::invalid(format!("invalid path: {bad}"), "encode the path as UTF-8")
         })?;
-        parsed("the path", &text).map(Named)
+        parsed("the path", &text).map(Segment)
     }
 }

@@ -7,26 +7,26 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use quorate_types::Digest;
 use quorate_types::kv::{self, ClientId, Nonce};
 
-use crate::fresh::Fresh;
+use crate::server::id_generator::IdGenerator;
 
 /// Allocates ids and tracks the requests in flight.
 #[derive(Debug)]
-pub(crate) struct Numbers(Mutex<kv::Numbers>);
+pub(crate) struct RequestIds(Mutex<kv::Numbers>);
 
 /// An id in use. Dropping it lets the ledger forget the request.
-pub(crate) struct Numbered<'a> {
-    numbers: &'a Numbers,
+pub(crate) struct RequestIdGuard<'a> {
+    request_ids: &'a RequestIds,
     nonce: Nonce,
 }
 
-impl Numbers {
-    pub(crate) fn new(fresh: &Fresh) -> Self {
-        Self(Mutex::new(kv::Numbers::new(fresh.client())))
+impl RequestIds {
+    pub(crate) fn new(ids: &IdGenerator) -> Self {
+        Self(Mutex::new(kv::Numbers::new(ids.client())))
     }
 
-    pub(crate) fn next(&self, fresh: &Fresh) -> Numbered<'_> {
-        let nonce = self.open().next(|| fresh.client());
-        Numbered { numbers: self, nonce }
+    pub(crate) fn next(&self, ids: &IdGenerator) -> RequestIdGuard<'_> {
+        let nonce = self.open().next(|| ids.client());
+        RequestIdGuard { request_ids: self, nonce }
     }
 
     fn open(&self) -> MutexGuard<'_, kv::Numbers> {
@@ -34,15 +34,15 @@ impl Numbers {
     }
 }
 
-impl Numbered<'_> {
+impl RequestIdGuard<'_> {
     pub(crate) const fn nonce(&self) -> Nonce {
         self.nonce
     }
 }
 
-impl Drop for Numbered<'_> {
+impl Drop for RequestIdGuard<'_> {
     fn drop(&mut self) {
-        self.numbers.open().done(&self.nonce);
+        self.request_ids.open().done(&self.nonce);
     }
 }
 
@@ -60,25 +60,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_in_use_until_it_is_dropped() {
-        let fresh = Fresh::new().expect("entropy");
-        let numbers = Numbers::new(&fresh);
-        let (first, second) = (numbers.next(&fresh), numbers.next(&fresh));
+    fn id_is_in_use_until_dropped() {
+        let ids = IdGenerator::new().expect("entropy");
+        let request_ids = RequestIds::new(&ids);
+        let (first, second) = (request_ids.next(&ids), request_ids.next(&ids));
         assert_eq!(second.nonce().below, first.nonce().seq);
         drop(first);
-        let third = numbers.next(&fresh);
+        let third = request_ids.next(&ids);
         assert_eq!(third.nonce().below, second.nonce().seq);
         assert_eq!(third.nonce().client, second.nonce().client);
     }
 
     #[test]
-    fn a_request_that_waits_for_long_does_not_keep_the_door_from_others() {
-        let fresh = Fresh::new().expect("entropy");
-        let numbers = Numbers::new(&fresh);
-        let slow = numbers.next(&fresh);
+    fn slow_request_does_not_block_others() {
+        let ids = IdGenerator::new().expect("entropy");
+        let request_ids = RequestIds::new(&ids);
+        let slow = request_ids.next(&ids);
         let mut clients = std::collections::BTreeSet::new();
         for _request in 0..3 * KV_OPEN_MAX {
-            let nonce = numbers.next(&fresh).nonce();
+            let nonce = request_ids.next(&ids).nonce();
             assert!(nonce.seq - nonce.below < KV_OPEN_MAX, "the log would refuse {nonce:?}");
             clients.insert(nonce.client);
         }
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_the_same_client_again_and_another_in_another_namespace() {
+    fn idempotency_key_is_scoped_to_namespace() {
         assert_eq!(of_key("a", "b"), of_key("a", "b"));
         assert_ne!(of_key("a", "bc"), of_key("ab", "c"));
     }

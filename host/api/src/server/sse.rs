@@ -4,15 +4,35 @@
 use std::time::Duration;
 
 use axum::http::HeaderMap;
-use quorate_types::service::Source;
+use axum::response::sse::{Event as SseEvent, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use futures::Stream;
+use quorate_types::door::Source;
+use quorate_types::problem::Problem;
 use quorate_types::{Door, Refusal};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::failure::Failure;
-use crate::state::{Api, Closing};
+use crate::server::error::ApiError;
+use crate::server::state::{Api, Closing};
 
 /// Time to wait for an early error before responding 200. Later errors become events.
-const REFUSED_WITHIN: Duration = Duration::from_millis(100);
+const EARLY_ERROR_WAIT: Duration = Duration::from_millis(100);
+
+/// Keepalive interval of an idle stream. A client may treat three misses as a lost connection.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// Wraps `stream` in an uncached SSE response with keepalives.
+pub(crate) fn sse<S>(stream: S) -> Response
+where
+    S: Stream<Item = Result<SseEvent, axum::Error>> + Send + 'static,
+{
+    Sse::new(stream).keep_alive(KeepAlive::new().interval(KEEPALIVE)).into_response()
+}
+
+/// The final event of a stream that failed.
+pub(crate) fn problem_event(problem: &Problem) -> Result<SseEvent, axum::Error> {
+    SseEvent::default().event("problem").json_data(problem)
+}
 
 /// A reconnecting client's position. Overrides the query, which a browser repeats unchanged.
 pub(crate) fn last_event_id(headers: &HeaderMap) -> Option<&str> {
@@ -31,22 +51,22 @@ pub(crate) struct Feed<T> {
 }
 
 impl<T> Feed<T> {
-    /// Takes a permit and opens the source. If `may_be_refused`, waits briefly for an early error.
+    /// Takes a permit and opens the source. If `may_fail`, waits briefly for an early error.
     ///
     /// # Errors
     /// Fails if too many streams are open or the source reports an early error.
     pub(crate) async fn open(
         api: &Api,
-        may_be_refused: bool,
+        may_fail: bool,
         open: impl FnOnce(&dyn Door) -> Box<dyn Source<Item<T>>>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ApiError> {
         let permit = api.stream_permit()?;
-        let mut source = open(api.door.as_ref());
+        let mut source = open(api.node.as_ref());
         let mut first = None;
-        if may_be_refused {
-            first = tokio::time::timeout(REFUSED_WITHIN, source.next()).await.ok();
-            if let Some(Some(Err(refusal))) = first {
-                return Err(refusal.into());
+        if may_fail {
+            first = tokio::time::timeout(EARLY_ERROR_WAIT, source.next()).await.ok();
+            if let Some(Some(Err(error))) = first {
+                return Err(error.into());
             }
         }
         Ok(Self { source, first, closing: api.closing(), _permit: permit })

@@ -9,30 +9,30 @@ use quorate_types::http::{DEADLINE_MS_MAX, HEADER_DEADLINE_MS};
 use quorate_types::{Door, Refusal, Reply, Request, TraceId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use crate::failure::Failure;
-use crate::fresh::Fresh;
-use crate::meter::Meter;
-use crate::numbers::Numbers;
-use crate::options::ApiOptions;
+use crate::server::error::ApiError;
+use crate::server::id_generator::IdGenerator;
+use crate::server::metrics::RequestMetrics;
+use crate::server::options::ApiOptions;
+use crate::server::request_id::RequestIds;
 
 /// Default request deadline. Longer than a leader failover takes.
 pub(crate) const DEADLINE_MS_DEFAULT: u64 = 10_000;
 
 /// Time past the deadline after which the node counts as stuck.
-const GRACE: Duration = Duration::from_millis(500);
+pub(crate) const GRACE: Duration = Duration::from_millis(500);
 
 /// Blob bytes per permit, because a semaphore acquires at most 2^32 permits at once.
 const BLOB_UNIT_BYTES: u64 = 1 << 10;
 
 /// The node being served, and the server's limits.
 pub(crate) struct Api {
-    pub(crate) door: Arc<dyn Door>,
+    pub(crate) node: Arc<dyn Door>,
     pub(crate) options: ApiOptions,
-    pub(crate) meter: Meter,
-    pub(crate) fresh: Fresh,
-    pub(crate) numbers: Numbers,
+    pub(crate) metrics: RequestMetrics,
+    pub(crate) ids: IdGenerator,
+    pub(crate) request_ids: RequestIds,
     streams: Arc<Semaphore>,
-    links: Arc<Semaphore>,
+    sessions: Arc<Semaphore>,
     blob_units: Arc<Semaphore>,
     backups: Arc<Semaphore>,
     closing: watch::Receiver<bool>,
@@ -42,21 +42,21 @@ pub(crate) type Shared = Arc<Api>;
 
 /// Per-request metadata from the middleware and the headers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct Context {
     pub(crate) trace: TraceId,
     pub(crate) deadline_ms: Option<u64>,
 }
 
-impl Asked {
+impl Context {
     pub(crate) fn deadline_or(self, default_ms: u64) -> u64 {
         self.deadline_ms.unwrap_or(default_ms)
     }
 }
 
-impl<S: Sync> FromRequestParts<S> for Asked {
-    type Rejection = Failure;
+impl<S: Sync> FromRequestParts<S> for Context {
+    type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Failure> {
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
         let trace = parts.extensions.get::<TraceId>().copied().unwrap_or_default();
         let Some(header) = parts.headers.get(HEADER_DEADLINE_MS) else {
             return Ok(Self { trace, deadline_ms: None });
@@ -67,9 +67,9 @@ impl<S: Sync> FromRequestParts<S> for Asked {
 }
 
 /// Checks that a deadline is present and in range.
-pub(crate) fn checked_deadline(deadline_ms: Option<u64>) -> Result<u64, Failure> {
+pub(crate) fn checked_deadline(deadline_ms: Option<u64>) -> Result<u64, ApiError> {
     deadline_ms.filter(|ms| (1..=DEADLINE_MS_MAX).contains(ms)).ok_or_else(|| {
-        Failure::invalid(
+        ApiError::invalid(
             "invalid deadline",
             format!("set {HEADER_DEADLINE_MS} (or deadline_ms) to 1 to {DEADLINE_MS_MAX}"),
         )
@@ -78,21 +78,21 @@ pub(crate) fn checked_deadline(deadline_ms: Option<u64>) -> Result<u64, Failure>
 
 impl Api {
     pub(crate) fn new(
-        door: Arc<dyn Door>,
+        node: Arc<dyn Door>,
         options: ApiOptions,
-        fresh: Fresh,
+        ids: IdGenerator,
         closing: watch::Receiver<bool>,
     ) -> Self {
-        let units = usize::try_from(options.blob_bytes_in_hand_max.div_ceil(BLOB_UNIT_BYTES))
+        let units = usize::try_from(options.blob_bytes_in_flight_max.div_ceil(BLOB_UNIT_BYTES))
             .unwrap_or(Semaphore::MAX_PERMITS)
             .min(Semaphore::MAX_PERMITS);
         Self {
-            door,
-            meter: Meter::default(),
-            numbers: Numbers::new(&fresh),
-            fresh,
+            node,
+            metrics: RequestMetrics::default(),
+            request_ids: RequestIds::new(&ids),
+            ids,
             streams: Arc::new(Semaphore::new(options.streams_max)),
-            links: Arc::new(Semaphore::new(options.links_max)),
+            sessions: Arc::new(Semaphore::new(options.links_max)),
             blob_units: Arc::new(Semaphore::new(units)),
             // A backup holds a group's whole snapshot in memory.
             backups: Arc::new(Semaphore::new(1)),
@@ -103,37 +103,41 @@ impl Api {
 
     /// Sends a request to the node. The node enforces the deadline itself; if it is stuck, the
     /// caller still gets a timeout error.
-    pub(crate) async fn ask(&self, request: Request, deadline_ms: u64) -> Result<Reply, Failure> {
-        Ok(self.ask_door(request, deadline_ms).await?)
+    pub(crate) async fn request(
+        &self,
+        request: Request,
+        deadline_ms: u64,
+    ) -> Result<Reply, ApiError> {
+        Ok(self.request_raw(request, deadline_ms).await?)
     }
 
-    /// Like [`Self::ask`], but returns the node's error unconverted.
-    pub(crate) async fn ask_door(
+    /// Like [`Self::request`], but returns the node's error unconverted.
+    pub(crate) async fn request_raw(
         &self,
         request: Request,
         deadline_ms: u64,
     ) -> Result<Reply, Refusal> {
-        let patience = Duration::from_millis(deadline_ms) + GRACE;
-        let reply = tokio::time::timeout(patience, self.door.ask(request, deadline_ms)).await;
-        reply.map_err(|_elapsed| late())?
+        let timeout = Duration::from_millis(deadline_ms) + GRACE;
+        let reply = tokio::time::timeout(timeout, self.node.ask(request, deadline_ms)).await;
+        reply.map_err(|_elapsed| deadline_error())?
     }
 
-    pub(crate) fn link_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        Arc::clone(&self.links)
+    pub(crate) fn session_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        Arc::clone(&self.sessions)
             .try_acquire_owned()
-            .map_err(|_full| Failure::crowded("the number of native streams"))
+            .map_err(|_full| ApiError::overloaded("the number of native streams"))
     }
 
-    pub(crate) fn backup_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
+    pub(crate) fn backup_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         Arc::clone(&self.backups)
             .try_acquire_owned()
-            .map_err(|_full| Failure::crowded("the number of backups at once (1)"))
+            .map_err(|_full| ApiError::overloaded("the number of backups at once (1)"))
     }
 
-    pub(crate) fn stream_permit(&self) -> Result<OwnedSemaphorePermit, Failure> {
+    pub(crate) fn stream_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         Arc::clone(&self.streams)
             .try_acquire_owned()
-            .map_err(|_full| Failure::crowded("the number of event streams"))
+            .map_err(|_full| ApiError::overloaded("the number of event streams"))
     }
 
     /// Reserves `bytes` of the blob budget, waiting until the deadline at most.
@@ -141,14 +145,14 @@ impl Api {
         &self,
         bytes: u64,
         deadline_ms: u64,
-    ) -> Result<OwnedSemaphorePermit, Failure> {
+    ) -> Result<OwnedSemaphorePermit, ApiError> {
         // Cap the request at the whole budget, or it would wait forever.
-        let most = self.options.blob_bytes_in_hand_max;
-        let units = u32::try_from(bytes.min(most).div_ceil(BLOB_UNIT_BYTES)).unwrap_or(u32::MAX);
-        let turn = Arc::clone(&self.blob_units).acquire_many_owned(units);
-        match tokio::time::timeout(Duration::from_millis(deadline_ms), turn).await {
+        let budget = self.options.blob_bytes_in_flight_max;
+        let units = u32::try_from(bytes.min(budget).div_ceil(BLOB_UNIT_BYTES)).unwrap_or(u32::MAX);
+        let acquire = Arc::clone(&self.blob_units).acquire_many_owned(units);
+        match tokio::time::timeout(Duration::from_millis(deadline_ms), acquire).await {
             Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(_)) | Err(_) => Err(Failure::crowded("the buffer for blobs in transit")),
+            Ok(Err(_)) | Err(_) => Err(ApiError::overloaded("the buffer for blobs in transit")),
         }
     }
 
@@ -159,23 +163,23 @@ impl Api {
 }
 
 /// Sends a request within the client's deadline and unwraps the reply variant `$kind`.
-macro_rules! answered {
-    ($kind:ident, $api:expr, $asked:expr, $request:expr) => {{
-        let deadline_ms = $asked.deadline_or($crate::state::DEADLINE_MS_DEFAULT);
-        let quorate_types::Reply::$kind(answer) = $api.ask($request, deadline_ms).await? else {
-            return Err($crate::failure::Failure::unexpected(stringify!($kind)));
+macro_rules! fetch {
+    ($kind:ident, $api:expr, $ctx:expr, $request:expr) => {{
+        let deadline_ms = $ctx.deadline_or($crate::server::state::DEADLINE_MS_DEFAULT);
+        let quorate_types::Reply::$kind(answer) = $api.request($request, deadline_ms).await? else {
+            return Err($crate::server::error::ApiError::unexpected(stringify!($kind)));
         };
         answer
     }};
 }
-pub(crate) use answered;
+pub(crate) use fetch;
 
 /// The error for a node that missed the deadline.
-pub(crate) fn overdue() -> Failure {
-    Failure::from(late())
+pub(crate) fn timed_out() -> ApiError {
+    ApiError::from(deadline_error())
 }
 
-fn late() -> Refusal {
+fn deadline_error() -> Refusal {
     Refusal::Timeout("the node did not reply before the deadline".to_owned())
 }
 

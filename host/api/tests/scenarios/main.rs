@@ -5,13 +5,13 @@
 mod backups;
 mod calls;
 mod client;
-mod guard;
-mod house;
+mod errors;
 mod keys;
+mod middleware;
 mod native;
 mod outages;
 mod policies;
-mod refusals;
+mod server;
 mod streams;
 mod tasks;
 mod toy;

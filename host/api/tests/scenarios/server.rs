@@ -16,7 +16,7 @@ use crate::toy::Toy;
 pub(crate) const TOKEN: &str = "open sesame";
 
 /// An in-memory node served on its own port.
-pub(crate) struct House {
+pub(crate) struct Server {
     pub(crate) toy: Toy,
     pub(crate) url: String,
     stop: Option<oneshot::Sender<()>>,
@@ -24,7 +24,7 @@ pub(crate) struct House {
     http: reqwest::Client,
 }
 
-impl House {
+impl Server {
     pub(crate) async fn open() -> Self {
         Self::with(Toy::default(), ApiOptions::new(TOKEN)).await
     }
@@ -33,33 +33,33 @@ impl House {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
         let (stop, stopped) = oneshot::channel::<()>();
-        let door = Arc::new(toy.clone());
+        let node = Arc::new(toy.clone());
         let over = Box::pin(async {
             stopped.await.ok();
         });
-        let serving = tokio::spawn(serve(listener, door, options, over));
+        let serving = tokio::spawn(serve(listener, node, options, over));
         let http = reqwest::Client::builder().no_proxy().build().expect("a client");
         Self { toy, url, stop: Some(stop), serving, http }
     }
 
     /// A request without a token.
-    pub(crate) fn bare(&self, method: Method, path: &str) -> RequestBuilder {
+    pub(crate) fn anon(&self, method: Method, path: &str) -> RequestBuilder {
         self.http.request(method, format!("{}{path}", self.url))
     }
 
     /// A request with the token.
-    pub(crate) fn knock(&self, method: Method, path: &str) -> RequestBuilder {
-        self.bare(method, path).bearer_auth(TOKEN)
+    pub(crate) fn auth(&self, method: Method, path: &str) -> RequestBuilder {
+        self.anon(method, path).bearer_auth(TOKEN)
     }
 
     /// GETs `path` and returns the JSON of a 200 response.
     pub(crate) async fn get(&self, path: &str) -> Value {
-        json(self.knock(Method::GET, path).send().await.expect("an answer"), 200).await
+        json(self.auth(Method::GET, path).send().await.expect("response"), 200).await
     }
 
     /// POSTs a JSON body.
     pub(crate) async fn post(&self, path: &str, body: &Value) -> Response {
-        self.knock(Method::POST, path).json(body).send().await.expect("an answer")
+        self.auth(Method::POST, path).json(body).send().await.expect("response")
     }
 
     /// Shuts the server down and waits for it.
@@ -92,12 +92,12 @@ pub(crate) async fn problem(response: Response, kind: ProblemKind) -> Problem {
 }
 
 /// Reads server-sent events as (id, event, data).
-pub(crate) struct Sent {
+pub(crate) struct SseReader {
     response: Response,
     text: String,
 }
 
-impl Sent {
+impl SseReader {
     pub(crate) fn of(response: Response) -> Self {
         assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");

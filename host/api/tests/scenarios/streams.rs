@@ -5,29 +5,29 @@ use quorate_types::problem::ProblemKind;
 use reqwest::Method;
 use serde_json::json;
 
-use crate::house::{House, Sent, TOKEN, json as body_of, problem};
+use crate::server::{Server, SseReader, TOKEN, json as body_of, problem};
 use crate::toy::Toy;
 
-async fn events(house: &House, query: &str, last: Option<&str>) -> reqwest::Response {
-    let request = house.knock(Method::GET, &format!("/v1/events{query}"));
+async fn events(server: &Server, query: &str, last: Option<&str>) -> reqwest::Response {
+    let request = server.auth(Method::GET, &format!("/v1/events{query}"));
     let request = last.into_iter().fold(request, |r, last| r.header("last-event-id", last));
-    request.send().await.expect("an answer")
+    request.send().await.expect("response")
 }
 
-async fn submit(house: &House, queue: &str) {
+async fn submit(server: &Server, queue: &str) {
     body_of(
-        house.post("/v1/tasks", &json!({ "queue": queue, "capabilities": ["index"] })).await,
+        server.post("/v1/tasks", &json!({ "queue": queue, "capabilities": ["index"] })).await,
         201,
     )
     .await;
 }
 
 #[tokio::test]
-async fn a_reader_resumes_where_it_stopped() {
-    let house = House::open().await;
-    let mut live = Sent::of(events(&house, "", None).await);
+async fn events_resume_after_last_id() {
+    let server = Server::open().await;
+    let mut live = SseReader::of(events(&server, "", None).await);
     for queue in ["a", "b", "c"] {
-        submit(&house, queue).await;
+        submit(&server, queue).await;
     }
     let (first, event, data) = live.next().await.expect("the first");
     assert_eq!((event.as_str(), &data["task"]), ("task", &json!("t0000000000000001")));
@@ -38,7 +38,7 @@ async fn a_reader_resumes_where_it_stopped() {
         // A browser repeats its query, but its header is newer.
         ("?after=0-0.0".to_owned(), Some(first.as_str())),
     ] {
-        let mut resumed = Sent::of(events(&house, &query, last).await);
+        let mut resumed = SseReader::of(events(&server, &query, last).await);
         let (_, _, second) = resumed.next().await.expect("the second");
         let (_, _, third) = resumed.next().await.expect("the third");
         assert_eq!(second["task"], "t0000000000000002", "{query}");
@@ -47,52 +47,52 @@ async fn a_reader_resumes_where_it_stopped() {
 }
 
 #[tokio::test]
-async fn what_is_no_longer_kept_is_gone() {
-    let house = House::open().await;
-    submit(&house, "a").await;
-    house.toy.inside().compacted = 1;
-    let lost = events(&house, "?after=0-0.0", None).await;
+async fn compacted_revision_returns_gone() {
+    let server = Server::open().await;
+    submit(&server, "a").await;
+    server.toy.inside().compacted = 1;
+    let lost = events(&server, "?after=0-0.0", None).await;
     assert_eq!(lost.status(), 410);
     problem(lost, ProblemKind::Compacted).await;
-    let nonsense = events(&house, "?after=yesterday", None).await;
+    let nonsense = events(&server, "?after=yesterday", None).await;
     problem(nonsense, ProblemKind::Invalid).await;
 }
 
 #[tokio::test]
-async fn streams_are_bounded_and_give_their_place_back() {
+async fn stream_limit_is_enforced_and_released() {
     let options = ApiOptions { streams_max: 1, ..ApiOptions::new(TOKEN) };
-    let house = House::with(Toy::default(), options).await;
-    let first = events(&house, "", None).await;
-    let crowded = events(&house, "", None).await;
-    assert_eq!(crowded.status(), 503);
-    problem(crowded, ProblemKind::Busy).await;
+    let server = Server::with(Toy::default(), options).await;
+    let first = events(&server, "", None).await;
+    let rejected = events(&server, "", None).await;
+    assert_eq!(rejected.status(), 503);
+    problem(rejected, ProblemKind::Busy).await;
     drop(first);
     // The server notices the disconnect at its next write, and is full until then.
     let freed = async {
-        while events(&house, "", None).await.status() != 200 {
-            submit(&house, "a").await;
+        while events(&server, "", None).await.status() != 200 {
+            submit(&server, "a").await;
         }
     };
     tokio::time::timeout(std::time::Duration::from_secs(60), freed).await.expect("given back");
 }
 
 #[tokio::test]
-async fn closing_ends_streams_and_long_polls_finish() {
-    let house = House::open().await;
+async fn shutdown_ends_streams_and_long_polls() {
+    let server = Server::open().await;
     let worker = json!({ "name": "w", "capabilities": ["echo"], "slots": 1 });
-    body_of(house.post("/v1/agents", &worker).await, 201).await;
-    let mut live = Sent::of(events(&house, "", None).await);
-    submit(&house, "a").await;
+    body_of(server.post("/v1/agents", &worker).await, 201).await;
+    let mut live = SseReader::of(events(&server, "", None).await);
+    submit(&server, "a").await;
     assert!(live.next().await.is_some());
     let path = "/v1/tasks/t0000000000000001/watch";
-    let mut watch = Sent::of(house.knock(Method::GET, path).send().await.expect("an answer"));
+    let mut watch = SseReader::of(server.auth(Method::GET, path).send().await.expect("response"));
     assert!(watch.next().await.is_some());
     let take = json!({ "incarnation": 1, "wait_ms": 200 });
-    let polling = tokio::spawn(house.knock(Method::POST, "/v1/agents/1/leases").json(&take).send());
-    house.toy.until(|inside| inside.asked.len() == 4).await;
-    house.close().await;
+    let polling = tokio::spawn(server.auth(Method::POST, "/v1/agents/1/leases").json(&take).send());
+    server.toy.until(|inside| inside.asked.len() == 4).await;
+    server.close().await;
     assert!(live.next().await.is_none(), "the stream ended in order");
     assert!(watch.next().await.is_none(), "the watch ended in order");
-    let leases = polling.await.expect("no panic").expect("answered before the door closed");
+    let leases = polling.await.expect("no panic").expect("answered before shutdown");
     assert_eq!(body_of(leases, 200).await, json!({ "leases": [] }));
 }

@@ -8,12 +8,12 @@ use quorate_proof::members::{Amendment, Members};
 use quorate_types::{Digest, cbor};
 use serde::{Deserialize, Serialize};
 
-use crate::unordered::Unordered;
+use crate::digest_map::DigestMap;
 
 /// Maximum size of a command. Store larger data as a blob and decide its digest.
 pub const COMMAND_BYTES_MAX: usize = 64 << 10;
 /// Maximum pending commands; more are rejected.
-const WAITING_MAX: usize = 16 << 10;
+const PENDING_MAX: usize = 16 << 10;
 /// Maximum commands per batch.
 const COMMANDS_MAX: usize = 4096;
 /// Heights for which decided commands are remembered, so that a client's retry is decided once.
@@ -24,79 +24,79 @@ const KNOWN_MAX: usize = 64 << 10;
 /// Recent decisions: all the state that validating the next batch needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Lately {
+pub(crate) struct Recent {
     parent: Digest,
     by_height: VecDeque<Vec<Digest>>,
 }
 
 /// Pending commands and recent decisions. Only the latter agree across members at a height.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
-    lately: Lately,
+pub(crate) struct Mempool {
+    recent: Recent,
     /// Pending commands by digest; `order` has their arrival order.
-    waiting: Unordered<Bytes>,
+    pending: DigestMap<Bytes>,
     order: VecDeque<Digest>,
     /// Digests of recently decided commands.
-    known: Unordered<()>,
+    known: DigestMap<()>,
     amendment: Option<Amendment>,
 }
 
-impl From<Lately> for Agenda {
-    fn from(lately: Lately) -> Self {
-        let mut agenda = Self { lately, ..Self::default() };
-        let Self { lately, known, .. } = &mut agenda;
-        lately.by_height.iter().for_each(|digests| known.add_all(digests));
-        agenda
+impl From<Recent> for Mempool {
+    fn from(recent: Recent) -> Self {
+        let mut mempool = Self { recent, ..Self::default() };
+        let Self { recent, known, .. } = &mut mempool;
+        recent.by_height.iter().for_each(|digests| known.add_all(digests));
+        mempool
     }
 }
 
-impl Agenda {
-    pub(crate) const fn lately(&self) -> &Lately {
-        &self.lately
+impl Mempool {
+    pub(crate) const fn recent(&self) -> &Recent {
+        &self.recent
     }
 
     /// The command digests of the recent heights before `next`.
     pub(crate) fn decided(&self, next: u64) -> impl Iterator<Item = (u64, &[Digest])> {
-        let by_height = &self.lately.by_height;
+        let by_height = &self.recent.by_height;
         (next - by_height.len() as u64..).zip(by_height.iter().map(Vec::as_slice))
     }
 
     /// Queues a reconfiguration. Returns false if a different one is pending.
-    pub(crate) fn amend(&mut self, amendment: Amendment) -> bool {
-        let waits = self.amendment.get_or_insert_with(|| amendment.clone());
-        *waits == amendment
+    pub(crate) fn add_reconfig(&mut self, amendment: Amendment) -> bool {
+        let queued = self.amendment.get_or_insert_with(|| amendment.clone());
+        *queued == amendment
     }
 
-    pub(crate) const fn amends(&self) -> bool {
+    pub(crate) const fn has_reconfig(&self) -> bool {
         self.amendment.is_some()
     }
 
-    pub(crate) fn has_room_for(&self, more: usize) -> bool {
-        self.waiting.len() + more <= WAITING_MAX
+    pub(crate) fn has_capacity(&self, more: usize) -> bool {
+        self.pending.len() + more <= PENDING_MAX
     }
 
     pub(crate) fn add(&mut self, command: Bytes) -> Added {
         let digest = Digest::of(&command);
-        if self.known.has(&digest) {
+        if self.known.contains(&digest) {
             return Added::Refused;
         }
-        if !self.has_room_for(1) {
-            return if self.waiting.has(&digest) { Added::Again } else { Added::Refused };
+        if !self.has_capacity(1) {
+            return if self.pending.contains(&digest) { Added::Duplicate } else { Added::Refused };
         }
-        if !self.waiting.add(digest, command) {
-            return Added::Again;
+        if !self.pending.add(digest, command) {
+            return Added::Duplicate;
         }
         self.order.push_back(digest);
-        Added::First
+        Added::New
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.amendment.is_none()
+        self.pending.is_empty() && self.amendment.is_none()
     }
 
     /// Pending commands in arrival order.
     fn in_order(&self) -> impl Iterator<Item = (&Digest, &Bytes)> {
-        self.order.iter().filter_map(|digest| Some((digest, self.waiting.get(digest)?)))
+        self.order.iter().filter_map(|digest| Some((digest, self.pending.get(digest)?)))
     }
 
     /// Builds a batch from the oldest pending commands.
@@ -107,7 +107,7 @@ impl Agenda {
             bytes <= BATCH_BYTES_MAX
         });
         let (digests, commands) = fits.map(|(digest, command)| (*digest, command.clone())).unzip();
-        let (parent, amendment) = (self.lately.parent, self.amendment.clone());
+        let (parent, amendment) = (self.recent.parent, self.amendment.clone());
         Content::of(Batch { parent, commands, amendment }, digests)
     }
 
@@ -115,11 +115,11 @@ impl Agenda {
     /// order, so their digests are reused.
     pub(crate) fn read(&self, body: Bytes) -> Content {
         let batch = Batch::read(&body);
-        let mut waiting = self.in_order().peekable();
+        let mut pending = self.in_order().peekable();
         let commands = batch.iter().flat_map(|batch| &batch.commands);
         let digest = |command: &Bytes| {
-            let same = waiting.next_if(|(_digest, waits)| *waits == command);
-            same.map_or_else(|| Digest::of(command), |(digest, _waits)| *digest)
+            let same = pending.next_if(|(_digest, queued)| *queued == command);
+            same.map_or_else(|| Digest::of(command), |(digest, _queued)| *digest)
         };
         let digests = commands.map(digest).collect();
         Content::new(body, batch, digests)
@@ -134,35 +134,35 @@ impl Agenda {
     ) -> Option<Content> {
         let mut bytes = 0;
         let command = |digest: &Digest| {
-            let command = self.waiting.get(digest)?;
+            let command = self.pending.get(digest)?;
             bytes += command.len();
             (bytes <= BATCH_BYTES_MAX).then(|| command.clone())
         };
         let commands = digests.iter().take(COMMANDS_MAX).map(command);
         let commands = commands.collect::<Option<Vec<Bytes>>>()?;
         let is_all = commands.len() == digests.len();
-        let batch = Batch { parent: self.lately.parent, commands, amendment };
+        let batch = Batch { parent: self.recent.parent, commands, amendment };
         is_all.then(|| Content::of(batch, digests))
     }
 
     /// Whether the batch may be decided next. All honest members reach the same result.
-    pub(crate) fn is_sound(&self, content: &Content, members: &Members) -> bool {
+    pub(crate) fn is_valid(&self, content: &Content, members: &Members) -> bool {
         let Content { batch: Some(batch), digests, .. } = content else { return false };
         let amends = batch.amendment.as_ref().map(|amendment| members.amended(amendment).is_ok());
         let mut sorted = digests.clone();
         sorted.sort_unstable();
-        batch.parent == self.lately.parent
+        batch.parent == self.recent.parent
             && amends != Some(false)
             && (amends == Some(true) || !batch.commands.is_empty())
             && batch.commands.len() <= COMMANDS_MAX
             && !sorted.array_windows().any(|[one, next]| one == next)
-            && !digests.iter().any(|digest| self.known.has(digest))
+            && !digests.iter().any(|digest| self.known.contains(digest))
             && batch.commands.iter().all(|command| command.len() <= COMMAND_BYTES_MAX)
             && batch.commands.iter().map(Bytes::len).sum::<usize>() <= BATCH_BYTES_MAX
     }
 
     /// Records a decision. `members` is the validator set after it.
-    pub(crate) fn settle(
+    pub(crate) fn apply_decision(
         &mut self,
         (value, digests): (Digest, Vec<Digest>),
         members: &Members,
@@ -170,17 +170,17 @@ impl Agenda {
     ) {
         self.amendment.take_if(|amendment| members.amended(amendment).is_err());
         for digest in &digests {
-            self.waiting.remove(digest);
+            self.pending.remove(digest);
             // Usually the oldest pending command.
             self.order.pop_front_if(|first| first == digest);
         }
-        if self.waiting.len() < self.order.len() {
-            self.order.retain(|digest| self.waiting.has(digest));
+        if self.pending.len() < self.order.len() {
+            self.order.retain(|digest| self.pending.contains(digest));
         }
         if remembers {
             self.known.add_all(&digests);
         }
-        let Lately { parent, by_height } = &mut self.lately;
+        let Recent { parent, by_height } = &mut self.recent;
         by_height.push_back(digests);
         while by_height.len() > KNOWN_HEIGHTS || self.known.len() > KNOWN_MAX {
             for old in by_height.pop_front().unwrap_or_default() {
@@ -194,8 +194,8 @@ impl Agenda {
 /// The result of adding a command to the mempool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Added {
-    First,
-    Again,
+    New,
+    Duplicate,
     /// The command is already decided, or the mempool is full.
     Refused,
 }

@@ -23,82 +23,86 @@ use quorate_types::rng::Rng;
 use crate::message::Message;
 
 /// The number of past messages that a Byzantine member remembers.
-const SAID_MAX: usize = 1_024;
+const HISTORY_MAX: usize = 1_024;
 
 /// Rewrites a member's outgoing messages according to a Byzantine behaviour.
 #[derive(Debug)]
+// RENAME: Byzantine
 pub struct Liar {
-    character: Character,
+    behaviour: Character,
     signer: Signer,
     rng: Rng,
-    said: VecDeque<Message>,
+    history: VecDeque<Message>,
 }
 
 /// The state available to a behaviour.
-struct Tools<'a> {
+struct Context<'a> {
     council: &'a Council,
-    seat: Seat,
+    index: Seat,
     signer: &'a Signer,
     rng: &'a mut Rng,
     /// Past messages, before tampering.
-    said: &'a VecDeque<Message>,
+    history: &'a VecDeque<Message>,
 }
 
-impl Tools<'_> {
-    fn next_seat(&self) -> Seat {
-        let next = usize::from(self.seat.0) + 1;
+impl Context<'_> {
+    fn next_index(&self) -> Seat {
+        let next = usize::from(self.index.0) + 1;
         Seat(u8::try_from(next % self.council.members.len().max(1)).unwrap_or(0))
     }
 }
 
 impl Liar {
     /// Creates a Byzantine member that signs with `signer` and makes random choices with `rng`.
-    pub const fn new(character: Character, signer: Signer, rng: Rng) -> Self {
-        Self { character, signer, rng, said: VecDeque::new() }
+    pub const fn new(behaviour: Character, signer: Signer, rng: Rng) -> Self {
+        Self { behaviour, signer, rng, history: VecDeque::new() }
     }
 
     /// The member's behaviour.
+    // RENAME: behaviour
     pub const fn character(&self) -> Character {
-        self.character
+        self.behaviour
     }
 
     /// Whether the member has sent any message.
+    // RENAME: has_sent
     pub fn has_spoken(&self) -> bool {
-        !self.said.is_empty()
+        !self.history.is_empty()
     }
 
-    /// Returns the messages that member `seat` sends to `to` instead of `message`.
+    /// Returns the messages that member `index` sends to `to` instead of `message`.
     /// [`Character::Twin`] and [`Character::Amnesiac`] do not tamper: a twin runs twice, and an
     /// amnesiac loses its log.
+    // RENAME: tamper
     pub fn says(
         &mut self,
         council: &Council,
-        seat: Seat,
+        index: Seat,
         to: Seat,
         message: Message,
     ) -> Vec<Message> {
-        let Self { character, signer, rng, said } = self;
-        let tools = &mut Tools { council, seat, signer, rng, said };
-        let told = message.clone();
-        let lies = match character {
-            Character::Equivocator => equivocator::says(to, told, tools),
+        let Self { behaviour, signer, rng, history } = self;
+        let ctx = &mut Context { council, index, signer, rng, history };
+        let original = message.clone();
+        let tampered = match behaviour {
+            Character::Equivocator => equivocator::tamper(to, original, ctx),
             Character::Silent => Vec::new(),
-            Character::Selective => selective::says(to, told),
-            Character::Forger => forger::says(told),
-            Character::Impersonator => impersonator::says(told, tools),
-            Character::Replayer => replayer::says(told, tools),
-            Character::Late => late::says(tools),
-            Character::Misdigest => misdigest::says(told),
-            Character::Oversize => oversize::says(told, tools),
-            Character::Withholder => withholder::says(to, told, tools),
-            Character::Stale => stale::says(told, tools),
-            Character::Spoiler => spoiler::says(told, tools),
-            Character::Twin | Character::Amnesiac => vec![told],
+            Character::Selective => selective::tamper(to, original),
+            Character::Forger => forger::tamper(original),
+            Character::Impersonator => impersonator::tamper(original, ctx),
+            Character::Replayer => replayer::tamper(original, ctx),
+            Character::Late => late::tamper(ctx),
+            Character::Misdigest => misdigest::tamper(original),
+            Character::Oversize => oversize::tamper(original, ctx),
+            Character::Withholder => withholder::tamper(to, original, ctx),
+            Character::Stale => stale::tamper(original, ctx),
+            Character::Spoiler => spoiler::tamper(original, ctx),
+            Character::Twin | Character::Amnesiac => vec![original],
         };
-        said.push_back(message);
-        if said.len() > SAID_MAX {
-            said.pop_front();
+        history.push_back(message);
+        if history.len() > HISTORY_MAX {
+            history.pop_front();
         }
-        lies
+        tampered
     }
 }

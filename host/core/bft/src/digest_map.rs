@@ -12,15 +12,15 @@ use foldhash::fast::RandomState;
 use quorate_types::Digest;
 
 #[derive(Debug)]
-pub(crate) struct Unordered<V>(HashMap<Digest, V, RandomState>);
+pub(crate) struct DigestMap<V>(HashMap<Digest, V, RandomState>);
 
-impl<V> Default for Unordered<V> {
+impl<V> Default for DigestMap<V> {
     fn default() -> Self {
         Self(HashMap::default())
     }
 }
 
-impl<V> Unordered<V> {
+impl<V> DigestMap<V> {
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
@@ -29,7 +29,7 @@ impl<V> Unordered<V> {
         self.0.is_empty()
     }
 
-    pub(crate) fn has(&self, digest: &Digest) -> bool {
+    pub(crate) fn contains(&self, digest: &Digest) -> bool {
         self.0.contains_key(digest)
     }
 
@@ -39,8 +39,8 @@ impl<V> Unordered<V> {
 
     /// Inserts `value` unless the digest is present. Returns whether it was inserted.
     pub(crate) fn add(&mut self, digest: Digest, value: V) -> bool {
-        let Entry::Vacant(place) = self.0.entry(digest) else { return false };
-        place.insert(value);
+        let Entry::Vacant(entry) = self.0.entry(digest) else { return false };
+        entry.insert(value);
         true
     }
 
@@ -49,7 +49,7 @@ impl<V> Unordered<V> {
     }
 }
 
-impl Unordered<()> {
+impl DigestMap<()> {
     pub(crate) fn add_all(&mut self, digests: &[Digest]) {
         self.0.extend(digests.iter().map(|digest| (*digest, ())));
     }

@@ -9,18 +9,21 @@ use quorate_proof::members::Members;
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::batch::Lately;
+use crate::batch::Recent;
+use crate::faults::Faults;
+use crate::malachite::{RuleInput, Timer};
 use crate::message::Message;
-use crate::rules::{Clock, Fed};
 
 /// A replica's timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// RENAME: Timeouts
 pub struct Pace {
     /// Proposal timeout in the first round.
     pub propose: Duration,
     /// Timeout for the remaining votes in the first round.
     pub vote: Duration,
     /// Increase of both timeouts per round.
+    // RENAME: increment
     pub more: Duration,
     /// Interval between status messages.
     pub status: Duration,
@@ -35,40 +38,13 @@ impl Default for Pace {
 }
 
 impl Pace {
-    pub(crate) fn span(&self, clock: Clock) -> Duration {
-        let first = match clock.step {
+    pub(crate) fn duration(&self, timer: Timer) -> Duration {
+        let first = match timer.step {
             Step::Propose => self.propose,
             Step::Prevote | Step::Precommit => self.vote,
         };
-        first + self.more * clock.round.min(100)
+        first + self.more * timer.round.min(100)
     }
-}
-
-/// Injected bugs that the test harness must find. All are off in production.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
-    /// A quorum is only f + 1 members.
-    pub quorum_small: bool,
-    /// A vote is sent before it is durable.
-    pub votes_early: bool,
-    /// A restart recovers the member's own votes but not its lock.
-    pub lock_forgotten: bool,
-    /// Signatures are not verified.
-    pub signatures_unchecked: bool,
-    /// A peer's decision is adopted without checking its certificate.
-    pub certificate_unchecked: bool,
-    /// A peer's decision is adopted without checking its body.
-    pub content_unchecked: bool,
-    /// Every proposal counts as valid.
-    pub unsound_taken: bool,
-    /// A decided command can be decided again.
-    pub decided_forgotten: bool,
-    /// A duplicate statement counts as equivocation.
-    pub evidence_of_one: bool,
-    /// A decision is reported before this member's vote for it is durable.
-    pub told_early: bool,
-    /// Lagging members get no catch-up messages.
-    pub late_untold: bool,
 }
 
 /// A replica's configuration. A replica whose key is not in the validator set only follows.
@@ -80,8 +56,10 @@ pub struct Config {
     pub signer: Signer,
     /// The last position signed with this key, from `Effect::Log`. Stored with the key, not the
     /// log.
+    // RENAME: last_signed
     pub guard: Option<Mark>,
     /// The timeouts.
+    // RENAME: timeouts
     pub pace: Pace,
     /// Heights between log checkpoints, and the number of decisions cached for lagging members.
     pub window: u64,
@@ -92,6 +70,7 @@ pub struct Config {
 /// The position of a signed statement. A member signs once per step, and never for an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+// RENAME: SignPosition
 pub struct Mark {
     /// The height.
     pub height: u64,
@@ -102,38 +81,44 @@ pub struct Mark {
 }
 
 impl From<&Statement> for Mark {
-    fn from(said: &Statement) -> Self {
-        Self { height: said.height, round: said.round, step: said.step }
+    fn from(stmt: &Statement) -> Self {
+        Self { height: stmt.height, round: stmt.round, step: stmt.step }
     }
 }
 
 /// A write-ahead log record. Replaying the records in order restores the replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record(pub(crate) Kept);
+pub struct Record(pub(crate) Stored);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Kept {
+pub(crate) enum Stored {
     Body(Bytes),
-    Fed(Fed),
+    #[serde(rename = "Fed")]
+    RuleInput(RuleInput),
     Decided(Decision),
     /// A decision whose body is in an earlier record.
-    Ended(Certificate),
-    Lie(Evidence),
-    Summary(Box<Summary>),
+    #[serde(rename = "Ended")]
+    Committed(Certificate),
+    #[serde(rename = "Lie")]
+    Evidence(Evidence),
+    #[serde(rename = "Summary")]
+    Checkpoint(Box<Checkpoint>),
 }
 
 /// The state produced by all earlier records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Summary {
+pub(crate) struct Checkpoint {
     /// The next height to decide.
     pub(crate) height: u64,
     pub(crate) members: Members,
-    pub(crate) lately: Lately,
-    pub(crate) said: Option<Mark>,
+    #[serde(rename = "lately")]
+    pub(crate) recent: Recent,
+    #[serde(rename = "said")]
+    pub(crate) last_signed: Option<Mark>,
     /// Evidence of equivocation in this epoch.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) lies: Vec<Evidence>,
+    #[serde(rename = "lies", default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) proofs: Vec<Evidence>,
 }
 
 /// An action for the caller to execute, in order. `after` is the number of the record, counted from
@@ -171,6 +156,7 @@ pub enum Effect {
         /// The SHA-256 of each command, in order.
         digests: Vec<Digest>,
         /// Whether the decision reconfigures the council.
+        // RENAME: reconfigures
         amends: bool,
         /// The record that must be durable first.
         after: u64,
@@ -186,6 +172,7 @@ pub enum Effect {
     /// lost or its key is in use elsewhere.
     Accuse {
         /// The equivocator's key.
+        // RENAME: equivocator
         liar: VoteKey,
         /// The proof, valid only in its own epoch.
         evidence: Evidence,
@@ -194,6 +181,7 @@ pub enum Effect {
 
 /// The reason that a command was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: SubmitError
 pub enum Refused {
     /// The command exceeds the size limit.
     #[error(
@@ -212,14 +200,17 @@ pub enum Refused {
 
 /// A log that cannot be trusted. The member must not vote with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+// RENAME: RestoreError
 pub enum BadLog {
     /// Replay does not reproduce the record with this number.
     #[error("council log record {0} is inconsistent with earlier records; rejoin under a new key")]
+    // RENAME: Inconsistent
     Differs(u64),
     /// The log is behind the key's last-signed position.
     #[error(
         "the council log is an old copy or is truncated: it lacks votes that this member signed, so \
          voting could equivocate; rejoin under a new key"
     )]
+    // RENAME: Stale
     Old,
 }

@@ -25,21 +25,23 @@
 #![forbid(unsafe_code)]
 
 mod batch;
-mod heard;
+mod byzantine;
+mod digest_map;
+mod faults;
 mod io;
-mod liar;
+mod malachite;
 mod message;
 mod replica;
-mod rules;
-mod unordered;
+mod vote_set;
 
 pub use batch::COMMAND_BYTES_MAX;
-pub use io::{BadLog, Config, Effect, Faults, Mark, Pace, Record, Refused};
-pub use liar::Liar;
+pub use byzantine::Liar;
+pub use faults::Faults;
+pub use io::{BadLog, Config, Effect, Mark, Pace, Record, Refused};
+pub use malachite::Timer;
 pub use message::{Message, Status};
 pub use quorate_proof::decision::{BATCH_BYTES_MAX, Decision};
 pub use quorate_proof::members::{
     Amendment, BadChain, BadChange, BadGenesis, Change, Genesis, Members, SIZES, Warrant,
 };
 pub use replica::Replica;
-pub use rules::Clock;

@@ -16,11 +16,11 @@ use quorate_proof::council::{
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::io::Faults;
+use crate::faults::Faults;
 
 /// Identifies the timeout that ends a step of a round if nothing else does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Clock {
+pub struct Timer {
     /// The round.
     pub round: u32,
     /// The step.
@@ -29,7 +29,7 @@ pub struct Clock {
 
 /// An input to the rules. The caller has already checked the signature and the proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Fed {
+pub(crate) enum RuleInput {
     /// A round starts.
     Round(u32),
     /// This member proposes a value of its own.
@@ -41,73 +41,79 @@ pub(crate) enum Fed {
     /// A quorum has prevoted a value.
     Polka(Certificate),
     /// A timeout expired.
-    Late(Clock),
+    #[serde(rename = "Late")]
+    Timeout(Timer),
 }
 
 /// An output of the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ruled {
+pub(crate) enum RuleOutput {
     /// Start this round.
     Round(u32),
     /// Sign and broadcast this statement.
-    Say(Statement),
+    Sign(Statement),
     /// Schedule this timeout.
-    Wait(Clock),
+    Schedule(Timer),
     /// Propose a value in this round.
-    Want(u32),
+    Propose(u32),
     /// The value is decided, by the precommits of this round.
     Decide(u32, Digest),
 }
 
 /// The rules of one height, for one member.
 pub(crate) struct Rules {
-    driver: Driver<Law>,
+    driver: Driver<Ctx>,
     council: Council,
 }
 
 impl Rules {
     /// A follower gets a placeholder index. Its rules receive no input.
-    pub(crate) fn new(council: &Council, height: u64, seat: Option<Seat>, faults: Faults) -> Self {
-        let seat = seat.unwrap_or(Seat(u8::MAX));
+    pub(crate) fn new(council: &Council, height: u64, index: Option<Seat>, faults: Faults) -> Self {
+        let index = index.unwrap_or(Seat(u8::MAX));
         let members = council.members.iter().zip(council.seats());
-        let members = members.map(|(key, seat)| Member { at: At(seat), key: *key }).collect();
+        let members =
+            members.map(|(key, index)| Validator { addr: Addr(index), key: *key }).collect();
         let mut thresholds = ThresholdParams::default();
         if faults.quorum_small {
             thresholds.quorum = thresholds.honest;
         }
-        let driver = Driver::new(Law, Tall(height), Members(members), At(seat), thresholds);
+        let driver = Driver::new(Ctx, Height(height), Validators(members), Addr(index), thresholds);
         Self { driver, council: council.clone() }
     }
 
     /// Processes one input and returns the outputs in order.
-    pub(crate) fn feed(&mut self, fed: &Fed) -> Vec<Ruled> {
+    pub(crate) fn feed(&mut self, input: &RuleInput) -> Vec<RuleOutput> {
         let height = self.driver.height();
-        let input = match fed {
-            Fed::Round(round) => {
+        let converted = match input {
+            RuleInput::Round(round) => {
                 let proposer = self.council.proposer(height.0, *round);
-                Input::NewRound(height, Round::new(*round), At(proposer))
+                Input::NewRound(height, Round::new(*round), Addr(proposer))
             }
-            Fed::Value(round, value) => Input::ProposeValue(Round::new(*round), Chosen(*value)),
-            Fed::Proposal(signed, sound) => {
-                let Some(motion) = Motion::of(&signed.statement) else { return Vec::new() };
-                let signed = malachite::SignedProposal::<Law>::new(motion, signed.signature);
-                Input::Proposal(signed, Validity::from_bool(*sound))
+            RuleInput::Value(round, value) => {
+                Input::ProposeValue(Round::new(*round), Value(*value))
             }
-            Fed::Vote(signed) => {
-                let Some(ballot) = Ballot::of(&signed.statement) else { return Vec::new() };
-                Input::Vote(malachite::SignedVote::<Law>::new(ballot, signed.signature))
+            RuleInput::Proposal(signed, valid) => {
+                let Some(proposal) = Proposal::of(&signed.statement) else { return Vec::new() };
+                let signed = malachite::SignedProposal::<Ctx>::new(proposal, signed.signature);
+                Input::Proposal(signed, Validity::from_bool(*valid))
             }
-            Fed::Polka(polka) => Input::PolkaCertificate(malachite::PolkaCertificate {
+            RuleInput::Vote(signed) => {
+                let Some(vote) = Vote::of(&signed.statement) else { return Vec::new() };
+                Input::Vote(malachite::SignedVote::<Ctx>::new(vote, signed.signature))
+            }
+            RuleInput::Polka(polka) => Input::PolkaCertificate(malachite::PolkaCertificate {
                 height,
                 round: Round::new(polka.round),
                 value_id: polka.value,
                 polka_signatures: polka
                     .signatures
                     .iter()
-                    .map(|(seat, signature)| malachite::PolkaSignature::new(At(*seat), *signature))
+                    .map(|(index, signature)| {
+                        malachite::PolkaSignature::new(Addr(*index), *signature)
+                    })
                     .collect(),
             }),
-            Fed::Late(Clock { round, step }) => {
+            RuleInput::Timeout(Timer { round, step }) => {
                 let kind = match step {
                     Step::Propose => TimeoutKind::Propose,
                     Step::Prevote => TimeoutKind::Prevote,
@@ -116,12 +122,12 @@ impl Rules {
                 Input::TimeoutElapsed(malachite::Timeout::new(Round::new(*round), kind))
             }
         };
-        match self.driver.process(input) {
-            Ok(outputs) => outputs.into_iter().filter_map(ruled).collect(),
+        match self.driver.process(converted) {
+            Ok(outputs) => outputs.into_iter().filter_map(convert).collect(),
             Err(error) => {
                 // The caller checks heights and members. An input that is still invalid has no
                 // effect.
-                tracing::error!(%error, ?fed, "the voting rules rejected an input");
+                tracing::error!(%error, ?input, "the voting rules rejected an input");
                 Vec::new()
             }
         }
@@ -133,19 +139,19 @@ impl Rules {
         let signatures = polka.polka_signatures.iter();
         let mut signatures: Vec<(Seat, Signature)> =
             signatures.map(|one| (one.address.0, one.signature)).collect();
-        signatures.sort_unstable_by_key(|(seat, _signature)| *seat);
+        signatures.sort_unstable_by_key(|(index, _signature)| *index);
         let (epoch, height) = (self.council.epoch, self.driver.height().0);
         Some(Certificate { epoch, height, round, step: Step::Prevote, value, signatures })
     }
 }
 
-fn ruled(output: Output<Law>) -> Option<Ruled> {
+fn convert(output: Output<Ctx>) -> Option<RuleOutput> {
     Some(match output {
-        Output::NewRound(_height, round) => Ruled::Round(round.as_u32()?),
-        Output::Propose(motion) => Ruled::Say(motion.said()),
-        Output::Vote(ballot) => Ruled::Say(ballot.said()),
-        Output::Decide(_round, motion) => Ruled::Decide(motion.round, motion.value.0),
-        Output::ScheduleTimeout(timeout) => Ruled::Wait(Clock {
+        Output::NewRound(_height, round) => RuleOutput::Round(round.as_u32()?),
+        Output::Propose(proposal) => RuleOutput::Sign(proposal.statement()),
+        Output::Vote(vote) => RuleOutput::Sign(vote.statement()),
+        Output::Decide(_round, proposal) => RuleOutput::Decide(proposal.round, proposal.value.0),
+        Output::ScheduleTimeout(timeout) => RuleOutput::Schedule(Timer {
             round: timeout.round.as_u32()?,
             step: match timeout.kind {
                 TimeoutKind::Propose => Step::Propose,
@@ -154,46 +160,46 @@ fn ruled(output: Output<Law>) -> Option<Ruled> {
                 TimeoutKind::Rebroadcast | TimeoutKind::FinalizeHeight(_) => return None,
             },
         }),
-        Output::GetValue(_height, round, _timeout) => Ruled::Want(round.as_u32()?),
+        Output::GetValue(_height, round, _timeout) => RuleOutput::Propose(round.as_u32()?),
     })
 }
 
 /// Binds our types to malachite's.
 #[derive(Clone, Debug)]
-struct Law;
+struct Ctx;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct At(Seat);
+struct Addr(Seat);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Tall(u64);
+struct Height(u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Chosen(Digest);
+struct Value(Digest);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Member {
-    at: At,
+struct Validator {
+    addr: Addr,
     key: VoteKey,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Members(Vec<Member>);
+struct Validators(Vec<Validator>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Motion {
-    at: At,
-    height: Tall,
+struct Proposal {
+    addr: Addr,
+    height: Height,
     round: u32,
-    value: Chosen,
+    value: Value,
     lock: Option<u32>,
 }
 
 /// A prevote or a precommit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Ballot {
-    at: At,
-    height: Tall,
+struct Vote {
+    addr: Addr,
+    height: Height,
     round: u32,
     kind: VoteType,
     value: NilOrVal<Digest>,
@@ -201,39 +207,46 @@ struct Ballot {
 
 /// Proposals are never split into parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Whole;
+struct ProposalPart;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Keys;
+struct SigningScheme;
 
-impl Motion {
-    fn of(said: &Statement) -> Option<Self> {
-        let (at, height) = (At(said.seat), Tall(said.height));
-        let value = Chosen(said.value.filter(|_value| said.step == Step::Propose)?);
-        Some(Self { at, height, round: said.round, value, lock: said.lock })
+impl Proposal {
+    fn of(stmt: &Statement) -> Option<Self> {
+        let (addr, height) = (Addr(stmt.seat), Height(stmt.height));
+        let value = Value(stmt.value.filter(|_value| stmt.step == Step::Propose)?);
+        Some(Self { addr, height, round: stmt.round, value, lock: stmt.lock })
     }
 
-    fn said(&self) -> Statement {
-        let Self { at, height, round, value, lock } = self;
-        let (seat, value) = (at.0, Some(value.0));
-        Statement { seat, height: height.0, round: *round, step: Step::Propose, value, lock: *lock }
+    fn statement(&self) -> Statement {
+        let Self { addr, height, round, value, lock } = self;
+        let (index, value) = (addr.0, Some(value.0));
+        Statement {
+            seat: index,
+            height: height.0,
+            round: *round,
+            step: Step::Propose,
+            value,
+            lock: *lock,
+        }
     }
 }
 
-impl Ballot {
-    fn of(said: &Statement) -> Option<Self> {
-        let kind = match said.step {
+impl Vote {
+    fn of(stmt: &Statement) -> Option<Self> {
+        let kind = match stmt.step {
             Step::Propose => return None,
             Step::Prevote => VoteType::Prevote,
             Step::Precommit => VoteType::Precommit,
         };
-        let value = said.value.map_or(NilOrVal::Nil, NilOrVal::Val);
-        let (at, height) = (At(said.seat), Tall(said.height));
-        Some(Self { at, height, round: said.round, kind, value })
+        let value = stmt.value.map_or(NilOrVal::Nil, NilOrVal::Val);
+        let (addr, height) = (Addr(stmt.seat), Height(stmt.height));
+        Some(Self { addr, height, round: stmt.round, kind, value })
     }
 
-    fn said(&self) -> Statement {
-        let Self { at, height, round, kind, value } = self;
+    fn statement(&self) -> Statement {
+        let Self { addr, height, round, kind, value } = self;
         let step = match kind {
             VoteType::Prevote => Step::Prevote,
             VoteType::Precommit => Step::Precommit,
@@ -242,70 +255,82 @@ impl Ballot {
             NilOrVal::Nil => None,
             NilOrVal::Val(value) => Some(*value),
         };
-        Statement { seat: at.0, height: height.0, round: *round, step, value, lock: None }
+        Statement { seat: addr.0, height: height.0, round: *round, step, value, lock: None }
     }
 }
 
-impl malachite::Context for Law {
-    type Address = At;
-    type Height = Tall;
-    type ProposalPart = Whole;
-    type Proposal = Motion;
-    type Validator = Member;
-    type ValidatorSet = Members;
+impl malachite::Context for Ctx {
+    type Address = Addr;
+    type Height = Height;
+    type ProposalPart = ProposalPart;
+    type Proposal = Proposal;
+    type Validator = Validator;
+    type ValidatorSet = Validators;
     type Timeouts = malachite::LinearTimeouts;
-    type Value = Chosen;
-    type Vote = Ballot;
+    type Value = Value;
+    type Vote = Vote;
     type Extension = ();
-    type SigningScheme = Keys;
+    type SigningScheme = SigningScheme;
 
     fn select_proposer<'a>(
         &self,
-        _members: &'a Members,
-        _height: Tall,
+        _members: &'a Validators,
+        _height: Height,
         _round: Round,
-    ) -> &'a Member {
+    ) -> &'a Validator {
         unreachable!("each round is started with an explicit proposer")
     }
 
     fn new_proposal(
         &self,
-        height: Tall,
+        height: Height,
         round: Round,
-        value: Chosen,
+        value: Value,
         lock: Round,
-        at: At,
-    ) -> Motion {
+        addr: Addr,
+    ) -> Proposal {
         let round = round.as_u32().unwrap_or_default();
-        Motion { at, height, round, value, lock: lock.as_u32() }
+        Proposal { addr, height, round, value, lock: lock.as_u32() }
     }
 
-    fn new_prevote(&self, height: Tall, round: Round, value: NilOrVal<Digest>, at: At) -> Ballot {
+    fn new_prevote(
+        &self,
+        height: Height,
+        round: Round,
+        value: NilOrVal<Digest>,
+        addr: Addr,
+    ) -> Vote {
         let round = round.as_u32().unwrap_or_default();
-        Ballot { at, height, round, kind: VoteType::Prevote, value }
+        Vote { addr, height, round, kind: VoteType::Prevote, value }
     }
 
-    fn new_precommit(&self, height: Tall, round: Round, value: NilOrVal<Digest>, at: At) -> Ballot {
+    fn new_precommit(
+        &self,
+        height: Height,
+        round: Round,
+        value: NilOrVal<Digest>,
+        addr: Addr,
+    ) -> Vote {
         let round = round.as_u32().unwrap_or_default();
-        Ballot { at, height, round, kind: VoteType::Precommit, value }
+        Vote { addr, height, round, kind: VoteType::Precommit, value }
     }
 }
 
-impl fmt::Display for At {
+impl fmt::Display for Addr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl malachite::Address for At {}
+impl malachite::Address for Addr {}
 
-impl fmt::Display for Tall {
+impl fmt::Display for Height {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-impl malachite::Height for Tall {
+impl malachite::Height for Height {
     const ZERO: Self = Self(0);
     const INITIAL: Self = Self(1);
 
@@ -322,7 +347,7 @@ impl malachite::Height for Tall {
     }
 }
 
-impl malachite::Value for Chosen {
+impl malachite::Value for Value {
     type Id = Digest;
 
     fn id(&self) -> Digest {
@@ -330,9 +355,9 @@ impl malachite::Value for Chosen {
     }
 }
 
-impl malachite::Validator<Law> for Member {
-    fn address(&self) -> &At {
-        &self.at
+impl malachite::Validator<Ctx> for Validator {
+    fn address(&self) -> &Addr {
+        &self.addr
     }
 
     fn public_key(&self) -> &VoteKey {
@@ -344,7 +369,7 @@ impl malachite::Validator<Law> for Member {
     }
 }
 
-impl malachite::ValidatorSet<Law> for Members {
+impl malachite::ValidatorSet<Ctx> for Validators {
     fn count(&self) -> usize {
         self.0.len()
     }
@@ -353,17 +378,17 @@ impl malachite::ValidatorSet<Law> for Members {
         u64::try_from(self.0.len()).unwrap_or(u64::MAX)
     }
 
-    fn get_by_address(&self, at: &At) -> Option<&Member> {
-        self.0.get(usize::from(at.0.0))
+    fn get_by_address(&self, addr: &Addr) -> Option<&Validator> {
+        self.0.get(usize::from(addr.0.0))
     }
 
-    fn get_by_index(&self, index: usize) -> Option<&Member> {
+    fn get_by_index(&self, index: usize) -> Option<&Validator> {
         self.0.get(index)
     }
 }
 
-impl malachite::Proposal<Law> for Motion {
-    fn height(&self) -> Tall {
+impl malachite::Proposal<Ctx> for Proposal {
+    fn height(&self) -> Height {
         self.height
     }
 
@@ -371,11 +396,11 @@ impl malachite::Proposal<Law> for Motion {
         Round::new(self.round)
     }
 
-    fn value(&self) -> &Chosen {
+    fn value(&self) -> &Value {
         &self.value
     }
 
-    fn take_value(self) -> Chosen {
+    fn take_value(self) -> Value {
         self.value
     }
 
@@ -383,13 +408,13 @@ impl malachite::Proposal<Law> for Motion {
         Round::from(self.lock)
     }
 
-    fn validator_address(&self) -> &At {
-        &self.at
+    fn validator_address(&self) -> &Addr {
+        &self.addr
     }
 }
 
-impl malachite::Vote<Law> for Ballot {
-    fn height(&self) -> Tall {
+impl malachite::Vote<Ctx> for Vote {
+    fn height(&self) -> Height {
         self.height
     }
 
@@ -409,24 +434,24 @@ impl malachite::Vote<Law> for Ballot {
         self.kind
     }
 
-    fn validator_address(&self) -> &At {
-        &self.at
+    fn validator_address(&self) -> &Addr {
+        &self.addr
     }
 
-    fn extension(&self) -> Option<&malachite::SignedExtension<Law>> {
+    fn extension(&self) -> Option<&malachite::SignedExtension<Ctx>> {
         None
     }
 
-    fn take_extension(&mut self) -> Option<malachite::SignedExtension<Law>> {
+    fn take_extension(&mut self) -> Option<malachite::SignedExtension<Ctx>> {
         None
     }
 
-    fn extend(self, _extension: malachite::SignedExtension<Law>) -> Self {
+    fn extend(self, _extension: malachite::SignedExtension<Ctx>) -> Self {
         self
     }
 }
 
-impl malachite::ProposalPart<Law> for Whole {
+impl malachite::ProposalPart<Ctx> for ProposalPart {
     fn is_first(&self) -> bool {
         true
     }
@@ -437,7 +462,7 @@ impl malachite::ProposalPart<Law> for Whole {
 }
 
 /// Signing and verification happen outside the rules; signatures only pass through.
-impl malachite::SigningScheme for Keys {
+impl malachite::SigningScheme for SigningScheme {
     type DecodingError = Infallible;
     type Signature = Signature;
     type PublicKey = VoteKey;

@@ -14,15 +14,18 @@ pub struct Status {
     /// The next height to decide.
     pub height: u64,
     /// Per round, bitmasks of the validators whose proposal, prevote and precommit were received.
+    #[serde(rename = "heard")]
+    // RENAME: received
     pub heard: Vec<(u32, [u32; 3])>,
     /// Bitmask of the validators known to have equivocated.
-    #[serde(default, skip_serializing_if = "is_nobody")]
+    #[serde(rename = "named", default, skip_serializing_if = "is_empty")]
+    // RENAME: accused
     pub named: u32,
 }
 
 /// Omits the field when empty, because older releases reject it.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
-const fn is_nobody(named: &u32) -> bool {
+const fn is_empty(named: &u32) -> bool {
     *named == 0
 }
 
@@ -32,6 +35,8 @@ pub enum Message {
     /// Client commands, broadcast by the member that received them.
     Commands(Vec<Bytes>),
     /// An authorized reconfiguration to decide.
+    #[serde(rename = "Amend")]
+    // RENAME: Reconfigure
     Amend(Amendment),
     /// A proposal with its body. A proposal of a locked value includes the prevote quorum.
     Proposal {
@@ -44,12 +49,16 @@ pub enum Message {
     },
     /// A proposal without its commands, which were broadcast earlier. A member that lacks one sends
     /// its status and gets the full proposal.
+    #[serde(rename = "Outline")]
+    // RENAME: CompactProposal
     Outline {
         /// The signed proposal.
         signed: Signed,
         /// The digests of the commands, in order.
         digests: Vec<Digest>,
         /// The batch's reconfiguration, if any.
+        #[serde(rename = "amendment")]
+        // RENAME: reconfiguration
         amendment: Option<Box<Amendment>>,
         /// An earlier prevote quorum for the value.
         polka: Option<Certificate>,
@@ -61,6 +70,8 @@ pub enum Message {
     /// A decision for a receiver that lags behind.
     Decided(Decision),
     /// Proof that a member signed two statements for one step.
+    #[serde(rename = "Lie")]
+    // RENAME: Evidence
     Lie(Evidence),
 }
 

@@ -2,12 +2,12 @@
 //!
 //! The caller supplies messages and the time, drains `poll_effect`, and ticks at `poll_timeout`.
 
-mod ending;
-mod lies;
-mod moving;
+mod commit;
+mod evidence;
 mod proposing;
 mod restore;
-mod waiting;
+mod submit;
+mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,12 +16,12 @@ use quorate_proof::decision::Decision;
 use quorate_proof::members::Members;
 use quorate_types::{Digest, Time};
 
-use crate::batch::{Added, Agenda, Bodies, COMMAND_BYTES_MAX};
-use crate::heard::{Heard, News, Over};
-use crate::io::{Config, Effect, Kept, Mark, Record};
+use crate::batch::{Added, Bodies, COMMAND_BYTES_MAX, Mempool};
+use crate::io::{Config, Effect, Mark, Record, Stored};
+use crate::malachite::{RuleInput, RuleOutput, Rules, Timer};
 use crate::message::{Message, Status};
-use crate::rules::{Clock, Fed, Ruled, Rules};
-use waiting::Answered;
+use crate::vote_set::{Novelty, PrevVotes, VoteSet};
+use timeouts::ReplyCount;
 
 /// Future rounds for which votes are accepted. Bounds the memory that a Byzantine member can fill.
 const ROUNDS_AHEAD: u32 = 16;
@@ -30,57 +30,57 @@ const EARLY_MAX: usize = 64;
 /// Factor by which an idle member lengthens its status interval.
 const IDLE: u32 = 10;
 /// Statements resent per status message: two rounds of ten members.
-const ANSWERS_MAX: usize = 64;
+const RESEND_MAX: usize = 64;
 
 /// A council member's consensus state.
 pub struct Replica {
     config: Config,
     members: Members,
     /// This member's validator index; `None` for a follower.
-    seat: Option<Seat>,
+    index: Option<Seat>,
     height: u64,
     round: u32,
     rules: Rules,
     /// Whether this height has started, which happens once there is something to decide.
-    begun: bool,
+    started: bool,
     /// The round in which this member must propose but has no commands yet.
-    wanted: Option<u32>,
-    heard: Heard,
+    propose_round: Option<u32>,
+    votes: VoteSet,
     bodies: Bodies,
-    agenda: Agenda,
-    clocks: BTreeMap<Clock, Time>,
+    mempool: Mempool,
+    timers: BTreeMap<Timer, Time>,
     /// Bitmask of the validators that missed their turn to propose.
-    missing: u32,
+    suspected: u32,
     /// The last height and round for which a full proposal was requested.
-    asked: Option<(u64, u32)>,
-    answered: BTreeMap<VoteKey, Answered>,
+    requested: Option<(u64, u32)>,
+    reply_counts: BTreeMap<VoteKey, ReplyCount>,
     /// Time of the next status. Sent even when idle, or a missed last decision would go unnoticed.
     status_at: Time,
     /// The greatest height seen in peers' messages.
     newest: u64,
     /// Messages for the next height.
     early: BTreeMap<VoteKey, Vec<Message>>,
-    kept: BTreeMap<u64, Decision>,
-    over: Over,
+    recent: BTreeMap<u64, Decision>,
+    prev: PrevVotes,
     /// Equivocators of this epoch.
     accused: BTreeMap<VoteKey, Evidence>,
     /// Members and steps whose dissenting votes were relayed since the last status.
-    shown_of: BTreeSet<(VoteKey, Step)>,
-    said: Option<Mark>,
+    relayed: BTreeSet<(VoteKey, Step)>,
+    last_signed: Option<Mark>,
     /// Outputs of log replay that have not been executed yet.
-    owed: Vec<Ruled>,
+    replayed: Vec<RuleOutput>,
     records: u64,
     /// The number of the last record that holds a statement by this member.
-    spoken: u64,
+    last_own_record: u64,
     checked: u64,
     effects: VecDeque<Effect>,
 }
 
 impl std::fmt::Debug for Replica {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut shown = f.debug_struct("Replica");
-        shown.field("seat", &self.seat).field("height", &self.height);
-        shown.field("round", &self.round).finish_non_exhaustive()
+        let mut debug = f.debug_struct("Replica");
+        debug.field("index", &self.index).field("height", &self.height);
+        debug.field("round", &self.round).finish_non_exhaustive()
     }
 }
 
@@ -88,35 +88,35 @@ impl Replica {
     /// Creates a replica in the genesis state.
     fn new(config: Config) -> Self {
         let members = config.members.clone();
-        let seat = members.seat_of(config.signer.key());
-        let rules = Rules::new(members.council(), 1, seat, config.faults);
+        let index = members.seat_of(config.signer.key());
+        let rules = Rules::new(members.council(), 1, index, config.faults);
         Self {
             config,
             members,
-            seat,
+            index,
             height: 1,
             round: 0,
             rules,
-            begun: false,
-            wanted: None,
-            heard: Heard::default(),
+            started: false,
+            propose_round: None,
+            votes: VoteSet::default(),
             bodies: Bodies::new(),
-            agenda: Agenda::default(),
-            clocks: BTreeMap::new(),
-            missing: 0,
-            asked: None,
-            answered: BTreeMap::new(),
+            mempool: Mempool::default(),
+            timers: BTreeMap::new(),
+            suspected: 0,
+            requested: None,
+            reply_counts: BTreeMap::new(),
             status_at: Time::ZERO,
             newest: 0,
             early: BTreeMap::new(),
-            kept: BTreeMap::new(),
-            over: Over::default(),
+            recent: BTreeMap::new(),
+            prev: PrevVotes::default(),
             accused: BTreeMap::new(),
-            shown_of: BTreeSet::new(),
-            said: None,
-            owed: Vec::new(),
+            relayed: BTreeSet::new(),
+            last_signed: None,
+            replayed: Vec::new(),
             records: 0,
-            spoken: 0,
+            last_own_record: 0,
             checked: 0,
             effects: VecDeque::new(),
         }
@@ -134,7 +134,7 @@ impl Replica {
 
     /// The SHA-256 digests of recently decided commands, by height.
     pub fn decided(&self) -> impl Iterator<Item = (u64, &[Digest])> {
-        self.agenda.decided(self.height)
+        self.mempool.decided(self.height)
     }
 
     /// The number of vote signatures verified since the start.
@@ -149,13 +149,13 @@ impl Replica {
 
     /// The time at which to call `tick`.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let owed = (!self.owed.is_empty()).then_some(Time::ZERO);
-        self.clocks.values().copied().chain([self.status_at]).chain(owed).min()
+        let replayed = (!self.replayed.is_empty()).then_some(Time::ZERO);
+        self.timers.values().copied().chain([self.status_at]).chain(replayed).min()
     }
 
     /// Handles a message. The caller must have authenticated `from`.
     pub fn receive(&mut self, now: Time, from: VoteKey, message: Message) {
-        self.pay(now);
+        self.run_replayed(now);
         let of_member = self.members.seat_of(from).is_some();
         if let Some(height) = message.height() {
             self.newest = self.newest.max(height);
@@ -164,18 +164,18 @@ impl Replica {
                 if early.len() < EARLY_MAX {
                     early.push(message);
                 }
-                self.ask_soon(now);
+                self.schedule_status(now);
                 return;
             }
             if height > self.height {
-                return self.ask_soon(now);
+                return self.schedule_status(now);
             }
             if height < self.height {
                 if let Message::Vote(signed)
                 | Message::Proposal { signed, .. }
                 | Message::Outline { signed, .. } = message
                 {
-                    self.hear_late(from, signed);
+                    self.on_late_vote(from, signed);
                 }
                 return;
             }
@@ -183,90 +183,93 @@ impl Replica {
         match message {
             Message::Commands(mut commands) => {
                 commands.retain(|command| command.len() <= COMMAND_BYTES_MAX);
-                commands.retain(|command| self.agenda.add(command.clone()) == Added::First);
+                commands.retain(|command| self.mempool.add(command.clone()) == Added::New);
                 if !commands.is_empty() {
-                    self.take_up(now);
+                    self.on_pending(now);
                 }
             }
             Message::Amend(amendment) => {
-                if !self.agenda.amends() && self.members.amended(&amendment).is_ok() {
-                    self.agenda.amend(amendment);
-                    self.take_up(now);
+                if !self.mempool.has_reconfig() && self.members.amended(&amendment).is_ok() {
+                    self.mempool.add_reconfig(amendment);
+                    self.on_pending(now);
                 }
             }
             // A follower needs only decisions.
             Message::Proposal { .. } | Message::Outline { .. } | Message::Vote(_)
-                if self.seat.is_none() => {}
+                if self.index.is_none() => {}
             Message::Proposal { signed, body, polka } => {
-                if self.leads(&signed) {
-                    let content = self.agenda.read(body);
-                    self.proposed(now, signed, content, polka);
+                if self.is_proposer(&signed) {
+                    let content = self.mempool.read(body);
+                    self.on_proposal(now, signed, content, polka);
                 }
             }
             Message::Outline { signed, digests, amendment, polka } => {
-                if self.leads(&signed) {
-                    match self.filled(&signed, digests, amendment.map(|one| *one)) {
-                        Some(content) => self.proposed(now, signed, content, polka),
-                        None => self.ask_for_round(now, signed.statement.round),
+                if self.is_proposer(&signed) {
+                    match self.expand(&signed, digests, amendment.map(|one| *one)) {
+                        Some(content) => self.on_proposal(now, signed, content, polka),
+                        None => self.request_proposal(now, signed.statement.round),
                     }
                 }
             }
-            Message::Vote(signed) => self.voted(now, from, signed),
-            Message::Status(status) if self.may_ask(now, from, &status) => {
-                self.answer(now, from, &status);
+            Message::Vote(signed) => self.on_vote(now, from, signed),
+            Message::Status(status) if self.allow_status(now, from, &status) => {
+                self.resend(now, from, &status);
             }
             Message::Status(_) => {}
             Message::Decided(decision) => self.adopt(now, decision),
-            Message::Lie(evidence) => self.charge(evidence),
+            Message::Lie(evidence) => self.on_evidence(evidence),
         }
-        self.take_due(now);
+        self.verify_due(now);
     }
 
     /// Fires expired timeouts and sends the status when due.
     pub fn tick(&mut self, now: Time) {
-        self.pay(now);
-        while let Some(clock) = self.due(now) {
-            self.clocks.remove(&clock);
-            self.miss(clock);
-            self.feed(now, Fed::Late(clock));
+        self.run_replayed(now);
+        while let Some(timer) = self.due(now) {
+            self.timers.remove(&timer);
+            self.suspect(timer);
+            self.feed(now, RuleInput::Timeout(timer));
         }
-        self.take_due(now);
+        self.verify_due(now);
         if self.status_at <= now {
-            self.tell_all(&Message::Status(self.heard.status(self.height, self.named())), 0);
-            self.shown_of.clear();
-            let busy = self.begun || self.newest > self.height;
+            self.broadcast(
+                &Message::Status(self.votes.status(self.height, self.accused_mask())),
+                0,
+            );
+            self.relayed.clear();
+            let busy = self.started || self.newest > self.height;
             self.status_at = now + self.config.pace.status * if busy { 1 } else { IDLE };
         }
     }
 
-    fn due(&self, now: Time) -> Option<Clock> {
-        self.clocks.iter().find(|(_clock, at)| **at <= now).map(|(clock, _at)| *clock)
+    fn due(&self, now: Time) -> Option<Timer> {
+        self.timers.iter().find(|(_timer, at)| **at <= now).map(|(timer, _at)| *timer)
     }
 
     /// Starts the height, and proposes if it is this member's turn.
-    fn take_up(&mut self, now: Time) {
-        self.begin(now);
-        if self.wanted == Some(self.round) {
+    fn on_pending(&mut self, now: Time) {
+        self.start(now);
+        if self.propose_round == Some(self.round) {
             self.propose(now);
         }
     }
 
-    fn begin(&mut self, now: Time) {
-        if self.seat.is_some() && !std::mem::replace(&mut self.begun, true) {
-            self.ask_soon(now);
-            self.feed(now, Fed::Round(0));
+    fn start(&mut self, now: Time) {
+        if self.index.is_some() && !std::mem::replace(&mut self.started, true) {
+            self.schedule_status(now);
+            self.feed(now, RuleInput::Round(0));
         }
     }
 
-    fn ask_soon(&mut self, now: Time) {
+    fn schedule_status(&mut self, now: Time) {
         self.status_at = self.status_at.min(now + self.config.pace.status);
     }
 
     /// Handles a vote. Verification is deferred only if the signer sent it; a relayed vote is
     /// verified at once, or a forgery could displace the real vote.
-    fn voted(&mut self, now: Time, from: VoteKey, signed: Signed) {
-        if let News::Lie(evidence) = self.heard.compare(&signed) {
-            return self.charge(*evidence);
+    fn on_vote(&mut self, now: Time, from: VoteKey, signed: Signed) {
+        if let Novelty::Conflict(evidence) = self.votes.compare(&signed) {
+            return self.on_evidence(*evidence);
         }
         let Statement { step, lock, .. } = signed.statement;
         // Certificates omit the lock field, so a vote with one would make them unverifiable.
@@ -274,160 +277,163 @@ impl Replica {
             return;
         }
         if self.members.key_at(signed.statement.seat) != Some(from) {
-            let held = self.heard.release(&signed);
+            let held = self.votes.release(&signed);
             let both: Vec<Signed> = held.into_iter().chain([signed]).collect();
-            return self.take_votes(now, &both);
+            return self.verify_votes(now, &both);
         }
-        match self.heard.hold(signed) {
-            Some(before) => self.take_votes(now, &[before, signed]),
+        match self.votes.defer(signed) {
+            Some(before) => self.verify_votes(now, &[before, signed]),
             // A peer has something to decide and needs this member's votes.
-            None => self.begin(now),
+            None => self.start(now),
         }
     }
 
     /// Verifies the deferred votes that can now affect the outcome.
-    fn take_due(&mut self, now: Time) {
+    fn verify_due(&mut self, now: Time) {
         loop {
-            let due = self.heard.due(self.round, self.members.council());
+            let due = self.votes.due(self.round, self.members.council());
             if due.is_empty() {
-                return self.hurry(now);
+                return self.expire_early(now);
             }
-            self.take_votes(now, &due);
+            self.verify_votes(now, &due);
         }
     }
 
-    fn take_votes(&mut self, now: Time, votes: &[Signed]) {
+    fn verify_votes(&mut self, now: Time, votes: &[Signed]) {
         let all = self.members.council().are_true(votes);
         self.checked += votes.len() as u64;
         for signed in votes {
             // The previous vote may have decided the height.
             if signed.statement.height == self.height
-                && (all || self.is_true(signed))
-                && self.is_news(signed)
+                && (all || self.verify(signed))
+                && self.record_new(signed)
             {
-                self.begin(now);
-                self.feed(now, Fed::Vote(*signed));
+                self.start(now);
+                self.feed(now, RuleInput::Vote(*signed));
             }
         }
     }
 
-    fn is_true(&mut self, signed: &Signed) -> bool {
+    fn verify(&mut self, signed: &Signed) -> bool {
         self.checked += 1;
         self.config.faults.signatures_unchecked || self.members.council().is_true(signed)
     }
 
     /// Whether a statement is not a duplicate and its round is near enough.
     fn is_new(&mut self, signed: &Signed) -> bool {
-        let is_again = matches!(self.heard.compare(signed), News::Again);
-        if is_again && self.config.faults.evidence_of_one {
+        let is_duplicate = matches!(self.votes.compare(signed), Novelty::Duplicate);
+        if is_duplicate && self.config.faults.evidence_of_one {
             self.accuse(Evidence { one: *signed, other: *signed });
         }
-        !is_again && signed.statement.round <= self.round.saturating_add(ROUNDS_AHEAD)
+        !is_duplicate && signed.statement.round <= self.round.saturating_add(ROUNDS_AHEAD)
     }
 
     /// Records a verified statement. Returns true if it is new, from a peer, and no equivocation.
-    fn is_news(&mut self, signed: &Signed) -> bool {
-        match self.heard.compare(signed) {
-            News::Again => return false,
-            News::Lie(evidence) => {
+    fn record_new(&mut self, signed: &Signed) -> bool {
+        match self.votes.compare(signed) {
+            Novelty::Duplicate => return false,
+            Novelty::Conflict(evidence) => {
                 self.accuse(*evidence);
                 return false;
             }
-            News::First => self.heard.keep(*signed),
+            Novelty::New => self.votes.insert(*signed),
         }
         // Own statements relayed by peers are only recorded, so that they are never contradicted.
-        Some(signed.statement.seat) != self.seat
+        Some(signed.statement.seat) != self.index
     }
 
-    fn feed(&mut self, now: Time, fed: Fed) {
-        let ruled = self.take_in(fed);
-        self.obey_all(now, ruled);
+    fn feed(&mut self, now: Time, input: RuleInput) {
+        let outputs = self.apply_input(input);
+        self.run_outputs(now, outputs);
     }
 
     /// Feeds one input to the rules and logs it. Broadcasts it if it is this member's statement.
-    fn take_in(&mut self, fed: Fed) -> Vec<Ruled> {
-        let ruled = self.rules.feed(&fed);
-        let said = match &fed {
-            Fed::Vote(signed) | Fed::Proposal(signed, _) => Some(*signed),
-            Fed::Round(_) | Fed::Value(..) | Fed::Polka(_) | Fed::Late(_) => None,
+    fn apply_input(&mut self, input: RuleInput) -> Vec<RuleOutput> {
+        let outputs = self.rules.feed(&input);
+        let statement = match &input {
+            RuleInput::Vote(signed) | RuleInput::Proposal(signed, _) => Some(*signed),
+            RuleInput::Round(_)
+            | RuleInput::Value(..)
+            | RuleInput::Polka(_)
+            | RuleInput::Timeout(_) => None,
         };
-        let own = said.filter(|signed| Some(signed.statement.seat) == self.seat);
-        let message = own.and_then(|signed| self.outlined(signed));
+        let own = statement.filter(|signed| Some(signed.statement.seat) == self.index);
+        let message = own.and_then(|signed| self.compact_message(signed));
         let mark = own.map(|signed| self.mark(&signed));
-        self.log_marked(Kept::Fed(fed), mark);
+        self.log_marked(Stored::RuleInput(input), mark);
         if mark.is_some() {
-            self.spoken = self.records;
+            self.last_own_record = self.records;
         }
         if let Some(message) = message {
             let after = if self.config.faults.votes_early { 0 } else { self.records };
-            self.tell_all(&message, after);
+            self.broadcast(&message, after);
         }
-        ruled
+        outputs
     }
 
     /// Advances the last-signed position.
     fn mark(&mut self, own: &Signed) -> Mark {
         let mark = Mark::from(&own.statement);
-        self.said = self.said.max(Some(mark));
+        self.last_signed = self.last_signed.max(Some(mark));
         mark
     }
 
-    fn obey_all(&mut self, now: Time, ruled: Vec<Ruled>) {
-        let mut ruled = VecDeque::from(ruled);
-        while let Some(next) = ruled.pop_front() {
+    fn run_outputs(&mut self, now: Time, outputs: Vec<RuleOutput>) {
+        let mut outputs = VecDeque::from(outputs);
+        while let Some(next) = outputs.pop_front() {
             let more = match next {
-                Ruled::Round(round) => {
+                RuleOutput::Round(round) => {
                     self.round = round;
-                    self.clocks.retain(|clock, _at| clock.round >= round);
-                    self.take_in(Fed::Round(round))
+                    self.timers.retain(|timer, _at| timer.round >= round);
+                    self.apply_input(RuleInput::Round(round))
                 }
-                Ruled::Say(statement) => self.say(statement),
-                Ruled::Wait(clock) => {
-                    self.wait(now, clock);
+                RuleOutput::Sign(statement) => self.sign(statement),
+                RuleOutput::Schedule(timer) => {
+                    self.wait(now, timer);
                     Vec::new()
                 }
-                Ruled::Want(round) => {
-                    self.wanted = Some(round);
+                RuleOutput::Propose(round) => {
+                    self.propose_round = Some(round);
                     self.value_for(round)
                 }
                 // The remaining outputs belong to the height that has just ended.
-                Ruled::Decide(round, value) => return self.decide(now, round, value),
+                RuleOutput::Decide(round, value) => return self.decide(now, round, value),
             };
-            ruled.extend(more);
+            outputs.extend(more);
         }
     }
 
-    fn say(&mut self, statement: Statement) -> Vec<Ruled> {
+    fn sign(&mut self, statement: Statement) -> Vec<RuleOutput> {
         let signed = self.members.council().sign(&self.config.signer, statement);
-        match self.heard.compare(&signed) {
-            News::First => self.heard.keep(signed),
-            News::Again => return Vec::new(),
+        match self.votes.compare(&signed) {
+            Novelty::New => self.votes.insert(signed),
+            Novelty::Duplicate => return Vec::new(),
             // This key signed a conflicting statement that the log lacks: the log was lost or the
             // key is in use elsewhere. Send nothing.
-            News::Lie(evidence) => {
+            Novelty::Conflict(evidence) => {
                 self.accuse(*evidence);
                 return Vec::new();
             }
         }
         match statement.step {
-            Step::Propose => self.take_in(Fed::Proposal(signed, true)),
-            Step::Prevote | Step::Precommit => self.take_in(Fed::Vote(signed)),
+            Step::Propose => self.apply_input(RuleInput::Proposal(signed, true)),
+            Step::Prevote | Step::Precommit => self.apply_input(RuleInput::Vote(signed)),
         }
     }
 
     /// Sends a peer what its status shows to be missing.
-    fn answer(&mut self, now: Time, to: VoteKey, status: &Status) {
-        self.prove_to(to, status.named);
+    fn resend(&mut self, now: Time, to: VoteKey, status: &Status) {
+        self.send_evidence(to, status.named);
         let after = self.records;
         self.newest = self.newest.max(status.height);
         if status.height > self.height {
-            return self.ask_soon(now);
+            return self.schedule_status(now);
         }
         if status.height < self.height {
             let height = status.height;
-            match self.kept.get(&height).cloned() {
+            match self.recent.get(&height).cloned() {
                 _any if self.config.faults.late_untold => {}
-                Some(decision) => self.tell(to, Message::Decided(decision), after),
+                Some(decision) => self.send(to, Message::Decided(decision), after),
                 None => self.effects.push_back(Effect::Recall { to, height }),
             }
             return;
@@ -435,32 +441,32 @@ impl Replica {
         if self.members.seat_of(to).is_none() {
             return;
         }
-        let beyond: Vec<Signed> = self.heard.beyond(status).take(ANSWERS_MAX).collect();
+        let beyond: Vec<Signed> = self.votes.beyond(status).take(RESEND_MAX).collect();
         for signed in beyond {
-            if let Some(message) = self.shown(signed) {
-                self.tell(to, message, after);
+            if let Some(message) = self.full_message(signed) {
+                self.send(to, message, after);
             }
         }
     }
 
-    fn log(&mut self, kept: Kept) {
-        self.log_marked(kept, None);
+    fn log(&mut self, kind: Stored) {
+        self.log_marked(kind, None);
     }
 
-    fn log_marked(&mut self, kept: Kept, mark: Option<Mark>) {
+    fn log_marked(&mut self, kind: Stored, mark: Option<Mark>) {
         self.records += 1;
-        self.effects.push_back(Effect::Log { record: Record(kept), mark });
+        self.effects.push_back(Effect::Log { record: Record(kind), mark });
     }
 
-    fn tell(&mut self, to: VoteKey, message: Message, after: u64) {
+    fn send(&mut self, to: VoteKey, message: Message, after: u64) {
         self.effects.push_back(Effect::Send { to, message, after });
     }
 
-    fn tell_all(&mut self, message: &Message, after: u64) {
-        let own = self.seat;
-        for seat in self.members.council().seats().filter(|seat| Some(*seat) != own) {
-            if let Some(member) = self.members.key_at(seat) {
-                self.tell(member, message.clone(), after);
+    fn broadcast(&mut self, message: &Message, after: u64) {
+        let own = self.index;
+        for index in self.members.council().seats().filter(|index| Some(*index) != own) {
+            if let Some(member) = self.members.key_at(index) {
+                self.send(member, message.clone(), after);
             }
         }
     }

@@ -12,79 +12,79 @@ use quorate_types::Digest;
 
 use crate::message::Status;
 
-type Said = BTreeMap<(u32, Step, Seat), Signed>;
+type Statements = BTreeMap<(u32, Step, Seat), Signed>;
 
 /// Statements by round, step and validator. If a member equivocates, its first statement stays.
 #[derive(Debug, Default)]
-pub(crate) struct Heard {
-    kept: Said,
+pub(crate) struct VoteSet {
+    verified: Statements,
     /// Votes not yet verified, each received directly from its signer.
-    held: Said,
+    deferred: Statements,
 }
 
 /// The statements of the previous height, up to the deciding round.
 #[derive(Debug, Default)]
-pub(crate) struct Over {
+pub(crate) struct PrevVotes {
     /// Zero if there is no previous height in this epoch.
     height: u64,
     round: u32,
     value: Digest,
     /// Not all of these are verified.
-    said: Said,
+    seen: Statements,
 }
 
 /// How a statement relates to those already received.
-pub(crate) enum News {
-    First,
-    Again,
+pub(crate) enum Novelty {
+    New,
+    Duplicate,
     /// The member signed a different statement for the same step.
-    Lie(Box<Evidence>),
+    Conflict(Box<Evidence>),
 }
 
-impl News {
+impl Novelty {
     fn of(signed: &Signed, before: Option<&Signed>) -> Self {
         match before {
-            None => Self::First,
-            Some(before) if before.statement == signed.statement => Self::Again,
-            Some(before) => Self::Lie(Box::new(Evidence { one: *before, other: *signed })),
+            None => Self::New,
+            Some(before) if before.statement == signed.statement => Self::Duplicate,
+            Some(before) => Self::Conflict(Box::new(Evidence { one: *before, other: *signed })),
         }
     }
 }
 
-impl Over {
-    pub(crate) fn new(decided: &Certificate, heard: Heard) -> Self {
+impl PrevVotes {
+    pub(crate) fn new(decided: &Certificate, votes: VoteSet) -> Self {
         let Certificate { height, round, value, .. } = *decided;
-        let Heard { kept: mut said, held } = heard;
+        let VoteSet { verified: mut seen, deferred } = votes;
         // The maps are disjoint, because conflicting votes are verified at once.
-        said.extend(held);
-        said.retain(|(of, _step, _seat), _signed| *of <= round);
-        Self { height, round, value, said }
+        seen.extend(deferred);
+        seen.retain(|(of, _step, _index), _signed| *of <= round);
+        Self { height, round, value, seen }
     }
 
     /// Returns `None` for another height or a later round.
-    pub(crate) fn compare(&self, signed: &Signed) -> Option<News> {
-        let said = &signed.statement;
-        let is_here = said.height == self.height && said.round <= self.round;
-        is_here.then(|| News::of(signed, self.said.get(&(said.round, said.step, said.seat))))
+    pub(crate) fn compare(&self, signed: &Signed) -> Option<Novelty> {
+        let stmt = &signed.statement;
+        let is_here = stmt.height == self.height && stmt.round <= self.round;
+        is_here.then(|| Novelty::of(signed, self.seen.get(&(stmt.round, stmt.step, stmt.seat))))
     }
 
-    pub(crate) fn keep(&mut self, signed: Signed) {
-        let said = &signed.statement;
-        self.said.insert((said.round, said.step, said.seat), signed);
+    pub(crate) fn insert(&mut self, signed: Signed) {
+        let stmt = &signed.statement;
+        self.seen.insert((stmt.round, stmt.step, stmt.seat), signed);
     }
 
     /// Whether the statement is from the deciding round but not for the decided value (maybe
     /// honestly).
-    pub(crate) fn is_stray(&self, signed: &Signed) -> bool {
+    pub(crate) fn dissents(&self, signed: &Signed) -> bool {
         signed.statement.round == self.round && signed.statement.value != Some(self.value)
     }
 
-    pub(crate) fn strays(&self) -> impl Iterator<Item = Signed> {
-        self.said.values().filter(|signed| self.is_stray(signed)).copied()
+    pub(crate) fn dissenting(&self) -> impl Iterator<Item = Signed> {
+        self.seen.values().filter(|signed| self.dissents(signed)).copied()
     }
 }
 
-const fn place(step: Step) -> usize {
+const fn step_index(step: Step) -> usize {
     match step {
         Step::Propose => 0,
         Step::Prevote => 1,
@@ -92,74 +92,74 @@ const fn place(step: Step) -> usize {
     }
 }
 
-impl Heard {
-    pub(crate) fn compare(&self, signed: &Signed) -> News {
-        let said = &signed.statement;
-        News::of(signed, self.kept.get(&(said.round, said.step, said.seat)))
+impl VoteSet {
+    pub(crate) fn compare(&self, signed: &Signed) -> Novelty {
+        let stmt = &signed.statement;
+        Novelty::of(signed, self.verified.get(&(stmt.round, stmt.step, stmt.seat)))
     }
 
-    pub(crate) fn keep(&mut self, signed: Signed) {
-        let said = &signed.statement;
-        self.kept.entry((said.round, said.step, said.seat)).or_insert(signed);
+    pub(crate) fn insert(&mut self, signed: Signed) {
+        let stmt = &signed.statement;
+        self.verified.entry((stmt.round, stmt.step, stmt.seat)).or_insert(signed);
     }
 
     pub(crate) fn clear(&mut self) {
-        self.kept.clear();
-        self.held.clear();
+        self.verified.clear();
+        self.deferred.clear();
     }
 
     /// Defers verification of a vote received from its signer. Returns the signer's earlier vote if
     /// the two conflict: both must then be verified.
-    pub(crate) fn hold(&mut self, signed: Signed) -> Option<Signed> {
-        let said = &signed.statement;
-        let place = (said.round, said.step, said.seat);
-        let before = *self.held.entry(place).or_insert(signed);
-        if before.statement == *said {
+    pub(crate) fn defer(&mut self, signed: Signed) -> Option<Signed> {
+        let stmt = &signed.statement;
+        let key = (stmt.round, stmt.step, stmt.seat);
+        let before = *self.deferred.entry(key).or_insert(signed);
+        if before.statement == *stmt {
             return None;
         }
-        self.held.remove(&place)
+        self.deferred.remove(&key)
     }
 
     /// Removes the unverified vote with the same round, step and validator.
     pub(crate) fn release(&mut self, signed: &Signed) -> Option<Signed> {
-        let said = &signed.statement;
-        self.held.remove(&(said.round, said.step, said.seat))
+        let stmt = &signed.statement;
+        self.deferred.remove(&(stmt.round, stmt.step, stmt.seat))
     }
 
     /// Removes and returns the unverified votes of a step that can now affect the outcome.
     pub(crate) fn due(&mut self, round: u32, council: &Council) -> Vec<Signed> {
-        let (quorum, liars) = (council.quorum(), liars_max(council.members.len()));
-        let mut steps = self.held.keys().map(|(later, step, _seat)| (*later, *step));
+        let (quorum, faulty) = (council.quorum(), liars_max(council.members.len()));
+        let mut steps = self.deferred.keys().map(|(later, step, _index)| (*later, *step));
         let due = steps.find(|(later, step)| {
-            let skips =
-                *later > round && self.spoken(*later, &[Step::Prevote, Step::Precommit]) > liars;
-            let spoke = self.spoken(*later, &[*step]) >= quorum;
-            skips || spoke && !self.is_agreed(*later, *step, quorum)
+            let skips = *later > round
+                && self.voter_count(*later, &[Step::Prevote, Step::Precommit]) > faulty;
+            let has_quorum = self.voter_count(*later, &[*step]) >= quorum;
+            skips || has_quorum && !self.is_agreed(*later, *step, quorum)
         });
         let Some((round, step)) = due else { return Vec::new() };
-        let due = self.held.extract_if(on(round, step), |_place, _signed| true);
-        due.map(|(_place, signed)| signed).collect()
+        let due = self.deferred.extract_if(on(round, step), |_key, _signed| true);
+        due.map(|(_key, signed)| signed).collect()
     }
 
     /// The number of members that voted on these steps of a round, verified or not.
-    fn spoken(&self, round: u32, steps: &[Step]) -> usize {
-        usize::try_from(self.seats(round, steps).count_ones()).unwrap_or(usize::MAX)
+    fn voter_count(&self, round: u32, steps: &[Step]) -> usize {
+        usize::try_from(self.voters(round, steps).count_ones()).unwrap_or(usize::MAX)
     }
 
     /// A bitmask of the members that voted on these steps of a round.
-    pub(crate) fn seats(&self, round: u32, steps: &[Step]) -> u32 {
+    pub(crate) fn voters(&self, round: u32, steps: &[Step]) -> u32 {
         let of_step = |step: &Step| {
             let range = on(round, *step);
-            self.kept.range(range.clone()).chain(self.held.range(range))
+            self.verified.range(range.clone()).chain(self.deferred.range(range))
         };
-        let seats = steps.iter().flat_map(of_step);
-        seats.fold(0, |seats, ((_round, _step, seat), _signed)| seats | seat.bit())
+        let mask = steps.iter().flat_map(of_step);
+        mask.fold(0, |mask, ((_round, _step, index), _signed)| mask | index.bit())
     }
 
     /// Whether a quorum has voted for the same value on a step.
     fn is_agreed(&self, round: u32, step: Step, quorum: usize) -> bool {
         let mut counts: BTreeMap<Option<Digest>, usize> = BTreeMap::new();
-        for (_place, signed) in self.kept.range(on(round, step)) {
+        for (_key, signed) in self.verified.range(on(round, step)) {
             *counts.entry(signed.statement.value).or_default() += 1;
         }
         counts.into_values().any(|count| count >= quorum)
@@ -167,27 +167,27 @@ impl Heard {
 
     /// Builds the commit certificate from the precommits for `value`.
     pub(crate) fn decision(&self, epoch: u64, round: u32, value: Digest) -> Option<Certificate> {
-        let votes = self.kept.range(on(round, Step::Precommit)).map(|(_place, signed)| *signed);
+        let votes = self.verified.range(on(round, Step::Precommit)).map(|(_key, signed)| *signed);
         let votes: Vec<Signed> =
             votes.filter(|signed| signed.statement.value == Some(value)).collect();
         Certificate::of(epoch, value, &votes)
     }
 
-    pub(crate) fn status(&self, height: u64, named: u32) -> Status {
+    pub(crate) fn status(&self, height: u64, accused: u32) -> Status {
         let mut heard: BTreeMap<u32, [u32; 3]> = BTreeMap::new();
         // Unverified votes count too: they came from their signer, so nobody needs to resend them.
-        for (round, step, seat) in self.kept.keys().chain(self.held.keys()) {
-            heard.entry(*round).or_default()[place(*step)] |= seat.bit();
+        for (round, step, index) in self.verified.keys().chain(self.deferred.keys()) {
+            heard.entry(*round).or_default()[step_index(*step)] |= index.bit();
         }
-        Status { height, heard: heard.into_iter().collect(), named }
+        Status { height, heard: heard.into_iter().collect(), named: accused }
     }
 
     /// The verified statements that the sender of `status` lacks.
     pub(crate) fn beyond(&self, status: &Status) -> impl Iterator<Item = Signed> {
         let there: BTreeMap<u32, [u32; 3]> = status.heard.iter().copied().collect();
-        self.kept.iter().filter_map(move |((round, step, seat), signed)| {
-            let seats = there.get(round).map_or(0, |steps| steps[place(*step)]);
-            (seats & seat.bit() == 0).then_some(*signed)
+        self.verified.iter().filter_map(move |((round, step, index), signed)| {
+            let mask = there.get(round).map_or(0, |steps| steps[step_index(*step)]);
+            (mask & index.bit() == 0).then_some(*signed)
         })
     }
 }

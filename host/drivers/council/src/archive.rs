@@ -46,7 +46,7 @@ impl<D: Disk> Clone for Archive<D> {
 }
 
 /// The file number of a height, and its index in that file.
-const fn place(height: u64) -> (u64, u64) {
+const fn locate(height: u64) -> (u64, u64) {
     ((height - 1) / HEIGHTS, (height - 1) % HEIGHTS)
 }
 
@@ -54,7 +54,7 @@ fn path(number: u64) -> String {
     format!("{DIR}/{number:012}")
 }
 
-fn damaged(what: &str) -> io::Error {
+fn corrupt(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
@@ -71,13 +71,13 @@ impl<D: Disk> Archive<D> {
         if let Some(number) = last {
             let file = Arc::new(archive.disk.open(&path(number), Open::Existing).await?);
             let (mut next, mut end) = (number * HEIGHTS + 1, FIRST_FRAME);
-            while place(next).0 == number
-                && let Ok(Some((content, behind))) = read(file.as_ref(), next).await
+            while locate(next).0 == number
+                && let Ok(Some((content, new_end))) = read(file.as_ref(), next).await
             {
                 drop(content);
-                (next, end) = (next + 1, end.max(behind));
+                (next, end) = (next + 1, end.max(new_end));
             }
-            let file = (place(next).0 == number).then_some((number, file, end));
+            let file = (locate(next).0 == number).then_some((number, file, end));
             *archive.lock() = Newest { next, file, held: BTreeMap::new() };
         }
         Ok(archive)
@@ -106,14 +106,16 @@ impl<D: Disk> Archive<D> {
         if height == 0 || height > self.last() {
             return Ok(None);
         }
-        let (number, _at) = place(height);
+        let (number, _at) = locate(height);
         let open = self.lock().file.as_ref().map(|(of, file, _end)| (*of, Arc::clone(file)));
         let file = match open {
             Some((of, file)) if of == number => file,
             Some(_) | None => Arc::new(self.disk.open(&path(number), Open::Existing).await?),
         };
         let found = read(file.as_ref(), height).await?;
-        found.map(|(content, _end)| Some(content)).ok_or_else(|| damaged("an archived decision is missing or corrupt"))
+        found
+            .map(|(content, _end)| Some(content))
+            .ok_or_else(|| corrupt("an archived decision is missing or corrupt"))
     }
 
     /// Appends the next decision, or skips an archived one. A failure leaves the archive unchanged.
@@ -127,7 +129,7 @@ impl<D: Disk> Archive<D> {
             return Ok(());
         }
         assert_eq!(height, next, "decisions are appended in height order");
-        let (number, at) = place(height);
+        let (number, at) = locate(height);
         let (_number, file, end) = match file {
             Some(file) if file.0 == number => file,
             before => {
@@ -144,11 +146,11 @@ impl<D: Disk> Archive<D> {
             }
         };
         let frame = frame(height, &content);
-        let behind = end + u64::try_from(frame.len()).unwrap_or(u64::MAX);
+        let new_end = end + u64::try_from(frame.len()).unwrap_or(u64::MAX);
         file.write_at(end, frame).await?;
         file.write_at(8 + 8 * at, Bytes::copy_from_slice(&end.to_le_bytes())).await?;
         let mut newest = self.lock();
-        (newest.next, newest.file) = (height + 1, Some((number, file, behind)));
+        (newest.next, newest.file) = (height + 1, Some((number, file, new_end)));
         newest.held.remove(&height);
         Ok(())
     }
@@ -163,21 +165,21 @@ impl<D: Disk> Archive<D> {
     }
 
     /// Stores the decision that started `epoch` in its own file.
-    pub(crate) async fn keep_epoch(&self, epoch: u64, content: Bytes) -> io::Result<()> {
-        self.keep_whole(&epoch_name(epoch), content).await
+    pub(crate) async fn write_epoch(&self, epoch: u64, content: Bytes) -> io::Result<()> {
+        self.write_file(&epoch_name(epoch), content).await
     }
 
     /// The key that has written the member's log so far.
     pub(crate) async fn key(&self) -> io::Result<Option<Bytes>> {
-        self.read_whole("key").await
+        self.read_file("key").await
     }
 
     /// Records the key that writes the log from now on.
-    pub(crate) async fn keep_key(&self, key: Bytes) -> io::Result<()> {
-        self.keep_whole("key", key).await
+    pub(crate) async fn write_key(&self, key: Bytes) -> io::Result<()> {
+        self.write_file("key", key).await
     }
 
-    async fn keep_whole(&self, name: &str, content: Bytes) -> io::Result<()> {
+    async fn write_file(&self, name: &str, content: Bytes) -> io::Result<()> {
         Ok(write_whole(&self.disk, &format!("{DIR}/tmp"), (DIR, name), [content]).await?)
     }
 
@@ -185,7 +187,7 @@ impl<D: Disk> Archive<D> {
     pub(crate) async fn epochs(&self) -> io::Result<Vec<Bytes>> {
         let mut chain = Vec::new();
         for epoch in 1.. {
-            match self.read_whole(&epoch_name(epoch)).await? {
+            match self.read_file(&epoch_name(epoch)).await? {
                 Some(decision) => chain.push(decision),
                 None => break,
             }
@@ -193,7 +195,7 @@ impl<D: Disk> Archive<D> {
         Ok(chain)
     }
 
-    async fn read_whole(&self, name: &str) -> io::Result<Option<Bytes>> {
+    async fn read_file(&self, name: &str) -> io::Result<Option<Bytes>> {
         match open_if_there(&self.disk, &format!("{DIR}/{name}")).await? {
             Some(file) => file.read_at(0, FRAME_BYTES_MAX).await.map(Some),
             None => Ok(None),
@@ -222,7 +224,7 @@ fn frame(height: u64, content: &[u8]) -> Bytes {
 
 /// Reads a decision and its end offset, or `None` if it is torn or absent.
 async fn read<F: DiskFile>(file: &F, height: u64) -> io::Result<Option<(Bytes, u64)>> {
-    let offset = file.read_at(8 + 8 * place(height).1, 8).await?;
+    let offset = file.read_at(8 + 8 * locate(height).1, 8).await?;
     let Some(offset) = offset.first_chunk().map(|bytes| u64::from_le_bytes(*bytes)) else {
         return Ok(None);
     };
@@ -230,15 +232,15 @@ async fn read<F: DiskFile>(file: &F, height: u64) -> io::Result<Option<(Bytes, u
     if offset < FIRST_FRAME || head.len() < HEAD_BYTES {
         return Ok(None);
     }
-    let (length, told) =
+    let (length, stored) =
         (usize::try_from(head.get_u32_le()).unwrap_or(usize::MAX), head.get_u32_le());
     if length > FRAME_BYTES_MAX {
         return Ok(None);
     }
     let content = file.read_at(offset + 8, length).await?;
-    let is_whole = content.len() == length && sum(height, &content) == told;
+    let is_intact = content.len() == length && sum(height, &content) == stored;
     let end = offset + u64::try_from(HEAD_BYTES + length).unwrap_or(u64::MAX);
-    Ok(is_whole.then_some((content, end)))
+    Ok(is_intact.then_some((content, end)))
 }
 
 #[cfg(test)]
@@ -264,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_decided_is_found_again_in_every_file() {
+    fn decisions_are_readable_across_files() {
         let disk = MemoryDisk::default();
-        let archive = now(Archive::open(disk.clone())).expect("a disk");
+        let archive = now(Archive::open(disk.clone())).expect("opened");
         for height in 1..=HEIGHTS + 3 {
             now(archive.append(height, content(height))).expect("written");
         }
-        now(archive.append(5, Bytes::from_static(b"again"))).expect("passed over");
-        for archive in [archive, now(Archive::open(disk)).expect("a disk")] {
+        now(archive.append(5, Bytes::from_static(b"again"))).expect("skipped");
+        for archive in [archive, now(Archive::open(disk)).expect("opened")] {
             assert_eq!(archive.last(), HEIGHTS + 3);
             for height in [1, 5, HEIGHTS, HEIGHTS + 1, HEIGHTS + 3] {
                 assert_eq!(now(archive.get(height)).expect("read"), Some(content(height)));
@@ -282,14 +284,14 @@ mod tests {
     }
 
     #[test]
-    fn what_found_no_room_is_written_when_there_is_some() {
+    fn append_succeeds_after_full_disk_is_freed() {
         let disk = MemoryDisk::default();
-        let archive = now(Archive::open(disk.clone())).expect("a disk");
+        let archive = now(Archive::open(disk.clone())).expect("opened");
         now(archive.append(1, content(1))).expect("written");
         for height in 2..=HEIGHTS + 2 {
             disk.fill_after(3);
             archive.hold(height, content(height));
-            let full = now(archive.append(height, content(height))).expect_err("no room");
+            let full = now(archive.append(height, content(height))).expect_err("disk full");
             assert!(quorate_storage::is_full(&full), "{full}");
             assert_eq!(now(archive.get(height)).expect("held"), Some(content(height)));
             disk.free_up();
@@ -302,26 +304,26 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_behind_the_last_that_is_whole() {
+    fn reopen_resumes_after_last_intact_decision() {
         let disk = MemoryDisk::default();
-        let archive = now(Archive::open(disk.clone())).expect("a disk");
+        let archive = now(Archive::open(disk.clone())).expect("opened");
         for height in 1..=3 {
             now(archive.append(height, content(height))).expect("written");
         }
         let file = now(disk.open(&path(0), Open::Existing)).expect("it is there");
         let end = now(file.len()).expect("known");
         now(file.write_at(end - 1, Bytes::from_static(b"x"))).expect("torn");
-        let archive = now(Archive::open(disk)).expect("a disk");
+        let archive = now(Archive::open(disk)).expect("opened");
         assert_eq!(archive.last(), 2);
         now(archive.append(3, content(33))).expect("written");
         assert_eq!(now(archive.get(3)).expect("read"), Some(content(33)));
     }
 
     #[test]
-    fn epochs_are_told_in_order() {
-        let archive = now(Archive::open(MemoryDisk::default())).expect("a disk");
+    fn epochs_are_listed_in_order() {
+        let archive = now(Archive::open(MemoryDisk::default())).expect("opened");
         for epoch in 1..=11 {
-            now(archive.keep_epoch(epoch, content(epoch))).expect("written");
+            now(archive.write_epoch(epoch, content(epoch))).expect("written");
         }
         let chain = now(archive.epochs()).expect("read");
         assert_eq!(chain, (1..=11).map(content).collect::<Vec<_>>());

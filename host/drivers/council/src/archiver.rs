@@ -13,8 +13,8 @@ use quorate_storage::{Log, is_full};
 use quorate_types::{Disk, GroupId, Index, Term, cbor};
 
 use crate::archive::Archive;
-use crate::chamber::{Fall, Input};
-use crate::door::{Answer, Told, read};
+use crate::inbox::{CouncilResult, Input, Responder, StopGuard};
+use crate::service::read;
 
 /// Bytes written between syncs. Larger syncs would delay the members' votes.
 const SYNCED_BYTES: usize = 1 << 20;
@@ -22,106 +22,107 @@ const SYNCED_BYTES: usize = 1 << 20;
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
 /// A job for the archiver.
-pub(crate) enum Errand {
-    Keep { decision: Decision, epoch: Option<u64>, told: Vec<(Told, Answer)> },
+pub(crate) enum Job {
+    Store { decision: Decision, epoch: Option<u64>, replies: Vec<(Responder, CouncilResult)> },
     Recall(VoteKey, u64),
     Forget(u64),
 }
 
 /// Runs the archiver until its queue closes.
-pub(crate) async fn keep<RT: AsyncRuntime, D: Disk>(
+pub(crate) async fn run_archiver<RT: AsyncRuntime, D: Disk>(
     log: Log<RT, D>,
     archive: Archive<D>,
-    errands: Queue<Errand>,
+    jobs: Queue<Job>,
     inputs: Queue<Input>,
     newest: <RT::Watch as Watch>::Sender<u64>,
 ) {
-    let fall = Fall(inputs.clone());
-    let (late, again) = (VecDeque::new(), None);
-    let mut keeper = Keeper::<RT, D> { log, archive, newest, inputs, late, again, unsynced: 0 };
-    while let Some(errand) = keeper.next(&errands).await {
-        if let Err(error) = keeper.run(errand).await {
-            return fall.because("archive a decision", &error);
+    let stop = StopGuard(inputs.clone());
+    let (unwritten, retry_at) = (VecDeque::new(), None);
+    let mut archiver =
+        Archiver::<RT, D> { log, archive, newest, inputs, unwritten, retry_at, unsynced: 0 };
+    while let Some(job) = archiver.next(&jobs).await {
+        if let Err(error) = archiver.run(job).await {
+            return stop.log_failure("archive a decision", &error);
         }
     }
 }
 
 /// A decision that is not yet written.
-struct Late {
+struct Unwritten {
     height: u64,
     epoch: Option<u64>,
     content: Bytes,
 }
 
-struct Keeper<RT: AsyncRuntime, D: Disk> {
+struct Archiver<RT: AsyncRuntime, D: Disk> {
     log: Log<RT, D>,
     archive: Archive<D>,
     newest: <RT::Watch as Watch>::Sender<u64>,
     inputs: Queue<Input>,
     /// In height order. Longer than one only while the disk is full; the logs hold these too.
-    late: VecDeque<Late>,
+    unwritten: VecDeque<Unwritten>,
     /// The time to retry after a full disk.
-    again: Option<RT::Instant>,
+    retry_at: Option<RT::Instant>,
     unsynced: usize,
 }
 
-impl<RT: AsyncRuntime, D: Disk> Keeper<RT, D> {
+impl<RT: AsyncRuntime, D: Disk> Archiver<RT, D> {
     /// Returns the next job, `Some(None)` when a retry is due, or `None` at shutdown.
-    async fn next(&mut self, errands: &Queue<Errand>) -> Option<Option<Errand>> {
-        let Some(again) = self.again else { return errands.pop().await.map(Some) };
-        match RT::select2(errands.pop(), RT::sleep_until(again)).await {
-            Select2::First(errand) => errand.map(Some),
+    async fn next(&mut self, jobs: &Queue<Job>) -> Option<Option<Job>> {
+        let Some(retry_at) = self.retry_at else { return jobs.pop().await.map(Some) };
+        match RT::select2(jobs.pop(), RT::sleep_until(retry_at)).await {
+            Select2::First(job) => job.map(Some),
             Select2::Second(()) => Some(None),
         }
     }
 
-    async fn run(&mut self, errand: Option<Errand>) -> io::Result<()> {
-        match errand {
-            Some(Errand::Keep { decision, epoch, told }) => {
+    async fn run(&mut self, job: Option<Job>) -> io::Result<()> {
+        match job {
+            Some(Job::Store { decision, epoch, replies }) => {
                 let height = decision.certificate.height;
                 let content = Bytes::from(cbor::encode(&decision));
                 self.archive.hold(height, content.clone());
-                self.late.push_back(Late { height, epoch, content });
-                self.write_down().await?;
-                told.into_iter().for_each(|(told, answer)| told(answer));
+                self.unwritten.push_back(Unwritten { height, epoch, content });
+                self.flush().await?;
+                replies.into_iter().for_each(|(reply_to, answer)| reply_to(answer));
             }
-            Some(Errand::Recall(to, height)) => {
+            Some(Job::Recall(to, height)) => {
                 let found = self.archive.get(height).await;
                 if let Ok(Some(decision)) = found.map(|found| found.as_deref().and_then(read)) {
                     self.inputs.push_always(Input::Recalled(to, decision));
                 }
             }
             // Purge the log only when all is archived. Otherwise the next checkpoint purges more.
-            Some(Errand::Forget(before)) if self.late.is_empty() => {
+            Some(Job::Forget(before)) if self.unwritten.is_empty() => {
                 self.archive.sync().await?;
                 let upto = Index(before.saturating_sub(1));
                 // The next checkpoint retries a failed purge.
                 self.log.purge_upto(GroupId::COUNCIL, upto, Term(0), drop).ok();
             }
-            Some(Errand::Forget(_)) => {}
-            None => self.write_down().await?,
+            Some(Job::Forget(_)) => {}
+            None => self.flush().await?,
         }
         Ok(())
     }
 
     /// Writes pending decisions until the disk is full.
-    async fn write_down(&mut self) -> io::Result<()> {
+    async fn flush(&mut self) -> io::Result<()> {
         let now = <RT::Instant as Instant>::now();
-        if self.again.is_some_and(|again| now < again) {
+        if self.retry_at.is_some_and(|retry_at| now < retry_at) {
             return Ok(());
         }
-        self.again = None;
-        while let Some(Late { height, epoch, content }) = self.late.front() {
+        self.retry_at = None;
+        while let Some(Unwritten { height, epoch, content }) = self.unwritten.front() {
             match write(&self.archive, *height, *epoch, content).await {
                 Err(error) if is_full(&error) => {
                     tracing::warn!(height, "disk full: cannot archive a decision; will retry");
-                    self.again = Some(now + FULL_RETRY);
+                    self.retry_at = Some(now + FULL_RETRY);
                     return Ok(());
                 }
                 done => done?,
             }
             self.unsynced += content.len();
-            self.late.pop_front();
+            self.unwritten.pop_front();
             if self.unsynced > SYNCED_BYTES {
                 self.unsynced = 0;
                 let archive = self.archive.clone();
@@ -141,7 +142,7 @@ async fn write<D: Disk>(
     content: &Bytes,
 ) -> io::Result<()> {
     if let Some(epoch) = epoch {
-        archive.keep_epoch(epoch, content.clone()).await?;
+        archive.write_epoch(epoch, content.clone()).await?;
     }
     archive.append(height, content.clone()).await
 }

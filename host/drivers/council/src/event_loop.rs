@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Select2, Watch};
 use quorate_bft::{
-    Amendment, BadLog, Config, Decision, Effect, Liar as Mouth, Mark, Members, Message, Pace,
+    Amendment, BadLog, Config, Decision, Effect, Liar as Tamperer, Mark, Members, Message, Pace,
     Replica,
 };
 use quorate_crank::queue::{Queue, step_aside};
 use quorate_proof::council::{Signer, VoteKey};
 use quorate_storage::Log;
-use quorate_types::council::{CouncilReply, Liar, Motion};
+use quorate_types::council::{CouncilReply, Liar};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::rng::Rng;
 use quorate_types::{
@@ -23,27 +23,27 @@ use quorate_types::{
 use zeroize::Zeroizing;
 
 use crate::archive::Archive;
-use crate::counts::{Counts, Tally};
-use crate::door::{Askers, Chamber, Told};
-use crate::guard::Guard;
-use crate::hall::{Ear, Place};
-use crate::keeping::{Errand, keep};
-use crate::lines::{Draw, Heard, Lines};
-use crate::scribe::{self, Batch};
+use crate::archiver::{Job, run_archiver};
+use crate::inbox::{Ear, Input, Responder, StopGuard};
+use crate::last_signed::LastSigned;
+use crate::log_writer::{self, Batch};
+use crate::metrics::{Counts, SharedMetrics};
+use crate::peer_auth::{Draw, Received, Sessions};
+use crate::service::{Chamber, Waiters};
 
-mod speech;
-mod standing;
+mod outbound;
+mod status;
 
 /// Inputs per step. Bounds how long effects wait behind inputs.
 const STEP_INPUTS: usize = 512;
 /// Time limit per step, because verifying a signature takes longer than logging it.
 const STEP_MAX: Duration = Duration::from_millis(2);
 /// Command bytes per broadcast message, not counting the last command.
-const MOVED_BYTES: usize = 512 << 10;
+const SUBMIT_BYTES: usize = 512 << 10;
 /// Heights between log checkpoints, and the number of decisions cached in memory.
 const WINDOW: u64 = 256;
 /// Equivocators remembered: more than a council has members over many epochs.
-const LIARS_MAX: usize = 64;
+const EQUIVOCATORS_MAX: usize = 64;
 
 /// A failure to start this node's council replica.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +57,7 @@ pub enum OpenError {
 }
 
 /// The dependencies of a council replica.
+// RENAME: CouncilParts
 pub struct Parts<RT: AsyncRuntime, D: Disk, W: Wire> {
     /// This node.
     pub node: NodeId,
@@ -70,53 +71,20 @@ pub struct Parts<RT: AsyncRuntime, D: Disk, W: Wire> {
     pub disk: D,
     /// The key's directory. Separate from the data directory, so that restoring a copy of the data
     /// does not roll back the last-signed position.
+    // RENAME: key_disk
     pub safe: D,
     /// The network to other nodes.
+    // RENAME: network
     pub wire: W,
     /// The queue of inbound frames and connection events.
+    // RENAME: queue
     pub ear: Ear,
     /// The source of random bytes.
+    // RENAME: random
     pub draw: Draw,
     /// The Byzantine behaviour to inject, in tests.
+    // RENAME: byzantine
     pub character: Option<Character>,
-}
-
-/// An input to the event loop.
-pub(crate) enum Input {
-    Frame(NodeId, Lane, Bytes, Place),
-    Up(NodeId),
-    Gone(NodeId),
-    /// Records up to this number are durable, as is their last-signed position.
-    Durable(u64),
-    /// An archived decision that a lagging peer needs.
-    Recalled(VoteKey, Decision),
-    Decide(Motion, Told),
-    Amend(Amendment, Told),
-    Standing(Told),
-}
-
-impl std::fmt::Debug for Input {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Input")
-    }
-}
-
-/// Stops the replica when dropped, even by a panic, so that waiting clients get an error.
-pub(crate) struct Fall(pub(crate) Queue<Input>);
-
-impl Fall {
-    /// Logs the failure, unless the replica is shutting down anyway.
-    pub(crate) fn because(&self, cannot: &str, error: &(dyn std::error::Error + 'static)) {
-        if !self.0.is_closed() {
-            tracing::error!(cannot, error, "the council replica on this node has stopped");
-        }
-    }
-}
-
-impl Drop for Fall {
-    fn drop(&mut self) {
-        self.0.abandon();
-    }
 }
 
 /// An effect that waits for a log record to become durable.
@@ -126,7 +94,7 @@ enum Held {
 }
 
 /// A decision to report once record `after` is durable.
-struct Settled {
+struct PendingDecision {
     after: u64,
     decision: Decision,
     digests: Vec<Digest>,
@@ -134,35 +102,35 @@ struct Settled {
     epoch: Option<u64>,
 }
 
-struct Turning<RT: AsyncRuntime, W: Wire> {
+struct EventLoop<RT: AsyncRuntime, W: Wire> {
     node: NodeId,
     replica: Replica,
     signer: Signer,
-    lines: Lines,
-    wire: W,
+    sessions: Sessions,
+    net: W,
     inputs: Queue<Input>,
     batches: Queue<Batch>,
-    errands: Queue<Errand>,
-    askers: Askers,
+    jobs: Queue<Job>,
+    waiters: Waiters,
     /// Pending reconfigurations and their clients.
-    amending: Vec<(Amendment, Told)>,
+    reconfiguring: Vec<(Amendment, Responder)>,
     /// Commands to submit at the end of the step.
-    moved: Vec<(Digest, Bytes)>,
+    proposals: Vec<(Digest, Bytes)>,
     /// This step's records: the number of the first, their CBOR, and the last signed position.
-    fresh: (u64, Vec<Bytes>, Option<Mark>),
+    step_records: (u64, Vec<Bytes>, Option<Mark>),
     durable: u64,
     held: VecDeque<(u64, Held)>,
     /// In height order. Separate from `held`, because decisions wait for earlier records.
-    settled: VecDeque<Settled>,
+    decided: VecDeque<PendingDecision>,
     /// The last message sent and its CBOR, cached because most messages are broadcast.
-    said: Option<(Message, Bytes)>,
-    barred: Option<String>,
-    liars: BTreeMap<VoteKey, Liar>,
-    /// The loop's own counters; `tally` is the published snapshot.
+    last_sent: Option<(Message, Bytes)>,
+    non_voting: Option<String>,
+    accused: BTreeMap<VoteKey, Liar>,
+    /// The loop's own counters; `metrics` is the published snapshot.
     counts: Counts,
-    tally: Tally,
+    metrics: SharedMetrics,
     /// Tampers with outgoing messages, if a Byzantine behaviour is injected.
-    mouth: Option<Mouth>,
+    tamperer: Option<Tamperer>,
     origin: RT::Instant,
 }
 
@@ -173,15 +141,26 @@ struct Turning<RT: AsyncRuntime, W: Wire> {
 pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
     parts: Parts<RT, D, W>,
 ) -> Result<Chamber<RT, D>, OpenError> {
-    let Parts { node, members, seed, log, disk, safe, wire, ear, draw, character } = parts;
+    let Parts {
+        node,
+        members,
+        seed,
+        log,
+        disk,
+        safe: key_dir,
+        wire: net,
+        ear: inbound,
+        draw: entropy,
+        character: behaviour,
+    } = parts;
     let archive = Archive::open(disk).await?;
     let key = Signer::from_seed(*seed).key();
-    let (guard, said) = Guard::open(&safe, key).await?;
+    let (signed, position) = LastSigned::open(&key_dir, key).await?;
     let council = members.council().id;
-    let config = |signer, guard| Config {
+    let config = |signer, signed| Config {
         members: members.clone(),
         signer,
-        guard,
+        guard: signed,
         pace: Pace::default(),
         window: WINDOW,
         faults: quorate_bft::Faults::default(),
@@ -189,81 +168,82 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
     let mut forgotten = log.purged(GroupId::COUNCIL).map_or(0, |(index, _term)| index.0);
     let mut records = log.read(GroupId::COUNCIL, Index(0)..Index(u64::MAX));
     let written = forgotten + u64::try_from(records.len()).unwrap_or(u64::MAX);
-    let forgets = character == Some(Character::Amnesiac);
-    let said = said.filter(|_said| !forgets);
+    let forgets = behaviour == Some(Character::Amnesiac);
+    let position = position.filter(|_position| !forgets);
     let own = Bytes::copy_from_slice(&Digest::from(key).0);
     let wrote = archive.key().await?;
     if forgets || wrote.as_ref() != Some(&own) {
         if wrote.is_some() {
             tracing::info!(%key, "new council key; following without a vote until the key is admitted");
-            begin_anew(&log, written).await?;
+            reset_log(&log, written).await?;
             (forgotten, records) = (written, Vec::new());
         }
-        archive.keep_key(own).await?;
+        archive.write_key(own).await?;
     }
     let records: Option<Vec<_>> =
         records.iter().map(|record| cbor::decode(&record.payload, FRAME_BYTES_MAX).ok()).collect();
     let restored = records.ok_or(BadLog::Differs(forgotten + 1)).and_then(|records| {
-        Replica::restored(config(Signer::from_seed(*seed), said), forgotten, records)
+        Replica::restored(config(Signer::from_seed(*seed), position), forgotten, records)
     });
-    let (replica, seed, barred) = match restored {
+    let (replica, seed, non_voting) = match restored {
         Ok(replica) => (replica, seed, None),
-        Err(bad) => {
-            tracing::error!(%bad, "council log is unusable; following without a vote");
-            begin_anew(&log, written).await?;
+        Err(error) => {
+            tracing::error!(%error, "council log is unusable; following without a vote");
+            reset_log(&log, written).await?;
             // Follow under a random key, which has signed nothing.
-            let nobody =
-                Zeroizing::new(Digest::of(&Zeroizing::new([&seed[..], &draw()].concat())).0);
-            let follower = Replica::restored(config(Signer::from_seed(*nobody), None), written, []);
+            let random_seed =
+                Zeroizing::new(Digest::of(&Zeroizing::new([&seed[..], &entropy()].concat())).0);
+            let follower =
+                Replica::restored(config(Signer::from_seed(*random_seed), None), written, []);
             let Ok(replica) = follower else { unreachable!("an empty log always restores") };
-            (replica, nobody, Some(bad.to_string()))
+            (replica, random_seed, Some(error.to_string()))
         }
     };
-    let (batches, errands) = (Queue::new(usize::MAX), Queue::new(usize::MAX));
-    let (tell, newest) = <RT::Watch as Watch>::channel(archive.last());
-    let inputs = ear.inputs;
-    drop(RT::spawn(scribe::write(log.clone(), guard, batches.clone(), inputs.clone())));
-    let keeping = keep(log, archive.clone(), errands.clone(), inputs.clone(), tell);
-    drop(RT::spawn(keeping));
-    let mouth = character.map(|character| {
-        let chance = draw().first_chunk().map_or(0, |drawn| u64::from_le_bytes(*drawn));
-        Mouth::new(character, Signer::from_seed(*seed), Rng::new(chance))
+    let (batches, jobs) = (Queue::new(usize::MAX), Queue::new(usize::MAX));
+    let (notify, newest) = <RT::Watch as Watch>::channel(archive.last());
+    let inputs = inbound.inputs;
+    drop(RT::spawn(log_writer::write(log.clone(), signed, batches.clone(), inputs.clone())));
+    let archiving = run_archiver(log, archive.clone(), jobs.clone(), inputs.clone(), notify);
+    drop(RT::spawn(archiving));
+    let tamperer = behaviour.map(|behaviour| {
+        let rng_seed = entropy().first_chunk().map_or(0, |drawn| u64::from_le_bytes(*drawn));
+        Tamperer::new(behaviour, Signer::from_seed(*seed), Rng::new(rng_seed))
     });
-    let tally = Tally::default();
-    let mut askers = Askers::default();
+    let metrics = SharedMetrics::default();
+    let mut waiters = Waiters::default();
     for (height, digests) in replica.decided() {
-        askers.decided(height, digests.to_vec());
+        waiters.decided(height, digests.to_vec());
     }
-    let turning = Turning::<RT, W> {
+    let event_loop = EventLoop::<RT, W> {
         node,
         signer: Signer::from_seed(*seed),
-        lines: Lines::new(&seed, council, node, draw),
+        sessions: Sessions::new(&seed, council, node, entropy),
         replica,
-        wire,
+        net,
         inputs: inputs.clone(),
         batches,
-        errands,
-        askers,
-        amending: Vec::new(),
-        moved: Vec::new(),
-        fresh: (written + 1, Vec::new(), None),
+        jobs,
+        waiters,
+        reconfiguring: Vec::new(),
+        proposals: Vec::new(),
+        step_records: (written + 1, Vec::new(), None),
         durable: written,
         held: VecDeque::new(),
-        settled: VecDeque::new(),
-        said: None,
-        barred,
-        liars: BTreeMap::new(),
+        decided: VecDeque::new(),
+        last_sent: None,
+        non_voting,
+        accused: BTreeMap::new(),
         counts: Counts::default(),
-        tally: tally.clone(),
-        mouth,
+        metrics: metrics.clone(),
+        tamperer,
         origin: <RT::Instant as Instant>::now(),
     };
-    drop(RT::spawn(turning.turn()));
-    Ok(Chamber { inputs, archive, newest, tally })
+    drop(RT::spawn(event_loop.run()));
+    Ok(Chamber { inputs, archive, newest, metrics })
 }
 
 /// Discards all council records in the log.
-async fn begin_anew<RT: AsyncRuntime, D: Disk>(
+async fn reset_log<RT: AsyncRuntime, D: Disk>(
     log: &Log<RT, D>,
     written: u64,
 ) -> Result<(), OpenError> {
@@ -280,39 +260,39 @@ async fn begin_anew<RT: AsyncRuntime, D: Disk>(
     }
 }
 
-impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
+impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
     fn now(&self) -> Time {
         Time::from_millis(1) + (<RT::Instant as Instant>::now() - self.origin)
     }
 
-    async fn turn(mut self) {
-        let _fall = Fall(self.inputs.clone());
+    async fn run(mut self) {
+        let _stop = StopGuard(self.inputs.clone());
         loop {
             let Some(first) = self.next_input().await else { break };
             let now = self.now();
             if let Some(input) = first {
-                self.take(now, input);
+                self.handle(now, input);
             }
             for _ in 1..STEP_INPUTS {
                 if self.now() > now + STEP_MAX {
                     break;
                 }
                 let Some(input) = self.inputs.try_pop() else { break };
-                self.take(now, input);
+                self.handle(now, input);
             }
-            self.put_forward(now);
+            self.submit_proposals(now);
             if self.replica.poll_timeout().is_some_and(|due| due <= now) {
                 self.replica.tick(now);
             }
-            self.carry_out();
-            self.tally.set(self.counted());
+            self.execute_effects();
+            self.metrics.set(self.current_metrics());
             if !self.inputs.is_empty() {
                 // Yield, above all so that the log writer can persist pending votes.
                 step_aside().await;
             }
         }
         self.batches.close();
-        self.errands.close();
+        self.jobs.close();
     }
 
     /// Returns the next input, `Some(None)` when a timeout is due, or `None` at shutdown.
@@ -330,76 +310,80 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
         }
     }
 
-    fn take(&mut self, now: Time, input: Input) {
+    fn handle(&mut self, now: Time, input: Input) {
         match input {
-            Input::Frame(from, lane, frame, _place) => match self.lines.hear(from, lane, &frame) {
-                Heard::Message(key, body) => {
-                    match cbor::decode::<Message>(&body, FRAME_BYTES_MAX) {
-                        Ok(message) => self.replica.receive(now, key, message),
-                        Err(error) => {
-                            tracing::warn!(%from, %error, "cannot decode a council message")
+            Input::Frame(from, lane, frame, _permit) => {
+                match self.sessions.receive(from, lane, &frame) {
+                    Received::Message(key, body) => {
+                        match cbor::decode::<Message>(&body, FRAME_BYTES_MAX) {
+                            Ok(message) => self.replica.receive(now, key, message),
+                            Err(error) => {
+                                tracing::warn!(%from, %error, "cannot decode a council message")
+                            }
                         }
                     }
+                    Received::Reply(answer) => self.send(from, Lane::Vote, answer),
+                    Received::Nothing => {}
                 }
-                Heard::Answer(answer) => self.send(from, Lane::Vote, answer),
-                Heard::Nothing => {}
-            },
+            }
             Input::Up(peer) => {
-                let greeting = self.lines.up(peer);
+                let greeting = self.sessions.up(peer);
                 self.send(peer, Lane::Vote, greeting);
             }
-            Input::Gone(peer) => self.lines.gone(peer),
+            Input::Down(peer) => self.sessions.down(peer),
             Input::Durable(upto) => {
                 self.durable = self.durable.max(upto);
-                self.tell_settled();
+                self.report_decided();
                 while let Some((_after, held)) =
                     self.held.pop_front_if(|(after, _held)| *after <= self.durable)
                 {
                     self.release(held);
                 }
             }
-            Input::Recalled(to, decision) => self.say(to, Message::Decided(decision)),
-            Input::Decide(motion, told) => {
+            Input::Recalled(to, decision) => self.send_message(to, Message::Decided(decision)),
+            Input::Decide(motion, reply_to) => {
                 let command = Bytes::from(cbor::encode(&motion));
                 let digest = Digest::of(&command);
-                if self.askers.wait(digest, motion, told) {
-                    self.moved.push((digest, command));
+                if self.waiters.wait(digest, motion, reply_to) {
+                    self.proposals.push((digest, command));
                 }
             }
-            Input::Amend(amendment, told) => match self.replica.amend(now, amendment.clone()) {
-                Ok(()) => self.amending.push((amendment, told)),
-                Err(bad) => told(Err(Refusal::Conflict(bad.to_string()))),
-            },
-            Input::Standing(told) => {
-                told(Ok(CouncilReply::Standing(Box::new(self.standing()))));
+            Input::Reconfigure(amendment, reply_to) => {
+                match self.replica.amend(now, amendment.clone()) {
+                    Ok(()) => self.reconfiguring.push((amendment, reply_to)),
+                    Err(error) => reply_to(Err(Refusal::Conflict(error.to_string()))),
+                }
+            }
+            Input::Status(reply_to) => {
+                reply_to(Ok(CouncilReply::Standing(Box::new(self.status()))));
             }
         }
     }
 
     /// Submits this step's client commands, in chunks that fit a frame.
-    fn put_forward(&mut self, now: Time) {
-        let mut moved = std::mem::take(&mut self.moved).into_iter().peekable();
-        while moved.peek().is_some() {
+    fn submit_proposals(&mut self, now: Time) {
+        let mut proposals = std::mem::take(&mut self.proposals).into_iter().peekable();
+        while proposals.peek().is_some() {
             let mut bytes = 0;
             let (digests, commands): (Vec<_>, Vec<_>) = std::iter::from_fn(|| {
-                let next = moved.next_if(|_next| bytes < MOVED_BYTES)?;
+                let next = proposals.next_if(|_next| bytes < SUBMIT_BYTES)?;
                 bytes += next.1.len();
                 Some(next)
             })
             .unzip();
             if let Err(refused) = self.replica.submit(now, &commands) {
-                let refusal = Refusal::Busy { what: refused.to_string(), retry_after_ms: 50 };
-                digests.iter().for_each(|digest| self.askers.refuse(digest, &refusal));
+                let error = Refusal::Busy { what: refused.to_string(), retry_after_ms: 50 };
+                digests.iter().for_each(|digest| self.waiters.reject(digest, &error));
             }
         }
     }
 
-    fn carry_out(&mut self) {
+    fn execute_effects(&mut self) {
         while let Some(effect) = self.replica.poll_effect() {
             match effect {
                 Effect::Log { record, mark } => {
-                    self.fresh.1.push(cbor::encode(&record).into());
-                    self.fresh.2 = mark.or(self.fresh.2);
+                    self.step_records.1.push(cbor::encode(&record).into());
+                    self.step_records.2 = mark.or(self.step_records.2);
                 }
                 Effect::Forget { before } => self.hold(before, Held::Forget(before)),
                 Effect::Send { to, message, after } => {
@@ -407,16 +391,16 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
                 }
                 Effect::Decided { decision, digests, amends, after, .. } => {
                     let epoch = amends.then_some(decision.certificate.epoch + 1);
-                    self.settled.push_back(Settled { after, decision, digests, epoch });
-                    self.tell_settled();
+                    self.decided.push_back(PendingDecision { after, decision, digests, epoch });
+                    self.report_decided();
                 }
                 Effect::Recall { to, height } => {
-                    self.errands.push_always(Errand::Recall(to, height));
+                    self.jobs.push_always(Job::Recall(to, height));
                 }
-                Effect::Accuse { liar, evidence } => self.accuse(liar, &evidence),
+                Effect::Accuse { liar: key, evidence } => self.accuse(key, &evidence),
             }
         }
-        let (first, records, mark) = &mut self.fresh;
+        let (first, records, mark) = &mut self.step_records;
         if !records.is_empty() {
             let batch =
                 Batch { first: *first, records: std::mem::take(records), mark: mark.take() };
@@ -433,23 +417,23 @@ impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
         }
     }
 
-    fn tell_settled(&mut self) {
-        while let Some(settled) = self.settled.pop_front_if(|one| one.after <= self.durable) {
-            let Settled { decision, digests, epoch, .. } = settled;
+    fn report_decided(&mut self) {
+        while let Some(decided) = self.decided.pop_front_if(|one| one.after <= self.durable) {
+            let PendingDecision { decision, digests, epoch, .. } = decided;
             self.counts.decided += digests.len() as u64;
             self.counts.rounds_lost += u64::from(decision.certificate.round);
-            let mut told = self.askers.decided(decision.certificate.height, digests);
+            let mut replies = self.waiters.decided(decision.certificate.height, digests);
             if epoch.is_some() {
-                told.extend(self.amended(&decision));
+                replies.extend(self.reconfigured(&decision));
             }
-            self.errands.push_always(Errand::Keep { decision, epoch, told });
+            self.jobs.push_always(Job::Store { decision, epoch, replies });
         }
     }
 
     fn release(&mut self, held: Held) {
         match held {
-            Held::Send(to, message) => self.say(to, *message),
-            Held::Forget(before) => self.errands.push_always(Errand::Forget(before)),
+            Held::Send(to, message) => self.send_message(to, *message),
+            Held::Forget(before) => self.jobs.push_always(Job::Forget(before)),
         }
     }
 }

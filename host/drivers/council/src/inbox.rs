@@ -1,14 +1,16 @@
-//! Diverts council frames from the network's inbound events, and passes the rest on.
+//! The event loop's inputs, and the inbox that diverts council frames to it from the network.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use quorate_bft::{Amendment, Decision};
 use quorate_crank::queue::Queue;
-use quorate_types::{Inbox, Lane, NodeId, WireEvent};
+use quorate_proof::council::VoteKey;
+use quorate_types::council::{CouncilReply, Motion};
+use quorate_types::{Inbox, Lane, NodeId, Refusal, WireEvent};
 
-use crate::chamber::Input;
-use crate::lines::HEAD;
+use crate::peer_auth::HEAD;
 
 /// Queued inputs above which client requests are rejected.
 const INPUTS_MAX: usize = 16_384;
@@ -18,22 +20,65 @@ const FRAMES_MAX: usize = 1_024;
 /// dropped, which the protocol tolerates, so a flooding peer cannot crowd out the others.
 const BYTES_MAX: usize = 16 << 20;
 
+pub(crate) type CouncilResult = Result<CouncilReply, Refusal>;
+/// A callback that delivers the reply to a client.
+pub(crate) type Responder = Box<dyn FnOnce(CouncilResult) + Send>;
+
+/// An input to the event loop.
+pub(crate) enum Input {
+    Frame(NodeId, Lane, Bytes, FramePermit),
+    Up(NodeId),
+    Down(NodeId),
+    /// Records up to this number are durable, as is their last-signed position.
+    Durable(u64),
+    /// An archived decision that a lagging peer needs.
+    Recalled(VoteKey, Decision),
+    Decide(Motion, Responder),
+    Reconfigure(Amendment, Responder),
+    Status(Responder),
+}
+
+impl std::fmt::Debug for Input {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Input")
+    }
+}
+
+/// Stops the replica when dropped, even by a panic, so that waiting clients get an error.
+pub(crate) struct StopGuard(pub(crate) Queue<Input>);
+
+impl StopGuard {
+    /// Logs the failure, unless the replica is shutting down anyway.
+    pub(crate) fn log_failure(&self, cannot: &str, error: &(dyn std::error::Error + 'static)) {
+        if !self.0.is_closed() {
+            tracing::error!(cannot, error, "the council replica on this node has stopped");
+        }
+    }
+}
+
+impl Drop for StopGuard {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
+}
+
 /// The replica's input queue. Created before the network, and passed to [`open`](crate::open).
 #[derive(Clone, Debug)]
+// RENAME: CouncilQueue
 pub struct Ear {
     pub(crate) inputs: Queue<Input>,
-    shares: Shares,
+    quotas: Quotas,
 }
 
 impl Default for Ear {
     fn default() -> Self {
-        Self { inputs: Queue::new(INPUTS_MAX), shares: Shares::default() }
+        Self { inputs: Queue::new(INPUTS_MAX), quotas: Quotas::default() }
     }
 }
 
 /// One peer's usage of the queue.
 #[derive(Debug, Default)]
-struct Share {
+struct Usage {
     frames: usize,
     bytes: usize,
     /// Whether frames were dropped since the peer last had none queued.
@@ -41,54 +86,57 @@ struct Share {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Shares(Arc<Mutex<BTreeMap<NodeId, Share>>>);
+struct Quotas(Arc<Mutex<BTreeMap<NodeId, Usage>>>);
 
-impl Shares {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Share>> {
+impl Quotas {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Usage>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reserves space for a frame, unless the peer has used up its quota.
-    fn take(&self, peer: NodeId, bytes: usize) -> Option<Place> {
-        let mut shares = self.lock();
-        let share = shares.entry(peer).or_default();
-        if share.frames == FRAMES_MAX || share.bytes + bytes > BYTES_MAX {
+    fn take(&self, peer: NodeId, bytes: usize) -> Option<FramePermit> {
+        let mut quotas = self.lock();
+        let usage = quotas.entry(peer).or_default();
+        if usage.frames == FRAMES_MAX || usage.bytes + bytes > BYTES_MAX {
             // Warn once, since logging every drop would add to the load.
-            if !std::mem::replace(&mut share.overflows, true) {
+            if !std::mem::replace(&mut usage.overflows, true) {
                 tracing::warn!(from = %peer, "peer exceeds its council queue quota; dropping frames");
             }
             return None;
         }
-        share.frames += 1;
-        share.bytes += bytes;
-        Some(Place { shares: self.clone(), peer, bytes })
+        usage.frames += 1;
+        usage.bytes += bytes;
+        Some(FramePermit { quotas: self.clone(), peer, bytes })
     }
 }
 
 /// A frame's share of its peer's quota, released on drop.
 #[derive(Debug)]
-pub(crate) struct Place {
-    shares: Shares,
+pub(crate) struct FramePermit {
+    quotas: Quotas,
     peer: NodeId,
     bytes: usize,
 }
 
-impl Drop for Place {
+impl Drop for FramePermit {
     fn drop(&mut self) {
-        if let Some(share) = self.shares.lock().get_mut(&self.peer) {
-            share.frames -= 1;
-            share.bytes -= self.bytes;
-            share.overflows &= share.frames > 0;
+        if let Some(usage) = self.quotas.lock().get_mut(&self.peer) {
+            usage.frames -= 1;
+            usage.bytes -= self.bytes;
+            usage.overflows &= usage.frames > 0;
         }
     }
 }
 
 /// An inbox that diverts council frames to the replica.
 #[derive(Clone, Debug)]
+// RENAME: CouncilInbox
 pub struct Hall<I> {
     /// The replica's queue, or `None` on a node without a council.
+    // RENAME: queue
     pub ear: Option<Ear>,
     /// The inbox for all other events.
+    // RENAME: inner
     pub inside: I,
 }
 
@@ -97,9 +145,9 @@ fn is_ours(lane: Lane, frame: &Bytes) -> bool {
 }
 
 impl Ear {
-    fn hear(&self, from: NodeId, lane: Lane, frame: Bytes) {
-        if let Some(place) = self.shares.take(from, frame.len()) {
-            self.inputs.push_always(Input::Frame(from, lane, frame, place));
+    fn receive(&self, from: NodeId, lane: Lane, frame: Bytes) {
+        if let Some(permit) = self.quotas.take(from, frame.len()) {
+            self.inputs.push_always(Input::Frame(from, lane, frame, permit));
         }
     }
 }
@@ -109,13 +157,13 @@ impl<I: Inbox> Inbox for Hall<I> {
         match (&event, &self.ear) {
             (WireEvent::Frame { from, lane, frame }, ear) if is_ours(*lane, frame) => {
                 if let Some(ear) = ear {
-                    ear.hear(*from, *lane, frame.clone());
+                    ear.receive(*from, *lane, frame.clone());
                 }
                 return;
             }
             (WireEvent::PeerUp(peer), Some(ear)) => ear.inputs.push_always(Input::Up(*peer)),
             (WireEvent::PeerGone(peer, _how), Some(ear)) => {
-                ear.inputs.push_always(Input::Gone(*peer));
+                ear.inputs.push_always(Input::Down(*peer));
             }
             (WireEvent::Frame { .. } | WireEvent::PeerUp(_) | WireEvent::PeerGone(..), _) => {}
         }
@@ -128,18 +176,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_floods_the_council_takes_nobody_elses_place() {
-        let (ear, liar, honest) = (Ear::default(), NodeId(1), NodeId(2));
-        let say = |who, bytes| ear.hear(who, Lane::Vote, vec![0; bytes].into());
+    fn flooding_peer_does_not_starve_others() {
+        let (ear, flooder, honest) = (Ear::default(), NodeId(1), NodeId(2));
+        let send = |peer, bytes| ear.receive(peer, Lane::Vote, vec![0; bytes].into());
         for _ in 0..2 * FRAMES_MAX {
-            say(liar, 1);
+            send(flooder, 1);
         }
         assert_eq!(ear.inputs.len(), FRAMES_MAX);
-        say(honest, 1);
+        send(honest, 1);
         assert_eq!(ear.inputs.len(), FRAMES_MAX + 1);
         while ear.inputs.try_pop().is_some() {}
         for _ in 0..8 {
-            say(liar, BYTES_MAX / 4);
+            send(flooder, BYTES_MAX / 4);
         }
         assert_eq!(ear.inputs.len(), 4, "handled frames release their quota");
     }

@@ -16,17 +16,17 @@ const PAGE_BYTES: usize = 512;
 const HEAD_BYTES: usize = 8;
 
 /// The last-signed file of one key.
-pub(crate) struct Guard<D: Disk> {
+pub(crate) struct LastSigned<D: Disk> {
     file: D::File,
     /// The page to write next.
     next: u64,
 }
 
-impl<D: Disk> Guard<D> {
+impl<D: Disk> LastSigned<D> {
     /// Opens or creates the file, and returns the stored position.
-    pub(crate) async fn open(safe: &D, key: VoteKey) -> io::Result<(Self, Option<Mark>)> {
+    pub(crate) async fn open(key_dir: &D, key: VoteKey) -> io::Result<(Self, Option<Mark>)> {
         let name = format!("said-{}", Digest::from(key).short());
-        let file = safe.open(&name, Open::Any).await?;
+        let file = key_dir.open(&name, Open::Any).await?;
         let bytes = file.read_at(0, 2 * PAGE_BYTES).await?;
         let pages = bytes.chunks(PAGE_BYTES).map(read);
         let newest = (0..).zip(pages).filter_map(|(at, mark)| Some((mark?, at))).max();
@@ -36,7 +36,7 @@ impl<D: Disk> Guard<D> {
                 "cannot read the council's last-signed position; assuming that nothing was signed"
             );
         }
-        safe.sync_dir("").await?;
+        key_dir.sync_dir("").await?;
         let next = newest.map_or(0, |(_mark, at): (Mark, u64)| 1 - at);
         Ok((Self { file, next }, newest.map(|(mark, _at)| mark)))
     }
@@ -51,12 +51,12 @@ impl<D: Disk> Guard<D> {
 }
 
 fn page(mark: &Mark) -> Bytes {
-    let said = cbor::encode(mark);
-    let length = u32::try_from(said.len()).unwrap_or(u32::MAX).to_le_bytes();
+    let encoded = cbor::encode(mark);
+    let length = u32::try_from(encoded.len()).unwrap_or(u32::MAX).to_le_bytes();
     let mut page = BytesMut::with_capacity(PAGE_BYTES);
-    page.put_u32_le(crc32fast::hash(&[&length[..], &said].concat()));
+    page.put_u32_le(crc32fast::hash(&[&length[..], &encoded].concat()));
     page.put_slice(&length);
-    page.put_slice(&said);
+    page.put_slice(&encoded);
     page.resize(PAGE_BYTES, 0);
     page.freeze()
 }
@@ -65,8 +65,8 @@ fn read(page: &[u8]) -> Option<Mark> {
     let (sum, rest) = page.split_first_chunk::<4>()?;
     let length = usize::try_from(u32::from_le_bytes(*rest.first_chunk::<4>()?)).ok()?;
     let whole = rest.get(..length.checked_add(HEAD_BYTES - 4)?)?;
-    let is_whole = crc32fast::hash(whole) == u32::from_le_bytes(*sum);
-    is_whole.then(|| cbor::decode(&whole[4..], PAGE_BYTES).ok()).flatten()
+    let is_intact = crc32fast::hash(whole) == u32::from_le_bytes(*sum);
+    is_intact.then(|| cbor::decode(&whole[4..], PAGE_BYTES).ok()).flatten()
 }
 
 #[cfg(test)]
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_says_what_was_written_or_nothing() {
+    fn page_round_trips_and_detects_corruption() {
         let mark = Mark { height: u64::MAX, round: 7, step: Step::Precommit };
         let page = page(&mark);
         assert_eq!((page.len(), read(&page)), (PAGE_BYTES, Some(mark)));

@@ -13,17 +13,17 @@
 #![forbid(unsafe_code)]
 
 mod archive;
-pub mod chamber;
-mod counts;
-mod door;
-mod guard;
-pub mod hall;
-mod keeping;
-mod lines;
-mod scribe;
+mod archiver;
+pub mod event_loop;
+pub mod inbox;
+mod last_signed;
+mod log_writer;
+mod metrics;
+mod peer_auth;
+mod service;
 
-pub use chamber::{OpenError, Parts, open};
-pub use counts::Counts;
-pub use door::Chamber;
-pub use hall::{Ear, Hall};
-pub use lines::Draw;
+pub use event_loop::{OpenError, Parts, open};
+pub use inbox::{Ear, Hall};
+pub use metrics::Counts;
+pub use peer_auth::Draw;
+pub use service::Chamber;

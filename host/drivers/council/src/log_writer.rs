@@ -12,8 +12,8 @@ use quorate_crank::queue::Queue;
 use quorate_storage::{Log, LogError, Record, SubmitError};
 use quorate_types::{Disk, GroupId, Index, Term};
 
-use crate::chamber::{Fall, Input};
-use crate::guard::Guard;
+use crate::inbox::{Input, StopGuard};
+use crate::last_signed::LastSigned;
 
 /// Consecutive log records.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ enum WriteError {
     #[error(transparent)]
     Submit(#[from] SubmitError),
     #[error("cannot write the last-signed file in the key directory: {0}")]
-    Guard(#[from] io::Error),
+    LastSigned(#[from] io::Error),
     #[error("the log has stopped")]
     Ended,
 }
@@ -48,19 +48,19 @@ enum WriteError {
 /// Writes batches and reports progress until the queue closes. Any failure stops the replica.
 pub(crate) async fn write<RT: AsyncRuntime, D: Disk>(
     log: Log<RT, D>,
-    mut guard: Guard<D>,
+    mut last_signed: LastSigned<D>,
     batches: Queue<Batch>,
     inputs: Queue<Input>,
 ) {
-    let fall = Fall(inputs.clone());
+    let stop = StopGuard(inputs.clone());
     while let Some(mut batch) = batches.pop().await {
         while let Some(more) = batches.try_pop() {
             batch.records.extend(more.records);
             batch.mark = more.mark.or(batch.mark);
         }
         let next = batch.next();
-        if let Err(error) = write_one(&log, &mut guard, batch).await {
-            return fall.because("persist this member's votes", &error);
+        if let Err(error) = write_one(&log, &mut last_signed, batch).await {
+            return stop.log_failure("persist this member's votes", &error);
         }
         inputs.push_always(Input::Durable(next - 1));
     }
@@ -68,7 +68,7 @@ pub(crate) async fn write<RT: AsyncRuntime, D: Disk>(
 
 async fn write_one<RT: AsyncRuntime, D: Disk>(
     log: &Log<RT, D>,
-    guard: &mut Guard<D>,
+    last_signed: &mut LastSigned<D>,
     Batch { first, records, mark }: Batch,
 ) -> Result<(), WriteError> {
     let record = |(at, payload)| Record { index: Index(at), term: Term(0), payload };
@@ -85,7 +85,7 @@ async fn write_one<RT: AsyncRuntime, D: Disk>(
     written.await.map_err(|_ended| WriteError::Ended)??;
     // Written after the log, because a log that is behind this position counts as stale.
     if let Some(mark) = mark {
-        guard.write(mark).await?;
+        last_signed.write(mark).await?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The metrics of one member or follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+// RENAME: CouncilMetrics
 pub struct Counts {
     /// The last height decided on this node.
     pub height: u64,
@@ -12,6 +13,7 @@ pub struct Counts {
     /// Whether this node votes.
     pub votes: bool,
     /// Members caught equivocating.
+    // RENAME: equivocators
     pub liars: u64,
     /// Commands decided.
     pub decided: u64,
@@ -23,9 +25,9 @@ pub struct Counts {
 
 /// A shared handle to the latest metrics.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tally(Arc<Mutex<Counts>>);
+pub(crate) struct SharedMetrics(Arc<Mutex<Counts>>);
 
-impl Tally {
+impl SharedMetrics {
     pub(crate) fn get(&self) -> Counts {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -26,22 +26,25 @@ pub(crate) const HEAD: [u8; 4] = *b"bft1";
 const LINK_LABEL: &[u8] = b"quorate link seed 1\n";
 
 /// A source of random bytes.
+// RENAME: RandomSource
 pub type Draw = Arc<dyn Fn() -> [u8; 16] + Send + Sync>;
 
 /// Random nonce chosen by one side of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-struct Drawn(#[serde(with = "serde_bytes")] [u8; 16]);
+struct Nonce(#[serde(with = "serde_bytes")] [u8; 16]);
 
 #[derive(Serialize, Deserialize)]
-enum Word {
+enum Frame {
     /// The sender's greeting and nonce, and the receiver's nonce if known.
-    Greets(Greeting, Drawn, Option<Drawn>),
+    #[serde(rename = "Greets")]
+    Hello(Greeting, Nonce, Option<Nonce>),
     /// A message, with its sequence number and tag.
-    Says(u64, Tag, Bytes),
+    #[serde(rename = "Says")]
+    Message(u64, Tag, Bytes),
 }
 
-impl Word {
+impl Frame {
     fn write(&self) -> Bytes {
         let mut frame = BytesMut::from(&HEAD[..]);
         cbor::append(&mut frame, self);
@@ -50,32 +53,32 @@ impl Word {
 }
 
 /// The result of receiving a frame.
-pub(crate) enum Heard {
+pub(crate) enum Received {
     /// An authenticated message from this member, in CBOR.
     Message(VoteKey, Bytes),
     /// A handshake frame to send back.
-    Answer(Bytes),
+    Reply(Bytes),
     Nothing,
 }
 
 struct Peer {
-    drawn: Drawn,
-    line: Option<Open>,
+    nonce: Nonce,
+    line: Option<Established>,
 }
 
-struct Open {
+struct Established {
     key: VoteKey,
-    drawn: Drawn,
+    nonce: Nonce,
     /// Sessions for short frames and for long ones.
     lanes: [Session; 2],
 }
 
 /// The peer sessions of one member or follower.
-pub(crate) struct Lines {
+pub(crate) struct Sessions {
     council: Digest,
     secret: LinkSecret,
     greeting: Greeting,
-    draw: Draw,
+    random: Draw,
     peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -92,7 +95,7 @@ pub(crate) const fn lane_of(message: &Message) -> Lane {
 }
 
 /// The index of a lane's session.
-const fn place(lane: Lane) -> Option<usize> {
+const fn lane_idx(lane: Lane) -> Option<usize> {
     match lane {
         Lane::Vote => Some(0),
         Lane::Append => Some(1),
@@ -100,99 +103,105 @@ const fn place(lane: Lane) -> Option<usize> {
     }
 }
 
-impl Lines {
-    pub(crate) fn new(seed: &[u8; 32], council: Digest, node: NodeId, draw: Draw) -> Self {
+impl Sessions {
+    pub(crate) fn new(seed: &[u8; 32], council: Digest, node: NodeId, random: Draw) -> Self {
         let secret =
             LinkSecret::from_seed(Digest::of(&Zeroizing::new([LINK_LABEL, seed].concat())).0);
         let greeting = Greeting::new(&Signer::from_seed(*seed), secret.key(), &council, node.0);
-        Self { council, secret, greeting, draw, peers: BTreeMap::new() }
+        Self { council, secret, greeting, random, peers: BTreeMap::new() }
     }
 
     /// Registers a new connection and returns the greeting to send on the vote lane.
     pub(crate) fn up(&mut self, node: NodeId) -> Bytes {
-        let drawn = Drawn((self.draw)());
-        self.peers.insert(node, Peer { drawn, line: None });
-        Word::Greets(self.greeting, drawn, None).write()
+        let nonce = Nonce((self.random)());
+        self.peers.insert(node, Peer { nonce, line: None });
+        Frame::Hello(self.greeting, nonce, None).write()
     }
 
-    pub(crate) fn gone(&mut self, node: NodeId) {
+    pub(crate) fn down(&mut self, node: NodeId) {
         self.peers.remove(&node);
     }
 
     /// The connected node that holds `key`, if any.
     pub(crate) fn node_of(&self, key: VoteKey) -> Option<NodeId> {
-        self.speakers(key).next()
+        self.holders(key).next()
     }
 
     /// All connected nodes that hold `key`. A stolen key has more than one.
-    fn speakers(&self, key: VoteKey) -> impl Iterator<Item = NodeId> {
-        let speaks = move |peer: &Peer| peer.line.as_ref().is_some_and(|line| line.key == key);
-        self.peers.iter().filter(move |(_node, peer)| speaks(peer)).map(|(node, _peer)| *node)
+    fn holders(&self, key: VoteKey) -> impl Iterator<Item = NodeId> {
+        let holds = move |peer: &Peer| peer.line.as_ref().is_some_and(|line| line.key == key);
+        self.peers.iter().filter(move |(_node, peer)| holds(peer)).map(|(node, _peer)| *node)
     }
 
     /// Builds a tagged frame for each connected node that holds the key `to`.
-    pub(crate) fn say(&mut self, to: VoteKey, lane: Lane, body: &Bytes) -> Vec<(NodeId, Bytes)> {
-        let Some(place) = place(lane) else { return Vec::new() };
-        let lines =
+    pub(crate) fn frames_for(
+        &mut self,
+        to: VoteKey,
+        lane: Lane,
+        body: &Bytes,
+    ) -> Vec<(NodeId, Bytes)> {
+        let Some(lane_idx) = lane_idx(lane) else { return Vec::new() };
+        let sessions =
             self.peers.iter_mut().filter_map(|(node, peer)| Some((*node, peer.line.as_mut()?)));
-        let theirs = lines.filter(|(_node, line)| line.key == to);
-        let frame = |(node, line): (NodeId, &mut Open)| {
-            let (number, tag) = line.lanes[place].tag(body);
-            (node, Word::Says(number, tag, body.clone()).write())
+        let theirs = sessions.filter(|(_node, line)| line.key == to);
+        let frame = |(node, line): (NodeId, &mut Established)| {
+            let (number, tag) = line.lanes[lane_idx].tag(body);
+            (node, Frame::Message(number, tag, body.clone()).write())
         };
         theirs.map(frame).collect()
     }
 
     /// Handles a frame that starts with [`HEAD`].
-    pub(crate) fn hear(&mut self, from: NodeId, lane: Lane, frame: &[u8]) -> Heard {
-        let word = frame.strip_prefix(&HEAD).map(|word| cbor::decode(word, FRAME_BYTES_MAX));
-        let (Some(Ok(word)), Some(place)) = (word, place(lane)) else {
+    pub(crate) fn receive(&mut self, from: NodeId, lane: Lane, frame: &[u8]) -> Received {
+        let decoded =
+            frame.strip_prefix(&HEAD).map(|decoded| cbor::decode(decoded, FRAME_BYTES_MAX));
+        let (Some(Ok(decoded)), Some(lane_idx)) = (decoded, lane_idx(lane)) else {
             tracing::warn!(%from, "cannot decode a council frame");
-            return Heard::Nothing;
+            return Received::Nothing;
         };
-        let Some(peer) = self.peers.get_mut(&from) else { return Heard::Nothing };
-        match word {
-            Word::Greets(greeting, drawn, known) => {
+        let Some(peer) = self.peers.get_mut(&from) else { return Received::Nothing };
+        match decoded {
+            Frame::Hello(greeting, nonce, known) => {
                 if !greeting.is_true(&self.council, from.0) {
                     tracing::warn!(%from, "council greeting rejected: wrong council or invalid signature");
-                    return Heard::Nothing;
+                    return Received::Nothing;
                 }
                 if peer
                     .line
                     .as_ref()
-                    .is_none_or(|line| (line.key, line.drawn) != (greeting.key, drawn))
+                    .is_none_or(|line| (line.key, line.nonce) != (greeting.key, nonce))
                 {
-                    let own = (self.greeting.key, peer.drawn.0);
-                    let other = (greeting.key, drawn.0);
+                    let own = (self.greeting.key, peer.nonce.0);
+                    let other = (greeting.key, nonce.0);
                     let session = |lane| {
                         let line = Line { council: self.council, lane, own, other };
                         Session::new(&self.secret, greeting.link, &line)
                     };
                     let lanes = session(0).zip(session(1));
-                    peer.line = lanes.map(|(short, long)| Open {
+                    peer.line = lanes.map(|(short, long)| Established {
                         key: greeting.key,
-                        drawn,
+                        nonce,
                         lanes: [short, long],
                     });
                 }
-                if known == Some(peer.drawn) {
-                    return Heard::Nothing;
+                if known == Some(peer.nonce) {
+                    return Received::Nothing;
                 }
-                Heard::Answer(Word::Greets(self.greeting, peer.drawn, Some(drawn)).write())
+                Received::Reply(Frame::Hello(self.greeting, peer.nonce, Some(nonce)).write())
             }
-            Word::Says(number, tag, body) => {
-                let told = peer
+            Frame::Message(number, tag, body) => {
+                let checked = peer
                     .line
                     .as_mut()
-                    .map(|line| (line.key, line.lanes[place].check(number, &tag, &body)));
-                match told {
-                    Some((key, Ok(()))) => Heard::Message(key, body),
+                    .map(|line| (line.key, line.lanes[lane_idx].check(number, &tag, &body)));
+                match checked {
+                    Some((key, Ok(()))) => Received::Message(key, body),
                     Some((key, Err(error))) => {
                         tracing::warn!(%from, %key, %error, "council frame failed authentication; dropped");
-                        Heard::Nothing
+                        Received::Nothing
                     }
                     // The peer's greeting was lost.
-                    None => Heard::Answer(Word::Greets(self.greeting, peer.drawn, None).write()),
+                    None => Received::Reply(Frame::Hello(self.greeting, peer.nonce, None).write()),
                 }
             }
         }
@@ -206,16 +215,16 @@ mod tests {
     const COUNCIL: Digest = Digest([5; 32]);
 
     /// The sessions of nodes 1 and 2.
-    fn ends() -> [Lines; 2] {
+    fn ends() -> [Sessions; 2] {
         [1, 2].map(|node: u8| {
-            let drawn = std::sync::atomic::AtomicU8::new(0);
-            let draw: Draw = Arc::new(move || {
-                [node, drawn.fetch_add(1, std::sync::atomic::Ordering::Relaxed)]
+            let nonce = std::sync::atomic::AtomicU8::new(0);
+            let random: Draw = Arc::new(move || {
+                [node, nonce.fetch_add(1, std::sync::atomic::Ordering::Relaxed)]
                     .repeat(8)
                     .try_into()
                     .expect("16")
             });
-            Lines::new(&[node; 32], COUNCIL, NodeId(node.into()), draw)
+            Sessions::new(&[node; 32], COUNCIL, NodeId(node.into()), random)
         })
     }
 
@@ -224,29 +233,29 @@ mod tests {
     }
 
     /// Delivers greetings until the handshake is complete.
-    fn greet(ends: &mut [Lines; 2], mut frames: Vec<(usize, Bytes)>) {
-        let mut said = 0;
+    fn greet(ends: &mut [Sessions; 2], mut frames: Vec<(usize, Bytes)>) {
+        let mut sent = 0;
         while let Some((to, frame)) = frames.pop() {
-            said += 1;
-            assert!(said < 10, "the handshake does not terminate");
+            sent += 1;
+            assert!(sent < 10, "the handshake does not terminate");
             let from = NodeId(u64::try_from(2 - to).expect("small"));
-            if let Heard::Answer(answer) = ends[to].hear(from, Lane::Vote, &frame) {
+            if let Received::Reply(answer) = ends[to].receive(from, Lane::Vote, &frame) {
                 frames.push((1 - to, answer));
             }
         }
     }
 
-    fn said(ends: &mut [Lines; 2], lane: Lane) -> Option<Bytes> {
-        let frames = ends[0].say(key(2), lane, &Bytes::from_static(b"word"));
+    fn sent(ends: &mut [Sessions; 2], lane: Lane) -> Option<Bytes> {
+        let frames = ends[0].frames_for(key(2), lane, &Bytes::from_static(b"body"));
         let [(NodeId(2), frame)] = frames.as_slice() else { return None };
-        match ends[1].hear(NodeId(1), lane, frame) {
-            Heard::Message(from, body) if from == key(1) => Some(body),
-            Heard::Message(..) | Heard::Answer(_) | Heard::Nothing => None,
+        match ends[1].receive(NodeId(1), lane, frame) {
+            Received::Message(from, body) if from == key(1) => Some(body),
+            Received::Message(..) | Received::Reply(_) | Received::Nothing => None,
         }
     }
 
     #[test]
-    fn members_know_each_other_whichever_greeting_is_lost() {
+    fn handshake_survives_lost_greeting() {
         for lost in [None, Some(0), Some(1)] {
             let mut ends = ends();
             let first = ends[0].up(NodeId(2));
@@ -255,28 +264,34 @@ mod tests {
             let arrive = frames.into_iter().enumerate().filter(|(at, _frame)| Some(*at) != lost);
             greet(&mut ends, arrive.map(|(_at, frame)| frame).collect());
             for lane in [Lane::Vote, Lane::Append, Lane::Vote] {
-                assert_eq!(said(&mut ends, lane).as_deref(), Some(&b"word"[..]), "{lost:?}");
+                assert_eq!(sent(&mut ends, lane).as_deref(), Some(&b"body"[..]), "{lost:?}");
             }
             // One side reconnects with a new nonce.
             let again = ends[0].up(NodeId(2));
             greet(&mut ends, vec![(1, again)]);
-            assert!(said(&mut ends, Lane::Append).is_some());
+            assert!(sent(&mut ends, Lane::Append).is_some());
         }
     }
 
     #[test]
-    fn a_frame_of_another_node_or_a_second_time_is_nobodys() {
+    fn relayed_or_replayed_frame_is_rejected() {
         let mut ends = ends();
         let first = ends[0].up(NodeId(2));
         let second = ends[1].up(NodeId(1));
         ends[1].up(NodeId(3));
-        assert!(matches!(ends[1].hear(NodeId(3), Lane::Vote, &first), Heard::Nothing), "relayed");
+        assert!(
+            matches!(ends[1].receive(NodeId(3), Lane::Vote, &first), Received::Nothing),
+            "relayed"
+        );
         greet(&mut ends, vec![(1, first), (0, second)]);
-        let frames = ends[0].say(key(2), Lane::Vote, &Bytes::from_static(b"word"));
-        let hear = |ends: &mut [Lines; 2], from| {
-            matches!(ends[1].hear(NodeId(from), Lane::Vote, &frames[0].1), Heard::Message(..))
+        let frames = ends[0].frames_for(key(2), Lane::Vote, &Bytes::from_static(b"body"));
+        let receive = |ends: &mut [Sessions; 2], from| {
+            matches!(ends[1].receive(NodeId(from), Lane::Vote, &frames[0].1), Received::Message(..))
         };
-        assert_eq!([3, 1, 1].map(|from| hear(&mut ends, from)), [false, true, false]);
-        assert!(ends[0].say(key(3), Lane::Vote, &Bytes::new()).is_empty(), "no node holds the key");
+        assert_eq!([3, 1, 1].map(|from| receive(&mut ends, from)), [false, true, false]);
+        assert!(
+            ends[0].frames_for(key(3), Lane::Vote, &Bytes::new()).is_empty(),
+            "no node holds the key"
+        );
     }
 }

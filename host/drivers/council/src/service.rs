@@ -15,8 +15,8 @@ use quorate_types::service::Pending;
 use quorate_types::{Digest, Disk, Refusal, cbor};
 
 use crate::archive::Archive;
-use crate::chamber::Input;
-use crate::counts::{Counts, Tally};
+use crate::inbox::{CouncilResult, Input, Responder};
+use crate::metrics::{Counts, SharedMetrics};
 
 /// Heights scanned per page, since the decisions of one topic may be far apart.
 const HEIGHTS_MAX: u64 = 256;
@@ -24,31 +24,28 @@ const HEIGHTS_MAX: u64 = 256;
 /// replica's own window, so that a late retry is still decided once.
 const KNOWN_HEIGHTS: usize = 1024;
 /// Waiters per undecided proposal. One more evicts the oldest.
-const ASKERS_MAX: usize = 16;
-
-pub(crate) type Answer = Result<CouncilReply, Refusal>;
-/// A callback that delivers the reply to a client.
-pub(crate) type Told = Box<dyn FnOnce(Answer) + Send>;
+const WAITERS_MAX: usize = 16;
 
 /// A shared handle to this node's council replica.
+// RENAME: CouncilHandle
 pub struct Chamber<RT: AsyncRuntime, D: Disk> {
     pub(crate) inputs: Queue<Input>,
     pub(crate) archive: Archive<D>,
     /// The last height in the archive.
     pub(crate) newest: <RT::Watch as Watch>::Receiver<u64>,
-    pub(crate) tally: Tally,
+    pub(crate) metrics: SharedMetrics,
 }
 
 impl<RT: AsyncRuntime, D: Disk> Clone for Chamber<RT, D> {
     fn clone(&self) -> Self {
         let (inputs, archive) = (self.inputs.clone(), self.archive.clone());
-        Self { inputs, archive, newest: self.newest.clone(), tally: self.tally.clone() }
+        Self { inputs, archive, newest: self.newest.clone(), metrics: self.metrics.clone() }
     }
 }
 
 impl<RT: AsyncRuntime, D: Disk> std::fmt::Debug for Chamber<RT, D> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Chamber").field("last", &self.archive.last()).finish_non_exhaustive()
+        f.debug_struct("CouncilHandle").field("last", &self.archive.last()).finish_non_exhaustive()
     }
 }
 
@@ -58,26 +55,27 @@ fn unreadable(error: &std::io::Error) -> Refusal {
 
 impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
     /// Sends a request and waits up to `deadline_ms` for the reply.
-    pub fn ask(&self, mut request: CouncilRequest, deadline_ms: u64) -> Pending<Answer> {
+    // RENAME: request
+    pub fn ask(&self, mut request: CouncilRequest, deadline_ms: u64) -> Pending<CouncilResult> {
         if let CouncilRequest::Decisions { wait_ms, .. } = &mut request {
             // End the long poll early enough to return an empty page before the deadline.
             *wait_ms = (*wait_ms).min(deadline_ms - deadline_ms / 8);
         }
         let this = self.clone();
-        let within = Duration::from_millis(deadline_ms);
+        let timeout = Duration::from_millis(deadline_ms);
         Box::pin(async move {
-            let answered = RT::timeout(within, this.answer(request)).await;
-            answered.unwrap_or_else(|_late| {
-                let why =
-                    "the council has not decided; fewer than a quorum of its members may be up";
-                Err(Refusal::Timeout(why.to_owned()))
+            let result = RT::timeout(timeout, this.answer(request)).await;
+            result.unwrap_or_else(|_elapsed| {
+                let reason =
+                    "the council did not decide in time; fewer than a quorum of its members may be up";
+                Err(Refusal::Timeout(reason.to_owned()))
             })
         })
     }
 
     /// The replica's current metrics.
     pub fn counts(&self) -> Counts {
-        self.tally.get()
+        self.metrics.get()
     }
 
     /// Stops the replica.
@@ -85,18 +83,18 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
         self.inputs.close();
     }
 
-    async fn answer(&self, request: CouncilRequest) -> Answer {
+    async fn answer(&self, request: CouncilRequest) -> CouncilResult {
         match request {
             CouncilRequest::Decide(motion) => {
                 motion.check()?;
-                self.hear(|told| Input::Decide(motion, told)).await
+                self.enqueue(|reply_to| Input::Decide(motion, reply_to)).await
             }
-            CouncilRequest::Standing => self.hear(Input::Standing).await,
+            CouncilRequest::Standing => self.enqueue(Input::Status).await,
             CouncilRequest::Amend(Amend { amendment }) => {
                 let amendment = cbor::decode(&amendment.0, FRAME_BYTES_MAX).map_err(|error| {
                     Refusal::Invalid(format!("invalid council reconfiguration: {error}"))
                 })?;
-                self.hear(|told| Input::Amend(amendment, told)).await
+                self.enqueue(|reply_to| Input::Reconfigure(amendment, reply_to)).await
             }
             CouncilRequest::Proof(height) => {
                 let found = self.archive.get(height).await.map_err(|error| unreadable(&error))?;
@@ -113,28 +111,34 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
         }
     }
 
-    async fn hear(&self, input: impl FnOnce(Told) -> Input) -> Answer {
+    async fn enqueue(&self, input: impl FnOnce(Responder) -> Input) -> CouncilResult {
         let (sender, receiver) = <RT::Oneshot as Oneshot>::channel();
-        let told: Told = Box::new(move |answer| drop(sender.send(answer)));
+        let reply_to: Responder = Box::new(move |answer| drop(sender.send(answer)));
         let stopped =
             || Refusal::Unavailable("the council replica on this node has stopped".to_owned());
-        if self.inputs.push(input(told)).is_err() {
-            let what = "the council's mailbox".to_owned();
+        if self.inputs.push(input(reply_to)).is_err() {
+            let what = "the council's input queue".to_owned();
             let busy = Refusal::Busy { what, retry_after_ms: 50 };
             return Err(if self.inputs.is_closed() { stopped() } else { busy });
         }
         receiver.await.unwrap_or_else(|_ended| Err(stopped()))
     }
 
-    async fn decisions(&self, after: u64, topic: Option<&str>, limit: u32, wait_ms: u64) -> Answer {
+    async fn decisions(
+        &self,
+        after: u64,
+        topic: Option<&str>,
+        limit: u32,
+        wait_ms: u64,
+    ) -> CouncilResult {
         let mut newest = self.newest.clone();
-        let begun = <RT::Instant as openraft_rt::Instant>::now();
+        let start = <RT::Instant as openraft_rt::Instant>::now();
         let mut page = Decisions { decisions: Vec::new(), after };
         loop {
             // Mark the height as seen before scanning, so that no decision is missed.
             let last = *newest.borrow_and_update();
-            self.look(&mut page, topic, limit).await?;
-            let waited = <RT::Instant as openraft_rt::Instant>::now() - begun;
+            self.scan(&mut page, topic, limit).await?;
+            let waited = <RT::Instant as openraft_rt::Instant>::now() - start;
             let left = Duration::from_millis(wait_ms).saturating_sub(waited);
             if !page.decisions.is_empty() || left.is_zero() {
                 return Ok(CouncilReply::Decisions(page));
@@ -148,7 +152,7 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
     }
 
     /// Scans the archive after `page.after` and appends matching decisions to the page.
-    async fn look(
+    async fn scan(
         &self,
         page: &mut Decisions,
         topic: Option<&str>,
@@ -177,8 +181,8 @@ pub(crate) fn read(content: &[u8]) -> Option<Decision> {
 
 /// Clients that wait for a proposal, and recently decided proposals.
 #[derive(Default)]
-pub(crate) struct Askers {
-    waiting: HashMap<Digest, Asked>,
+pub(crate) struct Waiters {
+    waiting: HashMap<Digest, Waiting>,
     /// The height and index of each recently decided command.
     known: HashMap<Digest, (u64, u32), RandomState>,
     /// The newest height in `by_height`.
@@ -186,26 +190,26 @@ pub(crate) struct Askers {
     by_height: VecDeque<Vec<Digest>>,
 }
 
-struct Asked {
+struct Waiting {
     motion: Motion,
-    told: VecDeque<Told>,
+    reply_to: VecDeque<Responder>,
 }
 
-fn answer(motion: Motion, (height, place): (u64, u32)) -> Answer {
-    Ok(CouncilReply::Decided(Box::new(Decided { height, place, motion })))
+fn answer(motion: Motion, (height, index): (u64, u32)) -> CouncilResult {
+    Ok(CouncilReply::Decided(Box::new(Decided { height, place: index, motion })))
 }
 
-impl Askers {
+impl Waiters {
     /// Registers a waiter. Returns false, after replying, if the proposal is already decided.
-    pub(crate) fn wait(&mut self, digest: Digest, motion: Motion, told: Told) -> bool {
-        if let Some(place) = self.known.get(&digest) {
-            told(answer(motion, *place));
+    pub(crate) fn wait(&mut self, digest: Digest, motion: Motion, reply_to: Responder) -> bool {
+        if let Some(index) = self.known.get(&digest) {
+            reply_to(answer(motion, *index));
             return false;
         }
-        let asked = self.waiting.entry(digest);
-        let all = &mut asked.or_insert(Asked { motion, told: VecDeque::new() }).told;
-        all.push_back(told);
-        if all.len() > ASKERS_MAX
+        let entry = self.waiting.entry(digest);
+        let all = &mut entry.or_insert(Waiting { motion, reply_to: VecDeque::new() }).reply_to;
+        all.push_back(reply_to);
+        if all.len() > WAITERS_MAX
             && let Some(first) = all.pop_front()
         {
             first(Err(Refusal::Timeout("superseded by newer retries of this proposal".to_owned())));
@@ -215,34 +219,38 @@ impl Askers {
     }
 
     /// Fails all waiters of a proposal that cannot be submitted now.
-    pub(crate) fn refuse(&mut self, digest: &Digest, refusal: &Refusal) {
-        for told in self.waiting.remove(digest).into_iter().flat_map(|asked| asked.told) {
-            told(Err(refusal.clone()));
+    pub(crate) fn reject(&mut self, digest: &Digest, error: &Refusal) {
+        for reply_to in self.waiting.remove(digest).into_iter().flat_map(|entry| entry.reply_to) {
+            reply_to(Err(error.clone()));
         }
     }
 
     /// Records a decision and returns the replies to deliver.
-    pub(crate) fn decided(&mut self, height: u64, digests: Vec<Digest>) -> Vec<(Told, Answer)> {
-        let mut told = Vec::new();
-        for (place, digest) in (0..).zip(&digests) {
-            if let Some(Asked { motion, told: all }) = self.waiting.remove(digest) {
-                told.extend(
-                    all.into_iter().map(|one| (one, answer(motion.clone(), (height, place)))),
+    pub(crate) fn decided(
+        &mut self,
+        height: u64,
+        digests: Vec<Digest>,
+    ) -> Vec<(Responder, CouncilResult)> {
+        let mut reply_to = Vec::new();
+        for (index, digest) in (0..).zip(&digests) {
+            if let Some(Waiting { motion, reply_to: all }) = self.waiting.remove(digest) {
+                reply_to.extend(
+                    all.into_iter().map(|one| (one, answer(motion.clone(), (height, index)))),
                 );
             }
         }
         // The replica reports recent heights again after a restart.
         if height <= self.last {
-            return told;
+            return reply_to;
         }
         self.last = height;
-        self.known.extend(digests.iter().copied().zip((0..).map(|place| (height, place))));
+        self.known.extend(digests.iter().copied().zip((0..).map(|index| (height, index))));
         self.by_height.push_back(digests);
         while self.by_height.len() > KNOWN_HEIGHTS {
             for old in self.by_height.pop_front().unwrap_or_default() {
                 self.known.remove(&old);
             }
         }
-        told
+        reply_to
     }
 }

@@ -34,7 +34,7 @@ pub(crate) struct Inside {
     /// All requests received, with their deadlines.
     pub(crate) asked: Vec<(Request, u64)>,
     /// Errors to return for the next requests.
-    pub(crate) refusals: VecDeque<Refusal>,
+    pub(crate) errors: VecDeque<Refusal>,
     /// The reason that the node is not ready, if any.
     pub(crate) not_ready: Option<String>,
     /// Whether keys under `slow/` block, like those of a group without a leader.
@@ -57,7 +57,7 @@ impl Default for Inside {
             calls: Vec::new(),
             calls_dropped: 0,
             asked: Vec::new(),
-            refusals: VecDeque::new(),
+            errors: VecDeque::new(),
             not_ready: None,
             slow: true,
             blobs: BTreeMap::new(),
@@ -91,12 +91,12 @@ impl Inside {
             }
             Request::Cancel(id) => self.end(id, None, TaskState::Cancelled, None),
             Request::Register(spec) => Ok(self.register(spec)),
-            Request::Beat(agent, life, reading) => {
-                self.life(agent, life)?.reading = reading;
+            Request::Beat(agent, current, reading) => {
+                self.live_agent(agent, current)?.reading = reading;
                 Ok(Reply::Done)
             }
-            Request::Deregister(agent, life) => {
-                self.life(agent, life)?;
+            Request::Deregister(agent, current) => {
+                self.live_agent(agent, current)?;
                 self.agents.remove(&agent);
                 Ok(Reply::Done)
             }
@@ -113,7 +113,9 @@ impl Inside {
                 self.held(id, token)?;
                 Ok(Reply::Renewed(TERM_MS))
             }
-            Request::Vouch(..) => Err(Refusal::Invalid("attestation is not supported here".to_owned())),
+            Request::Vouch(..) => {
+                Err(Refusal::Invalid("attestation is not supported here".to_owned()))
+            }
             Request::Complete(id, token, result) => {
                 self.end(id, Some(token), TaskState::Completed, Some(result))
             }
@@ -161,7 +163,7 @@ impl Inside {
         if let Outcome::Kv(answers) = applied.outcome { Reply::Kv(answers) } else { Reply::Done }
     }
 
-    fn happen(&mut self, kind: EventKind) {
+    fn emit(&mut self, kind: EventKind) {
         let index = Index(self.events.len() as u64 + 1);
         let mut revision = Revision::default();
         revision.advance(GroupId::SYSTEM, (index, 0));
@@ -174,7 +176,7 @@ impl Inside {
 
     fn changed(&mut self, id: TaskId, token: Option<Token>) {
         let task = self.tasks[&id].clone();
-        self.happen(EventKind::Task {
+        self.emit(EventKind::Task {
             task: id,
             namespace: task.spec.namespace,
             state: task.state,
@@ -265,18 +267,18 @@ impl Inside {
             (&agent.spec.namespace, &agent.spec.name) == (&spec.namespace, &spec.name)
         };
         let known = self.agents.values().find(same).map(|agent| (agent.id, agent.incarnation.0));
-        let (id, life) = known.unwrap_or((AgentId(self.agents.len() as u64 + 1), 0));
-        let incarnation = Incarnation(life + 1);
+        let (id, current) = known.unwrap_or((AgentId(self.agents.len() as u64 + 1), 0));
+        let incarnation = Incarnation(current + 1);
         let name = spec.name.clone();
         self.agents.insert(id, AgentView { id, incarnation, spec, leases: 0, reading: None });
-        self.happen(EventKind::AgentUp { agent: id, incarnation, node: NodeId(1), name });
+        self.emit(EventKind::AgentUp { agent: id, incarnation, node: NodeId(1), name });
         Reply::Registered(id, incarnation)
     }
 
-    fn life(&mut self, id: AgentId, life: Incarnation) -> Result<&mut AgentView, Refusal> {
+    fn live_agent(&mut self, id: AgentId, current: Incarnation) -> Result<&mut AgentView, Refusal> {
         let none = || Refusal::NotFound(format!("agent {id}"));
         let agent = self.agents.get_mut(&id).ok_or_else(none)?;
-        if agent.incarnation != life {
+        if agent.incarnation != current {
             return Err(Refusal::Conflict(format!("{id} lives as {}", agent.incarnation)));
         }
         Ok(agent)
@@ -288,7 +290,7 @@ impl Inside {
         incarnation: Incarnation,
         max: u32,
     ) -> Result<Vec<LeaseGrant>, Refusal> {
-        let has = self.life(agent, incarnation)?.spec.capabilities.clone();
+        let has = self.live_agent(agent, incarnation)?.spec.capabilities.clone();
         let wanted = |task: &&mut TaskView| {
             task.state == TaskState::Queued && has.covers(&task.spec.capabilities.clone().into())
         };

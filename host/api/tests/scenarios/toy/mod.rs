@@ -47,16 +47,16 @@ impl Toy {
     /// Changes the state atomically, then wakes waiters.
     pub(crate) fn act(&self, act: impl FnOnce(&mut Inside)) {
         act(&mut self.inside());
-        self.tell();
+        self.notify();
     }
 
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify(&self) {
         self.0.changed.send_modify(|count| *count += 1);
     }
 
     /// Fails the next request with this error.
     pub(crate) fn refuse(&self, refusal: Refusal) {
-        self.inside().refusals.push_back(refusal);
+        self.inside().errors.push_back(refusal);
     }
 
     /// Waits until the predicate holds.
@@ -75,7 +75,7 @@ impl Toy {
         }
         let Request::Take { agent, incarnation, max, wait_ms, .. } = request else {
             let answer = self.inside().answer(request);
-            self.tell();
+            self.notify();
             return answer;
         };
         let mut changed = self.0.changed.subscribe();
@@ -83,7 +83,7 @@ impl Toy {
         loop {
             let leases = self.inside().take(agent, incarnation, max)?;
             if !leases.is_empty() {
-                self.tell();
+                self.notify();
                 return Ok(Reply::Leases(leases));
             }
             if tokio::time::timeout_at(end, changed.changed()).await.is_err() {
@@ -100,7 +100,7 @@ fn is_slow(act: &Act) -> bool {
 impl Door for Toy {
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, Refusal>>> {
         let mut inside = self.inside();
-        let pieces = match inside.refusals.pop_front() {
+        let chunks = match inside.errors.pop_front() {
             Some(refusal) => vec![Err(refusal)],
             None => {
                 // A backup that includes blobs fails midway.
@@ -109,15 +109,15 @@ impl Door for Toy {
                 vec![Ok(Bytes::from_static(b"system")), rest]
             }
         };
-        Box::new(Pieces(pieces.into()))
+        Box::new(Chunks(chunks.into()))
     }
 
     fn ask(&self, request: Request, deadline_ms: u64) -> Pending<Result<Reply, Refusal>> {
         let mut inside = self.inside();
         inside.asked.push((request.clone(), deadline_ms));
-        let refusal = inside.refusals.pop_front();
+        let refusal = inside.errors.pop_front();
         drop(inside);
-        self.tell();
+        self.notify();
         let toy = self.clone();
         Box::pin(async move {
             match refusal {
@@ -135,7 +135,7 @@ impl Door for Toy {
         let known = |name: &str| call.capabilities.first().is_some_and(|first| first == name);
         let mut script: VecDeque<Result<CallEvent, Refusal>> = VecDeque::new();
         let mut stays = false;
-        if let Some(refusal) = inside.refusals.pop_front() {
+        if let Some(refusal) = inside.errors.pop_front() {
             script.push_back(Err(refusal));
         } else if known("echo") {
             script.extend([Ok(CallEvent::Chunk(body)), Ok(done)]);
@@ -156,7 +156,7 @@ impl Door for Toy {
         }
         inside.calls.push(call);
         drop(inside);
-        self.tell();
+        self.notify();
         Box::new(Script { toy: self.clone(), script, stays })
     }
 
@@ -180,9 +180,9 @@ impl Door for Toy {
     fn events(&self, after: Option<Revision>) -> Box<dyn Source<Result<Event, Refusal>>> {
         let inside = self.inside();
         let now = inside.events.last().map(|event| event.revision.clone());
-        let place = |revision: &Revision| revision.at(GroupId::SYSTEM).unwrap_or((Index(0), 0));
-        let lost = after.as_ref().is_some_and(|after| place(after).0.0 < inside.compacted);
-        let after = place(&after.or(now).unwrap_or_default());
+        let position = |revision: &Revision| revision.at(GroupId::SYSTEM).unwrap_or((Index(0), 0));
+        let lost = after.as_ref().is_some_and(|after| position(after).0.0 < inside.compacted);
+        let after = position(&after.or(now).unwrap_or_default());
         Box::new(Feed { toy: self.clone(), after, lost })
     }
 
@@ -209,9 +209,9 @@ struct Script {
     stays: bool,
 }
 
-struct Pieces(VecDeque<Result<Bytes, Refusal>>);
+struct Chunks(VecDeque<Result<Bytes, Refusal>>);
 
-impl Source<Result<Bytes, Refusal>> for Pieces {
+impl Source<Result<Bytes, Refusal>> for Chunks {
     fn next(&mut self) -> Borrowed<'_, Option<Result<Bytes, Refusal>>> {
         Box::pin(future::ready(self.0.pop_front()))
     }
@@ -230,7 +230,7 @@ impl Drop for Script {
     fn drop(&mut self) {
         if self.stays || !self.script.is_empty() {
             self.toy.inside().calls_dropped += 1;
-            self.toy.tell();
+            self.toy.notify();
         }
     }
 }
@@ -248,11 +248,11 @@ impl Feed {
         }
         let mut changed = self.toy.0.changed.subscribe();
         loop {
-            let place = |event: &Event| event.revision.at(GroupId::SYSTEM);
-            let later = |event: &&Event| place(event) > Some(self.after);
+            let position = |event: &Event| event.revision.at(GroupId::SYSTEM);
+            let later = |event: &&Event| position(event) > Some(self.after);
             let next = self.toy.inside().events.iter().find(later).cloned();
             if let Some(event) = next {
-                self.after = place(&event).unwrap_or(self.after);
+                self.after = position(&event).unwrap_or(self.after);
                 return Some(Ok(event));
             }
             changed.changed().await.ok()?;

@@ -3,19 +3,18 @@
 use quorate_proof::council::{Seat, Statement, Step};
 use quorate_types::Digest;
 
-use super::Tools;
-use crate::message::Message;
+use super::{Context, Message};
 
-pub(super) fn says(to: Seat, message: Message, tools: &mut Tools<'_>) -> Vec<Message> {
+pub(super) fn tamper(to: Seat, message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let Message::Vote(signed) = &message else { return vec![message] };
     if to.0.is_multiple_of(2) {
         return vec![message];
     }
-    let said = signed.statement;
+    let statement = signed.statement;
     // Prefer a value that was really proposed at this height.
-    let other = tools.said.iter().rev().find_map(|before| match before {
+    let other = ctx.history.iter().rev().find_map(|before| match before {
         Message::Proposal { signed, .. } | Message::Outline { signed, .. }
-            if signed.statement.height == said.height =>
+            if signed.statement.height == statement.height =>
         {
             signed.statement.value
         }
@@ -28,10 +27,10 @@ pub(super) fn says(to: Seat, message: Message, tools: &mut Tools<'_>) -> Vec<Mes
         | Message::Decided(_)
         | Message::Lie(_) => None,
     });
-    let value = if said.value.is_some() && said.step == Step::Prevote {
-        other.filter(|value| Some(*value) != said.value)
+    let value = if statement.value.is_some() && statement.step == Step::Prevote {
+        other.filter(|value| Some(*value) != statement.value)
     } else {
         Some(Digest::of(b"never proposed"))
     };
-    vec![Message::Vote(tools.council.sign(tools.signer, Statement { value, ..said }))]
+    vec![Message::Vote(ctx.council.sign(ctx.signer, Statement { value, ..statement }))]
 }

@@ -2,7 +2,7 @@
 
 use crate::message::Message;
 
-pub(super) fn says(message: Message) -> Vec<Message> {
+pub(super) fn tamper(message: Message) -> Vec<Message> {
     vec![match message {
         Message::Vote(mut signed) => {
             signed.signature.0[7] ^= 1;

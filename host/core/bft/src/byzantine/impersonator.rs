@@ -3,15 +3,14 @@
 use quorate_proof::council::{Evidence, Statement};
 use quorate_types::Digest;
 
-use super::Tools;
-use crate::message::Message;
+use super::{Context, Message};
 
-pub(super) fn says(message: Message, tools: &mut Tools<'_>) -> Vec<Message> {
+pub(super) fn tamper(message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let Message::Vote(signed) = &message else { return vec![message] };
-    let seat = tools.next_seat();
+    let index = ctx.next_index();
     let values = [None, Some(Digest::of(b"never said"))];
     let [one, other] = values.map(|value| {
-        tools.council.sign(tools.signer, Statement { seat, value, ..signed.statement })
+        ctx.council.sign(ctx.signer, Statement { seat: index, value, ..signed.statement })
     });
     vec![Message::Vote(one), Message::Lie(Evidence { one, other }), message]
 }

@@ -1,11 +1,10 @@
 //! Delays every message by a fixed number of messages.
 
-use super::Tools;
-use crate::message::Message;
+use super::{Context, Message};
 
-const LATE: usize = 12;
+const DELAY: usize = 12;
 
-pub(super) fn says(tools: &mut Tools<'_>) -> Vec<Message> {
-    let place = tools.said.len().checked_sub(LATE);
-    place.and_then(|place| tools.said.get(place)).cloned().into_iter().collect()
+pub(super) fn tamper(ctx: &mut Context<'_>) -> Vec<Message> {
+    let position = ctx.history.len().checked_sub(DELAY);
+    position.and_then(|position| ctx.history.get(position)).cloned().into_iter().collect()
 }

@@ -5,7 +5,7 @@ use quorate_proof::decision::Decision;
 
 use crate::message::Message;
 
-pub(super) fn says(message: Message) -> Vec<Message> {
+pub(super) fn tamper(message: Message) -> Vec<Message> {
     vec![match message {
         Message::Proposal { signed, polka, body: _ } => {
             Message::Proposal { signed, body: Bytes::from_static(b"something else"), polka }

@@ -5,10 +5,9 @@ use quorate_proof::council::Statement;
 use quorate_proof::decision::BATCH_BYTES_MAX;
 use quorate_types::Digest;
 
-use super::Tools;
-use crate::message::Message;
+use super::{Context, Message};
 
-pub(super) fn says(message: Message, tools: &mut Tools<'_>) -> Vec<Message> {
+pub(super) fn tamper(message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let (Message::Proposal { signed, polka: None, .. }
     | Message::Outline { signed, polka: None, .. }) = &message
     else {
@@ -16,6 +15,6 @@ pub(super) fn says(message: Message, tools: &mut Tools<'_>) -> Vec<Message> {
     };
     let body = Bytes::from(vec![0; BATCH_BYTES_MAX + 1]);
     let value = Some(Digest::of(&body));
-    let signed = tools.council.sign(tools.signer, Statement { value, ..signed.statement });
+    let signed = ctx.council.sign(ctx.signer, Statement { value, ..signed.statement });
     vec![Message::Proposal { signed, body, polka: None }]
 }

@@ -1,17 +1,19 @@
 //! Replays random earlier messages, from any height.
 
-use super::Tools;
-use crate::message::Message;
+use super::{Context, Message};
 
 /// Replays per message sent.
-const AGAIN: usize = 3;
+const REPLAYS: usize = 3;
 
-pub(super) fn says(message: Message, tools: &mut Tools<'_>) -> Vec<Message> {
-    let said = u64::try_from(tools.said.len()).unwrap_or(u64::MAX);
+pub(super) fn tamper(message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
+    let count = u64::try_from(ctx.history.len()).unwrap_or(u64::MAX);
     let mut all = vec![message];
-    if said > 0 {
-        let places = std::iter::repeat_with(|| usize::try_from(tools.rng.below(said)).unwrap_or(0));
-        all.extend(places.take(AGAIN).filter_map(|place| tools.said.get(place)).cloned());
+    if count > 0 {
+        let positions =
+            std::iter::repeat_with(|| usize::try_from(ctx.rng.below(count)).unwrap_or(0));
+        all.extend(
+            positions.take(REPLAYS).filter_map(|position| ctx.history.get(position)).cloned(),
+        );
     }
     all
 }

@@ -4,6 +4,6 @@ use quorate_proof::council::Seat;
 
 use crate::message::Message;
 
-pub(super) fn says(to: Seat, message: Message) -> Vec<Message> {
+pub(super) fn tamper(to: Seat, message: Message) -> Vec<Message> {
     if to.0.is_multiple_of(2) { vec![message] } else { Vec::new() }
 }

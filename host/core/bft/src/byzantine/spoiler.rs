@@ -2,11 +2,10 @@
 
 use quorate_proof::council::Statement;
 
-use super::Tools;
-use crate::message::Message;
+use super::{Context, Message};
 
-pub(super) fn says(message: Message, tools: &mut Tools<'_>) -> Vec<Message> {
+pub(super) fn tamper(message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let Message::Vote(signed) = &message else { return vec![message] };
-    let said = Statement { lock: Some(0), ..signed.statement };
-    vec![Message::Vote(tools.council.sign(tools.signer, said))]
+    let statement = Statement { lock: Some(0), ..signed.statement };
+    vec![Message::Vote(ctx.council.sign(ctx.signer, statement))]
 }

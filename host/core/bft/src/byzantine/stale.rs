@@ -2,13 +2,13 @@
 
 use quorate_proof::council::Statement;
 
-use super::Tools;
-use crate::message::Message;
+use super::{Context, Message};
 
-pub(super) fn says(message: Message, tools: &mut Tools<'_>) -> Vec<Message> {
+pub(super) fn tamper(message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let Message::Vote(signed) = &message else { return vec![message] };
-    let said = signed.statement;
-    let rounds = [said.round.saturating_sub(1), said.round + 1_000_000];
-    let vote = |round| Message::Vote(tools.council.sign(tools.signer, Statement { round, ..said }));
+    let statement = signed.statement;
+    let rounds = [statement.round.saturating_sub(1), statement.round + 1_000_000];
+    let vote =
+        |round| Message::Vote(ctx.council.sign(ctx.signer, Statement { round, ..statement }));
     rounds.map(vote).into_iter().collect()
 }

@@ -2,10 +2,9 @@
 
 use quorate_proof::council::Seat;
 
-use super::Tools;
-use crate::message::Message;
+use super::{Context, Message};
 
-pub(super) fn says(to: Seat, message: Message, tools: &mut Tools<'_>) -> Vec<Message> {
+pub(super) fn tamper(to: Seat, message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let is_proposal = matches!(message, Message::Proposal { .. } | Message::Outline { .. });
-    if is_proposal && to != tools.next_seat() { Vec::new() } else { vec![message] }
+    if is_proposal && to != ctx.next_index() { Vec::new() } else { vec![message] }
 }

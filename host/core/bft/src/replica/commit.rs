@@ -6,14 +6,14 @@ use quorate_types::{Digest, Time};
 
 use super::Replica;
 use crate::batch::Content;
-use crate::heard::Over;
-use crate::io::{Config, Effect, Kept, Summary};
-use crate::rules::Rules;
+use crate::io::{Checkpoint, Config, Effect, Stored};
+use crate::malachite::Rules;
+use crate::vote_set::PrevVotes;
 
 impl Replica {
     pub(super) fn decide(&mut self, now: Time, round: u32, value: Digest) {
         let epoch = self.members.council().epoch;
-        let certificate = self.heard.decision(epoch, round, value);
+        let certificate = self.votes.decision(epoch, round, value);
         let body = self.bodies.get(&value).map(|content| content.body.clone());
         let (Some(certificate), Some(body)) = (certificate, body) else {
             unreachable!("a decided value has a body and a quorum of precommits")
@@ -36,18 +36,18 @@ impl Replica {
     pub(super) fn finish(&mut self, now: Time, decision: Decision) {
         let held = self.bodies.get(&decision.certificate.value);
         self.log(match held.is_some_and(|content| content.body == decision.body) {
-            true => Kept::Ended(decision.certificate.clone()),
-            false => Kept::Decided(decision.clone()),
+            true => Stored::Committed(decision.certificate.clone()),
+            false => Stored::Decided(decision.clone()),
         });
-        let over = Over::new(&decision.certificate, std::mem::take(&mut self.heard));
+        let prev = PrevVotes::new(&decision.certificate, std::mem::take(&mut self.votes));
         let epoch = decision.certificate.epoch;
-        self.settle(decision);
-        self.look_back(epoch, over);
-        if self.sums_up() {
-            self.begin_log_anew();
+        self.apply_decision(decision);
+        self.retain_votes(epoch, prev);
+        if self.checkpoint_due() {
+            self.checkpoint();
         }
         // A follower learns of the next height only by sending its status.
-        if self.newest > self.height || self.seat.is_none() {
+        if self.newest > self.height || self.index.is_none() {
             self.status_at = now;
         }
         for (from, messages) in std::mem::take(&mut self.early) {
@@ -55,69 +55,76 @@ impl Replica {
                 self.receive(now, from, message);
             }
         }
-        if !self.agenda.is_empty() {
-            self.take_up(now);
+        if !self.mempool.is_empty() {
+            self.on_pending(now);
         }
     }
 
-    pub(super) fn fresh_rules(&self) -> Rules {
-        Rules::new(self.members.council(), self.height, self.seat, self.config.faults)
+    pub(super) fn new_rules(&self) -> Rules {
+        Rules::new(self.members.council(), self.height, self.index, self.config.faults)
     }
 
     /// Whether a checkpoint is due. Checkpoints are large, so members stagger them and a quorum
     /// never waits for one.
-    fn sums_up(&self) -> bool {
+    fn checkpoint_due(&self) -> bool {
         let members = u64::try_from(self.members.council().members.len()).unwrap_or(u64::MAX);
         let window = self.config.window.max(1);
-        let turn = self.seat.map_or(0, |seat| u64::from(seat.0) * window / members);
-        (self.height + turn).is_multiple_of(window)
+        let offset = self.index.map_or(0, |index| u64::from(index.0) * window / members);
+        (self.height + offset).is_multiple_of(window)
     }
 
     /// Logs a checkpoint, after which earlier records can be dropped.
-    fn begin_log_anew(&mut self) {
+    fn checkpoint(&mut self) {
         let (height, members) = (self.height, self.members.clone());
-        let (lately, said) = (self.agenda.lately().clone(), self.said);
-        let lies = self.accused.values().copied().collect();
-        self.log(Kept::Summary(Box::new(Summary { height, members, lately, said, lies })));
+        let (recent, last_signed) = (self.mempool.recent().clone(), self.last_signed);
+        let proofs = self.accused.values().copied().collect();
+        self.log(Stored::Checkpoint(Box::new(Checkpoint {
+            height,
+            members,
+            recent,
+            last_signed,
+            proofs,
+        })));
         self.effects.push_back(Effect::Forget { before: self.records });
     }
 
     /// Installs a validator set, which may or may not include this member.
-    pub(super) fn sit(&mut self, members: Members) {
-        self.seat = members.seat_of(self.config.signer.key());
-        self.missing = 0;
+    pub(super) fn set_members(&mut self, members: Members) {
+        self.index = members.seat_of(self.config.signer.key());
+        self.suspected = 0;
         self.members = members;
     }
 
     /// Reports a logged decision and opens the next height.
-    pub(super) fn settle(&mut self, decision: Decision) {
+    pub(super) fn apply_decision(&mut self, decision: Decision) {
         let held = self.bodies.remove(&decision.certificate.value);
         let held = held.filter(|content| content.body == decision.body);
         let Content { batch, digests, .. } =
-            held.unwrap_or_else(|| self.agenda.read(decision.body.clone()));
+            held.unwrap_or_else(|| self.mempool.read(decision.body.clone()));
         let amendment = batch.and_then(|batch| batch.amendment);
         let amends = amendment.is_some();
         // The batch is valid, or no honest member would have voted for it.
         if let Some(next) = amendment.and_then(|one| self.members.amended(&one).ok()) {
             // Evidence is valid for one epoch. A member that equivocates again is reported again.
             self.accused.clear();
-            self.sit(next);
+            self.set_members(next);
         }
         let Config { window, faults, .. } = self.config;
         let decided = (decision.certificate.value, digests.clone());
-        self.agenda.settle(decided, &self.members, !faults.decided_forgotten);
+        self.mempool.apply_decision(decided, &self.members, !faults.decided_forgotten);
         // The decision is durable on a quorum once this member's own votes are: every other honest
         // member persisted its vote before sending it.
-        let (height, after) = (self.height, if faults.told_early { 0 } else { self.spoken });
-        let told = decision.clone();
-        self.effects.push_back(Effect::Decided { decision: told, digests, amends, after });
-        self.kept.insert(height, decision);
-        self.kept.retain(|kept, _decision| kept + window > height);
+        let (height, after) =
+            (self.height, if faults.told_early { 0 } else { self.last_own_record });
+        let reported = decision.clone();
+        self.effects.push_back(Effect::Decided { decision: reported, digests, amends, after });
+        self.recent.insert(height, decision);
+        self.recent.retain(|recent, _decision| recent + window > height);
         self.height += 1;
-        self.rules = self.fresh_rules();
-        (self.round, self.begun, self.wanted) = (0, false, None);
-        self.heard.clear();
+        self.rules = self.new_rules();
+        (self.round, self.started, self.propose_round) = (0, false, None);
+        self.votes.clear();
         self.bodies.clear();
-        self.clocks.clear();
+        self.timers.clear();
     }
 }

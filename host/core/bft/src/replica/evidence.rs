@@ -8,15 +8,15 @@
 use quorate_proof::council::{Evidence, Signed, VoteKey};
 
 use super::Replica;
-use crate::heard::{News, Over};
-use crate::io::{Effect, Kept};
+use crate::io::{Effect, Stored};
 use crate::message::Message;
+use crate::vote_set::{Novelty, PrevVotes};
 
 impl Replica {
     /// Verifies evidence and, if valid, reports the equivocator.
-    pub(super) fn charge(&mut self, evidence: Evidence) {
-        let seat = evidence.one.statement.seat;
-        let known = self.members.key_at(seat).is_none_or(|key| self.accused.contains_key(&key));
+    pub(super) fn on_evidence(&mut self, evidence: Evidence) {
+        let index = evidence.one.statement.seat;
+        let known = self.members.key_at(index).is_none_or(|key| self.accused.contains_key(&key));
         if !known && evidence.liar(self.members.council()).is_some() {
             self.accuse(evidence);
         }
@@ -25,71 +25,73 @@ impl Replica {
     /// Reports and logs evidence that is already verified.
     pub(super) fn accuse(&mut self, evidence: Evidence) {
         if self.remember(evidence) {
-            self.log(Kept::Lie(evidence));
+            self.log(Stored::Evidence(evidence));
         }
     }
 
     /// Reports evidence without logging it. Returns false if the equivocator is already known.
     pub(super) fn remember(&mut self, evidence: Evidence) -> bool {
-        let liar = self.members.key_at(evidence.one.statement.seat);
-        let Some(liar) = liar.filter(|liar| !self.accused.contains_key(liar)) else { return false };
-        self.accused.insert(liar, evidence);
-        self.effects.push_back(Effect::Accuse { liar, evidence });
+        let culprit = self.members.key_at(evidence.one.statement.seat);
+        let Some(culprit) = culprit.filter(|culprit| !self.accused.contains_key(culprit)) else {
+            return false;
+        };
+        self.accused.insert(culprit, evidence);
+        self.effects.push_back(Effect::Accuse { liar: culprit, evidence });
         true
     }
 
     /// A bitmask of the known equivocators.
-    pub(super) fn named(&self) -> u32 {
-        let seats = self.accused.keys().filter_map(|liar| self.members.seat_of(*liar));
-        seats.fold(0, |seats, seat| seats | seat.bit())
+    pub(super) fn accused_mask(&self) -> u32 {
+        let mask = self.accused.keys().filter_map(|culprit| self.members.seat_of(*culprit));
+        mask.fold(0, |mask, index| mask | index.bit())
     }
 
     /// Sends a peer the evidence that it lacks.
-    pub(super) fn prove_to(&mut self, to: VoteKey, named: u32) {
-        let lacks = |liar: &VoteKey| {
-            self.members.seat_of(*liar).is_some_and(|seat| named & seat.bit() == 0)
+    pub(super) fn send_evidence(&mut self, to: VoteKey, accused_mask: u32) {
+        let lacks = |culprit: &VoteKey| {
+            self.members.seat_of(*culprit).is_some_and(|index| accused_mask & index.bit() == 0)
         };
-        let lacking = self.accused.iter().filter(|(liar, _evidence)| lacks(liar));
-        let lacking: Vec<Evidence> = lacking.map(|(_liar, evidence)| *evidence).collect();
+        let lacking = self.accused.iter().filter(|(culprit, _evidence)| lacks(culprit));
+        let lacking: Vec<Evidence> = lacking.map(|(_culprit, evidence)| *evidence).collect();
         for evidence in lacking {
-            self.tell(to, Message::Lie(evidence), self.records);
+            self.send(to, Message::Lie(evidence), self.records);
         }
     }
 
     /// Retains the votes of the height just decided, and relays the dissenting ones.
-    pub(super) fn look_back(&mut self, epoch: u64, over: Over) {
+    pub(super) fn retain_votes(&mut self, epoch: u64, prev: PrevVotes) {
         // Signatures are bound to their epoch.
         let is_past = epoch != self.members.council().epoch;
-        self.over = if is_past { Over::default() } else { over };
-        let strays: Vec<Signed> = self.over.strays().collect();
-        strays.into_iter().for_each(|stray| self.show(stray));
+        self.prev = if is_past { PrevVotes::default() } else { prev };
+        let dissenting: Vec<Signed> = self.prev.dissenting().collect();
+        dissenting.into_iter().for_each(|vote| self.relay(vote));
     }
 
     /// Handles a statement for the previous height, from its signer or relayed.
-    pub(super) fn hear_late(&mut self, from: VoteKey, signed: Signed) {
+    pub(super) fn on_late_vote(&mut self, from: VoteKey, signed: Signed) {
         let is_own = self.members.key_at(signed.statement.seat) == Some(from);
-        match self.over.compare(&signed) {
-            Some(News::Lie(evidence)) => self.charge(*evidence),
+        match self.prev.compare(&signed) {
+            Some(Novelty::Conflict(evidence)) => self.on_evidence(*evidence),
             // A relayed forgery must not displace the real statement.
-            Some(News::First) if is_own || self.is_true(&signed) => {
-                self.over.keep(signed);
-                if is_own && self.over.is_stray(&signed) {
-                    self.show(signed);
+            Some(Novelty::New) if is_own || self.verify(&signed) => {
+                self.prev.insert(signed);
+                if is_own && self.prev.dissents(&signed) {
+                    self.relay(signed);
                 }
             }
-            Some(News::First | News::Again) | None => {}
+            Some(Novelty::New | Novelty::Duplicate) | None => {}
         }
     }
 
     /// Relays a dissenting vote to all members. Limited to one per member and step in each status
     /// interval, to prevent amplification.
-    fn show(&mut self, stray: Signed) {
-        let Some(member) = self.members.key_at(stray.statement.seat) else { return };
-        let of = (member, stray.statement.step);
-        let known = self.accused.contains_key(&member) || self.shown_of.contains(&of);
-        if !known && Some(stray.statement.seat) != self.seat && self.is_true(&stray) {
-            self.shown_of.insert(of);
-            self.tell_all(&Message::Vote(stray), self.records);
+    fn relay(&mut self, vote: Signed) {
+        let Some(member) = self.members.key_at(vote.statement.seat) else { return };
+        let of = (member, vote.statement.step);
+        let known = self.accused.contains_key(&member) || self.relayed.contains(&of);
+        if !known && Some(vote.statement.seat) != self.index && self.verify(&vote) {
+            self.relayed.insert(of);
+            self.broadcast(&Message::Vote(vote), self.records);
         }
     }
 }

@@ -8,28 +8,28 @@ use quorate_types::{Digest, Time};
 
 use super::Replica;
 use crate::batch::Content;
-use crate::io::Kept;
+use crate::io::Stored;
+use crate::malachite::{RuleInput, RuleOutput};
 use crate::message::Message;
-use crate::rules::{Fed, Ruled};
 
 impl Replica {
     /// Whether this is a new proposal, validly signed by its round's proposer.
-    pub(super) fn leads(&mut self, signed: &Signed) -> bool {
-        let Statement { seat, height, round, step, value, lock } = signed.statement;
-        let leads = step == Step::Propose
-            && seat == self.members.council().proposer(height, round)
+    pub(super) fn is_proposer(&mut self, signed: &Signed) -> bool {
+        let Statement { seat: index, height, round, step, value, lock } = signed.statement;
+        let is_proposer = step == Step::Propose
+            && index == self.members.council().proposer(height, round)
             && lock.is_none_or(|lock| lock < round)
             && value.is_some()
             && self.is_new(signed)
-            && self.is_true(signed);
-        if leads {
-            self.expect(seat);
+            && self.verify(signed);
+        if is_proposer {
+            self.unsuspect(index);
         }
-        leads
+        is_proposer
     }
 
     /// Rebuilds the body of a compact proposal, if all its commands are available.
-    pub(super) fn filled(
+    pub(super) fn expand(
         &self,
         signed: &Signed,
         digests: Vec<Digest>,
@@ -37,11 +37,11 @@ impl Replica {
     ) -> Option<Content> {
         let value = signed.statement.value?;
         let held = self.bodies.get(&value).cloned();
-        held.or_else(|| self.agenda.fill(digests, amendment)).filter(|found| found.value == value)
+        held.or_else(|| self.mempool.fill(digests, amendment)).filter(|found| found.value == value)
     }
 
     /// Handles a proposal whose proposer has been verified.
-    pub(super) fn proposed(
+    pub(super) fn on_proposal(
         &mut self,
         now: Time,
         signed: Signed,
@@ -49,36 +49,36 @@ impl Replica {
         polka: Option<Certificate>,
     ) {
         let Statement { height, value, lock, .. } = signed.statement;
-        if value != Some(content.value) || !self.is_news(&signed) {
+        if value != Some(content.value) || !self.record_new(&signed) {
             return;
         }
-        self.begin(now);
-        let sound =
-            self.agenda.is_sound(&content, &self.members) || self.config.faults.unsound_taken;
+        self.start(now);
+        let valid =
+            self.mempool.is_valid(&content, &self.members) || self.config.faults.unsound_taken;
         self.hold(content);
         if let Some(polka) = polka {
-            let place = (polka.height, Some(polka.round), polka.step, Some(polka.value));
-            if place == (height, lock, Step::Prevote, value)
+            let key = (polka.height, Some(polka.round), polka.step, Some(polka.value));
+            if key == (height, lock, Step::Prevote, value)
                 && polka.check_quorum(self.members.council()).is_ok()
             {
-                self.feed(now, Fed::Polka(polka));
+                self.feed(now, RuleInput::Polka(polka));
             }
         }
         if self.height == height {
-            self.feed(now, Fed::Proposal(signed, sound));
+            self.feed(now, RuleInput::Proposal(signed, valid));
         }
     }
 
     fn hold(&mut self, content: Content) {
-        if let Entry::Vacant(place) = self.bodies.entry(content.value) {
+        if let Entry::Vacant(key) = self.bodies.entry(content.value) {
             let body = content.body.clone();
-            place.insert(content);
-            self.log(Kept::Body(body));
+            key.insert(content);
+            self.log(Stored::Body(body));
         }
     }
 
     /// The full message for a statement. A proposal includes its body and its prevote quorum.
-    pub(super) fn shown(&self, signed: Signed) -> Option<Message> {
+    pub(super) fn full_message(&self, signed: Signed) -> Option<Message> {
         if signed.statement.step != Step::Propose {
             return Some(Message::Vote(signed));
         }
@@ -89,28 +89,32 @@ impl Replica {
     }
 
     /// The message for a statement's first broadcast, in which a proposal is compact.
-    pub(super) fn outlined(&self, signed: Signed) -> Option<Message> {
-        let shown = self.shown(signed)?;
+    pub(super) fn compact_message(&self, signed: Signed) -> Option<Message> {
+        let full_message = self.full_message(signed)?;
         let content = signed.statement.value.and_then(|value| self.bodies.get(&value));
-        let Some(Content { batch: Some(batch), digests, .. }) = content else { return Some(shown) };
-        let Message::Proposal { signed, polka, .. } = shown else { return Some(shown) };
+        let Some(Content { batch: Some(batch), digests, .. }) = content else {
+            return Some(full_message);
+        };
+        let Message::Proposal { signed, polka, .. } = full_message else {
+            return Some(full_message);
+        };
         let amendment = batch.amendment.clone().map(Box::new);
         Some(Message::Outline { signed, digests: digests.clone(), amendment, polka })
     }
 
     pub(super) fn propose(&mut self, now: Time) {
-        let ruled = self.value_for(self.round);
-        self.obey_all(now, ruled);
+        let outputs = self.value_for(self.round);
+        self.run_outputs(now, outputs);
     }
 
-    pub(super) fn value_for(&mut self, round: u32) -> Vec<Ruled> {
-        if self.agenda.is_empty() {
+    pub(super) fn value_for(&mut self, round: u32) -> Vec<RuleOutput> {
+        if self.mempool.is_empty() {
             return Vec::new();
         }
-        self.wanted = None;
-        let content = self.agenda.batch();
+        self.propose_round = None;
+        let content = self.mempool.batch();
         let value = content.value;
         self.hold(content);
-        self.take_in(Fed::Value(round, value))
+        self.apply_input(RuleInput::Value(round, value))
     }
 }

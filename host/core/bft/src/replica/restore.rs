@@ -4,8 +4,8 @@ use quorate_proof::decision::Decision;
 use quorate_types::Time;
 
 use super::Replica;
-use crate::io::{BadLog, Config, Kept, Record, Summary};
-use crate::rules::{Fed, Ruled};
+use crate::io::{BadLog, Checkpoint, Config, Record, Stored};
+use crate::malachite::{RuleInput, RuleOutput};
 
 impl Replica {
     /// Restores a replica from its log, which is empty for a new member. The log must be complete
@@ -22,100 +22,106 @@ impl Replica {
     ) -> Result<Self, BadLog> {
         let mut replica = Self::new(config);
         replica.records = forgotten;
-        for Record(kept) in records {
+        for Record(kind) in records {
             replica.records += 1;
-            match kept {
-                Kept::Body(body) => {
-                    let content = replica.agenda.read(body);
+            match kind {
+                Stored::Body(body) => {
+                    let content = replica.mempool.read(body);
                     replica.bodies.insert(content.value, content);
                 }
-                Kept::Fed(fed) if replica.config.faults.lock_forgotten => replica.forget(&fed),
-                Kept::Fed(fed) => {
-                    replica.redo(&fed).ok_or(BadLog::Differs(replica.records))?;
-                    let ruled = replica.rules.feed(&fed);
-                    replica.owed.extend(ruled);
+                Stored::RuleInput(input) if replica.config.faults.lock_forgotten => {
+                    replica.forget(&input)
                 }
-                Kept::Decided(decision) => {
-                    replica.owed.clear();
-                    replica.settle(decision);
+                Stored::RuleInput(input) => {
+                    replica.redo(&input).ok_or(BadLog::Differs(replica.records))?;
+                    let outputs = replica.rules.feed(&input);
+                    replica.replayed.extend(outputs);
                 }
-                Kept::Ended(certificate) => {
+                Stored::Decided(decision) => {
+                    replica.replayed.clear();
+                    replica.apply_decision(decision);
+                }
+                Stored::Committed(certificate) => {
                     let content = replica.bodies.get(&certificate.value);
                     let body = content.ok_or(BadLog::Differs(replica.records))?.body.clone();
-                    replica.owed.clear();
-                    replica.settle(Decision { certificate, body });
+                    replica.replayed.clear();
+                    replica.apply_decision(Decision { certificate, body });
                 }
-                Kept::Lie(evidence) => {
+                Stored::Evidence(evidence) => {
                     replica.remember(evidence);
                 }
-                Kept::Summary(summary) => replica.go_on_from(*summary),
+                Stored::Checkpoint(checkpoint) => replica.restore_checkpoint(*checkpoint),
             }
         }
-        if replica.config.guard > replica.said { Err(BadLog::Old) } else { Ok(replica) }
+        if replica.config.guard > replica.last_signed { Err(BadLog::Old) } else { Ok(replica) }
     }
 
     /// Executes the outputs left over from replay. Must run before any new input.
-    pub(super) fn pay(&mut self, now: Time) {
-        let owed = std::mem::take(&mut self.owed);
-        if !owed.is_empty() {
-            self.obey_all(now, owed);
+    pub(super) fn run_replayed(&mut self, now: Time) {
+        let replayed = std::mem::take(&mut self.replayed);
+        if !replayed.is_empty() {
+            self.run_outputs(now, replayed);
         }
     }
 
-    fn go_on_from(&mut self, summary: Summary) {
-        let Summary { height, members, lately, said, lies } = summary;
-        (self.height, self.said) = (height, said);
-        self.sit(members);
-        self.agenda = lately.into();
-        self.rules = self.fresh_rules();
-        for evidence in lies {
+    fn restore_checkpoint(&mut self, checkpoint: Checkpoint) {
+        let Checkpoint { height, members, recent, last_signed, proofs } = checkpoint;
+        (self.height, self.last_signed) = (height, last_signed);
+        self.set_members(members);
+        self.mempool = recent.into();
+        self.rules = self.new_rules();
+        for evidence in proofs {
             self.remember(evidence);
         }
     }
 
     /// Removes the pending output that a record shows as done. Returns `None` if replay diverges.
-    fn redo(&mut self, fed: &Fed) -> Option<()> {
-        self.begun = true;
-        let done = match fed {
-            Fed::Round(round) => {
+    fn redo(&mut self, input: &RuleInput) -> Option<()> {
+        self.started = true;
+        let done = match input {
+            RuleInput::Round(round) => {
                 self.round = *round;
-                Ruled::Round(*round)
+                RuleOutput::Round(*round)
             }
-            Fed::Value(round, _value) => Ruled::Want(*round),
-            Fed::Late(clock) => Ruled::Wait(*clock),
-            Fed::Proposal(signed, _) | Fed::Vote(signed) => {
-                self.heard.keep(*signed);
-                if Some(signed.statement.seat) != self.seat {
+            RuleInput::Value(round, _value) => RuleOutput::Propose(*round),
+            RuleInput::Timeout(timer) => RuleOutput::Schedule(*timer),
+            RuleInput::Proposal(signed, _) | RuleInput::Vote(signed) => {
+                self.votes.insert(*signed);
+                if Some(signed.statement.seat) != self.index {
                     return Some(());
                 }
                 self.mark(signed);
-                let said = Ruled::Say(signed.statement);
-                let place = self.owed.iter().position(|owed| *owed == said)?;
-                self.owed.remove(place);
+                let sent = RuleOutput::Sign(signed.statement);
+                let key = self.replayed.iter().position(|replayed| *replayed == sent)?;
+                self.replayed.remove(key);
                 return Some(());
             }
-            Fed::Polka(_) => return Some(()),
+            RuleInput::Polka(_) => return Some(()),
         };
-        self.owed.retain(|owed| *owed != done);
+        self.replayed.retain(|replayed| *replayed != done);
         Some(())
     }
 
     /// Replay under the injected bug `lock_forgotten`: restores only own statements and the round.
-    fn forget(&mut self, fed: &Fed) {
-        self.begun = true;
-        match fed {
-            Fed::Round(round) => {
+    fn forget(&mut self, input: &RuleInput) {
+        self.started = true;
+        match input {
+            RuleInput::Round(round) => {
                 self.round = *round;
-                self.rules = self.fresh_rules();
-                self.owed = self.rules.feed(fed);
+                self.rules = self.new_rules();
+                self.replayed = self.rules.feed(input);
             }
-            Fed::Proposal(signed, _) | Fed::Vote(signed)
-                if Some(signed.statement.seat) == self.seat =>
+            RuleInput::Proposal(signed, _) | RuleInput::Vote(signed)
+                if Some(signed.statement.seat) == self.index =>
             {
                 self.mark(signed);
-                self.heard.keep(*signed);
+                self.votes.insert(*signed);
             }
-            Fed::Proposal(..) | Fed::Vote(_) | Fed::Value(..) | Fed::Polka(_) | Fed::Late(_) => {}
+            RuleInput::Proposal(..)
+            | RuleInput::Vote(_)
+            | RuleInput::Value(..)
+            | RuleInput::Polka(_)
+            | RuleInput::Timeout(_) => {}
         }
     }
 }

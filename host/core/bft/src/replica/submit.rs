@@ -20,17 +20,17 @@ impl Replica {
         if let Some(got) = commands.iter().map(Bytes::len).find(|got| *got > limit) {
             return Err(Refused::TooLarge { got, limit });
         }
-        if !self.agenda.has_room_for(commands.len()) {
+        if !self.mempool.has_capacity(commands.len()) {
             return Err(Refused::Busy);
         }
-        self.pay(now);
+        self.run_replayed(now);
         let mut open = commands.to_vec();
-        open.retain(|command| self.agenda.add(command.clone()) != Added::Refused);
+        open.retain(|command| self.mempool.add(command.clone()) != Added::Refused);
         if !open.is_empty() {
             // The next proposer may be down, and all members must time out on it.
-            self.tell_all(&Message::Commands(open), 0);
-            self.take_up(now);
-            self.take_due(now);
+            self.broadcast(&Message::Commands(open), 0);
+            self.on_pending(now);
+            self.verify_due(now);
         }
         Ok(())
     }
@@ -39,15 +39,16 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the change is invalid or another one is pending.
+    // RENAME: reconfigure
     pub fn amend(&mut self, now: Time, amendment: Amendment) -> Result<(), BadChange> {
-        self.pay(now);
+        self.run_replayed(now);
         self.members.amended(&amendment)?;
-        if !self.agenda.amend(amendment.clone()) {
+        if !self.mempool.add_reconfig(amendment.clone()) {
             return Err(BadChange::Busy);
         }
-        self.tell_all(&Message::Amend(amendment), 0);
-        self.take_up(now);
-        self.take_due(now);
+        self.broadcast(&Message::Amend(amendment), 0);
+        self.on_pending(now);
+        self.verify_due(now);
         Ok(())
     }
 }

@@ -9,8 +9,8 @@ use quorate_proof::council::{Seat, Step, VoteKey};
 use quorate_types::Time;
 
 use super::Replica;
+use crate::malachite::Timer;
 use crate::message::Status;
-use crate::rules::Clock;
 
 /// Replies to one peer per status interval: for the current height, where a reply may be many
 /// messages, and for past heights, by which the peer catches up.
@@ -19,68 +19,69 @@ const PAST_MAX: u32 = 64;
 
 /// Replies sent to one peer in the current interval.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Answered {
+pub(super) struct ReplyCount {
     since: Time,
     open: u32,
     past: u32,
 }
 
 /// Divides the proposal timeout of a suspected member.
-const HASTE: u32 = 4;
+const SUSPECT_DIVISOR: u32 = 4;
 
 impl Replica {
     /// Stops suspecting a member.
-    pub(super) fn expect(&mut self, seat: Seat) {
-        self.missing &= !seat.bit();
+    pub(super) fn unsuspect(&mut self, index: Seat) {
+        self.suspected &= !index.bit();
     }
 
-    pub(super) fn wait(&mut self, now: Time, clock: Clock) {
-        let leads = self.members.council().proposer(self.height, clock.round);
-        let is_missing = clock.step == Step::Propose && self.missing & leads.bit() != 0;
-        let span = self.config.pace.span(clock) / if is_missing { HASTE } else { 1 };
-        self.clocks.insert(clock, now + span);
+    pub(super) fn wait(&mut self, now: Time, timer: Timer) {
+        let proposer = self.members.council().proposer(self.height, timer.round);
+        let is_suspected = timer.step == Step::Propose && self.suspected & proposer.bit() != 0;
+        let duration =
+            self.config.pace.duration(timer) / if is_suspected { SUSPECT_DIVISOR } else { 1 };
+        self.timers.insert(timer, now + duration);
     }
 
     /// Sends the status at once to obtain the full proposal. Once per round, or a Byzantine
     /// proposer could keep all members busy.
-    pub(super) fn ask_for_round(&mut self, now: Time, round: u32) {
+    pub(super) fn request_proposal(&mut self, now: Time, round: u32) {
         let here = Some((self.height, round));
-        if round == self.round && self.asked != here {
-            self.asked = here;
+        if round == self.round && self.requested != here {
+            self.requested = here;
             self.status_at = now;
         }
     }
 
     /// Whether a peer's status is within its rate limit.
-    pub(super) fn may_ask(&mut self, now: Time, from: VoteKey, status: &Status) -> bool {
-        let span = self.config.pace.status;
-        self.answered.retain(|_key, answered| answered.since + span > now);
-        let fresh = Answered { since: now, open: 0, past: 0 };
-        let answered = self.answered.entry(from).or_insert(fresh);
-        let (count, most) = match status.height < self.height {
-            true => (&mut answered.past, PAST_MAX),
-            false => (&mut answered.open, OPEN_MAX),
+    pub(super) fn allow_status(&mut self, now: Time, from: VoteKey, status: &Status) -> bool {
+        let duration = self.config.pace.status;
+        self.reply_counts.retain(|_key, reply_counts| reply_counts.since + duration > now);
+        let initial = ReplyCount { since: now, open: 0, past: 0 };
+        let reply_counts = self.reply_counts.entry(from).or_insert(initial);
+        let (count, limit) = match status.height < self.height {
+            true => (&mut reply_counts.past, PAST_MAX),
+            false => (&mut reply_counts.open, OPEN_MAX),
         };
         *count += 1;
-        *count <= most
+        *count <= limit
     }
 
     /// Suspects the proposer if its proposal timeout expired.
-    pub(super) fn miss(&mut self, clock: Clock) {
-        let leads = self.members.council().proposer(self.height, clock.round);
-        let has_spoken = self.heard.seats(clock.round, &[Step::Propose]) != 0;
-        if clock.step == Step::Propose && !has_spoken && Some(leads) != self.seat {
-            self.missing |= leads.bit();
+    pub(super) fn suspect(&mut self, timer: Timer) {
+        let proposer = self.members.council().proposer(self.height, timer.round);
+        let has_proposal = self.votes.voters(timer.round, &[Step::Propose]) != 0;
+        if timer.step == Step::Propose && !has_proposal && Some(proposer) != self.index {
+            self.suspected |= proposer.bit();
         }
     }
 
     /// Expires each vote timeout for which all unsuspected members have voted.
-    pub(super) fn hurry(&mut self, now: Time) {
-        let all = self.members.council().seats().fold(0, |all, seat| all | seat.bit());
-        for (clock, at) in &mut self.clocks {
-            let missing = if clock.round == 0 { self.missing } else { 0 };
-            let spoken = || self.heard.seats(clock.round, &[clock.step]);
-            if clock.step != Step::Propose && *at > now && spoken() | missing == all {
+    pub(super) fn expire_early(&mut self, now: Time) {
+        let all = self.members.council().seats().fold(0, |all, index| all | index.bit());
+        for (timer, at) in &mut self.timers {
+            let suspected = if timer.round == 0 { self.suspected } else { 0 };
+            let voters = || self.votes.voters(timer.round, &[timer.step]);
+            if timer.step != Step::Propose && *at > now && voters() | suspected == all {
                 *at = now;
             }
         }

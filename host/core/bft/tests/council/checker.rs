@@ -7,12 +7,12 @@ use quorate_bft::{Decision, Members, Message};
 use quorate_proof::council::{Certificate, Evidence, Seat, Signed, Statement, Step, VoteKey};
 use quorate_types::Digest;
 
-pub(crate) struct Judges {
+pub(crate) struct Checker {
     /// Validator sets, by first height.
     members: BTreeMap<u64, Members>,
     /// Keys by process number.
     keys: Vec<VoteKey>,
-    liars: BTreeSet<Seat>,
+    faulty: BTreeSet<Seat>,
     submitted: BTreeSet<Digest>,
     /// Certificates already verified.
     certificates: Vec<Certificate>,
@@ -20,32 +20,32 @@ pub(crate) struct Judges {
     decided: BTreeMap<u64, Digest>,
     /// At which height each member has decided each command.
     by_member: BTreeMap<Seat, BTreeMap<Digest, u64>>,
-    said: BTreeMap<(Seat, u64, u32, Step), Statement>,
+    statements: BTreeMap<(Seat, u64, u32, Step), Statement>,
     /// Pairs of accuser and accused.
     accused: BTreeSet<(Seat, Seat)>,
     rounds: u32,
     /// The number of decided heights when a fault first reached an honest member.
-    misdeed_at: Option<u64>,
-    parted: bool,
-    broken: Option<String>,
+    first_fault_at: Option<u64>,
+    split: bool,
+    violation: Option<String>,
 }
 
-impl Judges {
+impl Checker {
     pub(crate) fn new(members: Members, keys: Vec<VoteKey>) -> Self {
         Self {
             members: BTreeMap::from([(0, members)]),
             keys,
-            liars: BTreeSet::new(),
+            faulty: BTreeSet::new(),
             submitted: BTreeSet::new(),
             certificates: Vec::new(),
             decided: BTreeMap::new(),
             by_member: BTreeMap::new(),
-            said: BTreeMap::new(),
+            statements: BTreeMap::new(),
             accused: BTreeSet::new(),
             rounds: 0,
-            misdeed_at: None,
-            parted: false,
-            broken: None,
+            first_fault_at: None,
+            split: false,
+            violation: None,
         }
     }
 
@@ -65,30 +65,30 @@ impl Judges {
         self.members.values().map(|members| members.council().members.len())
     }
 
-    pub(crate) fn lies(&mut self, seat: Seat) {
-        self.liars.insert(seat);
+    pub(crate) fn mark_byzantine(&mut self, index: Seat) {
+        self.faulty.insert(index);
     }
 
-    pub(crate) fn is_honest(&self, seat: Seat) -> bool {
-        !self.liars.contains(&seat)
+    pub(crate) fn is_honest(&self, index: Seat) -> bool {
+        !self.faulty.contains(&index)
     }
 
     pub(crate) fn submitted(&mut self, command: &Bytes) {
         self.submitted.insert(Digest::of(command));
     }
 
-    fn breaks(&mut self, what: String) {
-        self.broken.get_or_insert(what);
+    fn fail(&mut self, what: String) {
+        self.violation.get_or_insert(what);
     }
 
     /// Checks that an honest member never equivocates, even across restarts.
-    pub(crate) fn hears(&mut self, from: Seat, message: &Message) {
+    pub(crate) fn receive(&mut self, from: Seat, message: &Message) {
         let key = self.keys[usize::from(from.0)];
         let own = |signed: &Signed| {
-            let Statement { seat, height, .. } = signed.statement;
-            (self.members_at(height).seat_of(key) == Some(seat)).then_some(signed.statement)
+            let Statement { seat: index, height, .. } = signed.statement;
+            (self.members_at(height).seat_of(key) == Some(index)).then_some(signed.statement)
         };
-        let said = match message {
+        let stmt = match message {
             Message::Vote(signed)
             | Message::Proposal { signed, .. }
             | Message::Outline { signed, .. } => own(signed),
@@ -98,14 +98,15 @@ impl Judges {
             | Message::Decided(_)
             | Message::Lie(_) => None,
         };
-        let Some(said) = said else { return };
-        let before = *self.said.entry((from, said.height, said.round, said.step)).or_insert(said);
-        if before != said {
-            self.breaks(format!("honest {from} signed both {before:?} and {said:?}"));
+        let Some(stmt) = stmt else { return };
+        let before =
+            *self.statements.entry((from, stmt.height, stmt.round, stmt.step)).or_insert(stmt);
+        if before != stmt {
+            self.fail(format!("honest {from} signed both {before:?} and {stmt:?}"));
         }
     }
 
-    pub(crate) fn decides(&mut self, seat: Seat, decision: &Decision, commands: &[Bytes]) {
+    pub(crate) fn decides(&mut self, index: Seat, decision: &Decision, commands: &[Bytes]) {
         let certificate = &decision.certificate;
         let (height, value) = (certificate.height, certificate.value);
         self.rounds = self.rounds.max(certificate.round);
@@ -117,52 +118,52 @@ impl Judges {
                 Ok(next) if next != *members => drop(self.members.insert(height + 1, next)),
                 Ok(_same) => {}
                 Err(error) => {
-                    self.breaks(format!("{seat} decided height {height} wrongly: {error}"))
+                    self.fail(format!("{index} decided height {height} wrongly: {error}"))
                 }
             }
         }
         let first = *self.decided.entry(height).or_insert(value);
         if first != value {
-            self.parted = true;
-            self.breaks(format!("height {height} was decided twice"));
+            self.split = true;
+            self.fail(format!("height {height} was decided twice"));
         }
         if commands.is_empty() && !self.members.contains_key(&(height + 1)) {
-            self.breaks(format!("{seat} decided nothing at height {height}"));
+            self.fail(format!("{index} decided nothing at height {height}"));
         }
         for command in commands {
             let digest = Digest::of(command);
             if !self.submitted.contains(&digest) {
-                self.breaks(format!("{seat} decided a command that was never submitted"));
+                self.fail(format!("{index} decided a command that was never submitted"));
             }
             // Decisions are reported again after a restart.
-            let known = self.by_member.entry(seat).or_default();
+            let known = self.by_member.entry(index).or_default();
             if *known.entry(digest).or_insert(height) != height {
-                self.breaks(format!("{seat} decided one command twice"));
+                self.fail(format!("{index} decided one command twice"));
             }
         }
     }
 
     pub(crate) fn accuses(&mut self, by: Seat, named: VoteKey, evidence: &Evidence) {
         let members = self.members_at(evidence.one.statement.height);
-        let liar = evidence.liar(members.council()).and_then(|seat| members.key_at(seat));
-        let place = self.keys.iter().position(|key| *key == named && Some(*key) == liar);
-        match place.map(|place| Seat(u8::try_from(place).unwrap())) {
-            Some(liar) if self.liars.contains(&liar) => {
-                self.accused.insert((by, liar));
+        let byz = evidence.liar(members.council()).and_then(|index| members.key_at(index));
+        let proc = self.keys.iter().position(|key| *key == named && Some(*key) == byz);
+        match proc.map(|proc| Seat(u8::try_from(proc).unwrap())) {
+            Some(byz) if self.faulty.contains(&byz) => {
+                self.accused.insert((by, byz));
             }
-            named => self.breaks(format!("{by} wrongly accuses {named:?} with {evidence:?}")),
+            named => self.fail(format!("{by} wrongly accuses {named:?} with {evidence:?}")),
         }
     }
 
     fn honest(&self) -> impl Iterator<Item = Seat> {
         let all = (0..u8::try_from(self.keys.len()).unwrap()).map(Seat);
-        all.filter(|seat| self.is_honest(*seat))
+        all.filter(|index| self.is_honest(*index))
     }
 
     /// Whether every honest member has decided all submitted commands.
     pub(crate) fn all_done(&self) -> bool {
-        let done = |seat: Seat| {
-            let decided = self.by_member.get(&seat);
+        let done = |index: Seat| {
+            let decided = self.by_member.get(&index);
             self.submitted
                 .iter()
                 .all(|one| decided.is_some_and(|decided| decided.contains_key(one)))
@@ -172,34 +173,34 @@ impl Judges {
 
     /// Called when a member reports a decision while a vote of that height is not durable. If its
     /// vote is in the certificate, a power loss could undo the quorum.
-    pub(crate) fn early(&mut self, seat: Seat, certificate: &Certificate) {
-        let own = self.members_at(certificate.height).seat_of(self.keys[usize::from(seat.0)]);
+    pub(crate) fn early(&mut self, index: Seat, certificate: &Certificate) {
+        let own = self.members_at(certificate.height).seat_of(self.keys[usize::from(index.0)]);
         if certificate.signatures.iter().any(|(signer, _signature)| Some(*signer) == own) {
-            self.breaks(format!("{seat} reported a decision before its own vote was durable"));
+            self.fail(format!("{index} reported a decision before its own vote was durable"));
         }
     }
 
     pub(crate) fn late(&mut self) {
-        self.breaks("commands stayed undecided after the faults ended".to_owned());
+        self.fail("commands stayed undecided after the faults ended".to_owned());
     }
 
-    pub(crate) fn broken(&self) -> Option<&str> {
-        self.broken.as_deref()
+    pub(crate) fn violation(&self) -> Option<&str> {
+        self.violation.as_deref()
     }
 
-    pub(crate) fn is_parted(&self) -> bool {
-        self.parted
+    pub(crate) fn has_forked(&self) -> bool {
+        self.split
     }
 
     /// Records that a Byzantine fault, a false or withheld message, reached an honest member.
-    pub(crate) fn misdeed(&mut self) {
+    pub(crate) fn record_fault(&mut self) {
         let heights = self.heights();
-        self.misdeed_at.get_or_insert(heights);
+        self.first_fault_at.get_or_insert(heights);
     }
 
     /// Whether a fault occurred and at least three more heights were decided.
     pub(crate) fn counts(&self) -> bool {
-        self.misdeed_at.is_some_and(|at| self.heights() >= at + 3)
+        self.first_fault_at.is_some_and(|at| self.heights() >= at + 3)
     }
 
     pub(crate) fn heights(&self) -> u64 {
@@ -208,11 +209,11 @@ impl Judges {
 
     /// The number of members that were accused.
     pub(crate) fn accused(&self) -> usize {
-        self.accused.iter().map(|(_by, liar)| liar).collect::<BTreeSet<_>>().len()
+        self.accused.iter().map(|(_by, byz)| byz).collect::<BTreeSet<_>>().len()
     }
 
-    pub(crate) fn all_name(&self, liar: Seat) -> bool {
-        self.honest().all(|seat| self.accused.contains(&(seat, liar)))
+    pub(crate) fn all_accuse(&self, byz: Seat) -> bool {
+        self.honest().all(|index| self.accused.contains(&(index, byz)))
     }
 
     pub(crate) fn rounds(&self) -> u32 {

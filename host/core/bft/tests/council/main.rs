@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step is a failed test")]
 
-mod judges;
+mod checker;
 mod member;
 mod world;
 
@@ -26,36 +26,36 @@ const SCENARIOS: [(u8, u64); 3] = [(4, 6_000), (7, 2_000), (10, 2_000)];
 /// The percentage of the scenarios to run. `.ci/soak councils` sets `QUORATE_SCENARIOS_PERCENT` to 100.
 #[expect(clippy::disallowed_methods, reason = "the test tier sets the sample size")]
 fn percent() -> u64 {
-    let asked = std::env::var("QUORATE_SCENARIOS_PERCENT").ok();
-    asked.and_then(|percent| percent.parse().ok()).unwrap_or(2)
+    let requested = std::env::var("QUORATE_SCENARIOS_PERCENT").ok();
+    requested.and_then(|percent| percent.parse().ok()).unwrap_or(2)
 }
 
 /// A random Byzantine behaviour.
-fn character(rng: &mut Rng) -> Character {
+fn kind(rng: &mut Rng) -> Character {
     let all = u64::try_from(Character::ALL.len()).unwrap();
     Character::ALL[usize::try_from(rng.below(all)).unwrap()]
 }
 
 /// Runs a council with Byzantine members through a faulty period and then a stable one.
-fn run(members: u8, seed: u64, liars: usize) -> World {
-    run_with(members, seed, liars, Faults::default())
+fn run(members: u8, seed: u64, faulty: usize) -> World {
+    run_with(members, seed, faulty, Faults::default())
 }
 
-fn run_with(members: u8, seed: u64, liars: usize, faults: Faults) -> World {
+fn run_with(members: u8, seed: u64, faulty: usize, faults: Faults) -> World {
     let mut rng = Rng::new(seed);
     let mut world = World::new(members, rng.fork());
-    world.plant(faults);
-    for liar in 0..liars {
-        let seat = u8::try_from(usize::from(members) - 1 - liar).unwrap();
-        world.corrupt(seat, character(&mut rng));
+    world.inject(faults);
+    for byz in 0..faulty {
+        let index = u8::try_from(usize::from(members) - 1 - byz).unwrap();
+        world.corrupt(index, kind(&mut rng));
     }
-    world.trouble(Duration::from_secs(2));
-    world.peace(Duration::from_secs(30));
+    world.run_faulty(Duration::from_secs(2));
+    world.run_stable(Duration::from_secs(30));
     world
 }
 
 #[test]
-fn liars_change_nothing() {
+fn council_tolerates_byzantine_members() {
     for (members, wanted) in SCENARIOS {
         let wanted = wanted * percent() / 100;
         let total = Mutex::new([0_u64; 4]);
@@ -67,12 +67,12 @@ fn liars_change_nothing() {
                 break so_far;
             }
             for_each(wanted - counted, |number| {
-                let counts = judged(members, all + number);
+                let counts = run_checked(members, all + number);
                 let mut total = total.lock().unwrap();
                 (0..4).for_each(|at| total[at] += counts[at]);
             });
         };
-        say(&format!(
+        report(&format!(
             "{members} members: {counted} of {all} scenarios count, {heights} heights, {named} accused"
         ));
         assert!(4 * counted >= 3 * all, "{members} members: too few scenarios count");
@@ -82,40 +82,43 @@ fn liars_change_nothing() {
 
 /// No member receives both conflicting votes directly, and heights end before any status exchange.
 #[test]
-fn who_says_two_things_is_named_by_everybody() {
+fn all_members_accuse_equivocator() {
     for members in [4, 7, 10] {
         for seed in 0..(50 * percent() / 100).max(6) {
-            let liar = members - 1 - u8::try_from(seed % 3).unwrap();
+            let byz = members - 1 - u8::try_from(seed % 3).unwrap();
             let mut world = World::new(members, Rng::new(seed));
-            world.corrupt(liar, Character::Equivocator);
-            world.peace(Duration::from_secs(5));
-            assert!(world.names(liar, Duration::from_secs(5)), "members {members}, seed {seed}");
-            assert_eq!(world.judges.broken(), None, "members {members}, seed {seed}");
+            world.corrupt(byz, Character::Equivocator);
+            world.run_stable(Duration::from_secs(5));
+            assert!(
+                world.is_accused(byz, Duration::from_secs(5)),
+                "members {members}, seed {seed}"
+            );
+            assert_eq!(world.checker.violation(), None, "members {members}, seed {seed}");
         }
     }
 }
 
 /// Runs a scenario. Returns whether it counts, 1, its heights, and the number of members accused.
-fn judged(members: u8, seed: u64) -> [u64; 4] {
+fn run_checked(members: u8, seed: u64) -> [u64; 4] {
     let world = run(members, seed, liars_max(usize::from(members)));
-    let judges = &world.judges;
-    if let Some(broken) = judges.broken() {
-        panic!("members {members}, seed {seed}: {broken}\n{}", world.told());
+    let checker = &world.checker;
+    if let Some(violation) = checker.violation() {
+        panic!("members {members}, seed {seed}: {violation}\n{}", world.describe());
     }
-    let named = u64::try_from(judges.accused()).unwrap();
-    [u64::from(judges.counts()), 1, judges.heights(), named]
+    let named = u64::try_from(checker.accused()).unwrap();
+    [u64::from(checker.counts()), 1, checker.heights(), named]
 }
 
 /// Prints directly, bypassing the test runner's output capture.
-fn say(text: &str) {
+fn report(text: &str) {
     writeln!(std::io::stderr(), "{text}").ok();
 }
 
 /// Enables an injected bug.
-type Plant = fn(&mut Faults);
+type Inject = fn(&mut Faults);
 
 /// Injected bugs by name. Each must be found within a thousand seeds.
-const BUGS: [(&str, Plant); 11] = [
+const BUGS: [(&str, Inject); 11] = [
     ("quorum-small", |faults| faults.quorum_small = true),
     ("votes-early", |faults| faults.votes_early = true),
     ("lock-forgotten", |faults| faults.lock_forgotten = true),
@@ -130,34 +133,35 @@ const BUGS: [(&str, Plant); 11] = [
 ];
 
 #[test]
-fn every_planted_bug_is_found_and_the_same_seed_without_it_is_clean() {
-    for (name, plant) in BUGS {
+fn every_injected_bug_is_found_and_control_is_clean() {
+    for (name, inject) in BUGS {
         let mut faults = Faults::default();
-        plant(&mut faults);
-        let broken = |seed| Some((seed, run_with(4, seed, 1, faults).judges.broken()?.to_owned()));
-        let Some((seed, what)) = (0..1_000).find_map(broken) else {
+        inject(&mut faults);
+        let violation =
+            |seed| Some((seed, run_with(4, seed, 1, faults).checker.violation()?.to_owned()));
+        let Some((seed, what)) = (0..1_000).find_map(violation) else {
             panic!("{name} is not found in 1,000 seeds");
         };
-        say(&format!("{name:<22} seed {seed:>3}: {what}"));
-        assert_eq!(run(4, seed, 1).judges.broken(), None, "seed {seed} without {name}");
+        report(&format!("{name:<22} seed {seed:>3}: {what}"));
+        assert_eq!(run(4, seed, 1).checker.violation(), None, "seed {seed} without {name}");
     }
 }
 
 #[test]
-fn one_liar_too_many_parts_a_council() {
+fn one_extra_byzantine_member_forks_council() {
     for members in [4, 7, 10] {
-        let liars = liars_max(usize::from(members)) + 1;
+        let faulty = liars_max(usize::from(members)) + 1;
         let parts = |seed| {
             let mut world = World::new(members, Rng::new(seed));
-            for liar in 0..liars {
-                let seat = u8::try_from(usize::from(members) - 1 - liar).unwrap();
-                world.corrupt(seat, Character::Twin);
+            for byz in 0..faulty {
+                let index = u8::try_from(usize::from(members) - 1 - byz).unwrap();
+                world.corrupt(index, Character::Twin);
             }
-            world.part();
-            world.trouble(Duration::from_secs(2));
-            world.judges.is_parted()
+            world.partition();
+            world.run_faulty(Duration::from_secs(2));
+            world.checker.has_forked()
         };
-        assert!((0..200).any(parts), "{members} members, {liars} Byzantine: no fork");
+        assert!((0..200).any(parts), "{members} members, {faulty} Byzantine: no fork");
     }
 }
 
@@ -167,27 +171,27 @@ fn for_each(numbers: u64, run: impl Fn(u64) + Sync) {
     std::thread::scope(|scope| {
         for _thread in 0..THREADS {
             scope.spawn(|| {
-                let drawn = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-                drawn.take_while(|number| *number < numbers).for_each(&run);
+                let random = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+                random.take_while(|number| *number < numbers).for_each(&run);
             });
         }
     });
 }
 
 #[test]
-fn members_come_and_go_and_nothing_is_decided_twice() {
+fn reconfiguration_preserves_safety() {
     let sizes = Mutex::new(BTreeSet::new());
     for_each((600 * percent() / 100).max(60), |seed| {
         let members = [4, 7, 10][usize::try_from(seed % 3).unwrap()];
         let mut rng = Rng::new(seed);
         let mut world = World::with_followers(members, 3, rng.fork());
-        world.corrupt(members - 1, character(&mut rng));
+        world.corrupt(members - 1, kind(&mut rng));
         world.amend(8, Duration::from_secs(2));
-        world.trouble(Duration::from_secs(2));
-        world.peace(Duration::from_secs(30));
-        let broken = world.judges.broken();
-        assert_eq!(broken, None, "members {members}, seed {seed}\n{}", world.told());
-        sizes.lock().unwrap().extend(world.judges.sizes());
+        world.run_faulty(Duration::from_secs(2));
+        world.run_stable(Duration::from_secs(30));
+        let violation = world.checker.violation();
+        assert_eq!(violation, None, "members {members}, seed {seed}\n{}", world.describe());
+        sizes.lock().unwrap().extend(world.checker.sizes());
     });
     assert_eq!(sizes.into_inner().unwrap(), (4..=10).collect());
 }
@@ -195,7 +199,7 @@ fn members_come_and_go_and_nothing_is_decided_twice() {
 /// Puts a twin at each validator index, and so at each position in the proposer order, and splits
 /// the five processes in every way, for three consecutive phases of about one round.
 #[test]
-fn twins_under_every_plan_of_partitions_part_nobody() {
+fn twins_never_fork_under_partitions() {
     const PLANS: u64 = 4 * 16 * 16 * 16;
     for_each((PLANS / 8 * percent() / 100).max(64), |number| {
         // The step is coprime to `PLANS`, so no plan repeats.
@@ -204,31 +208,31 @@ fn twins_under_every_plan_of_partitions_part_nobody() {
         let sides = sides.map(|sides| u16::try_from(sides % 16 * 2).unwrap());
         let mut world = World::new(4, Rng::new(plan));
         world.corrupt(u8::try_from(plan % 4).unwrap(), Character::Twin);
-        world.part_by(Duration::from_millis(150), &sides);
-        world.peace(Duration::from_secs(30));
-        assert_eq!(world.judges.broken(), None, "plan {plan}\n{}", world.told());
+        world.run_partitions(Duration::from_millis(150), &sides);
+        world.run_stable(Duration::from_secs(30));
+        assert_eq!(world.checker.violation(), None, "plan {plan}\n{}", world.describe());
     });
 }
 
 #[test]
-fn a_member_whose_log_is_an_old_copy_does_not_vote() {
+fn stale_log_is_rejected() {
     let mut world = World::new(4, Rng::new(1));
-    world.peace(Duration::from_secs(5));
-    assert!(world.put_old_log_back(0, 0).is_ok());
-    assert!(matches!(world.put_old_log_back(0, usize::MAX), Err(BadLog::Old)));
+    world.run_stable(Duration::from_secs(5));
+    assert!(world.restore_stale_log(0, 0).is_ok());
+    assert!(matches!(world.restore_stale_log(0, usize::MAX), Err(BadLog::Old)));
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn same_seed_gives_same_run() {
     for seed in 0..10 {
         assert_eq!(run(4, seed, 1).trace(), run(4, seed, 1).trace(), "seed {seed}");
     }
 }
 
 #[test]
-fn one_decision_takes_three_hops() {
+fn decision_needs_only_first_round() {
     let mut world = World::new(4, Rng::new(1));
-    world.peace(Duration::from_secs(5));
-    assert_eq!(world.judges.broken(), None);
-    assert_eq!(world.judges.rounds(), 0, "no round timed out");
+    world.run_stable(Duration::from_secs(5));
+    assert_eq!(world.checker.violation(), None);
+    assert_eq!(world.checker.rounds(), 0, "no round timed out");
 }

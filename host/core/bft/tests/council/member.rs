@@ -16,7 +16,7 @@ const STATUS: Duration = Duration::from_millis(100);
 
 struct Member {
     replica: Replica,
-    seat: u8,
+    index: u8,
     members: Members,
     signers: Vec<Signer>,
     now: Time,
@@ -28,19 +28,19 @@ fn command(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn bodied(batch: &Batch) -> (Bytes, Digest) {
+fn encode(batch: &Batch) -> (Bytes, Digest) {
     let body = Bytes::from(cbor::encode(batch));
     let value = Digest::of(&body);
     (body, value)
 }
 
 impl Member {
-    fn new(seat: u8) -> Self {
-        Self::with_window(seat, 4096)
+    fn new(index: u8) -> Self {
+        Self::with_window(index, 4096)
     }
 
     /// A member that checkpoints every `window` heights.
-    fn with_window(seat: u8, window: u64) -> Self {
+    fn with_window(index: u8, window: u64) -> Self {
         let signers: Vec<Signer> = (1..=4).map(|seed| Signer::from_seed([seed; 32])).collect();
         let keys = signers.iter().map(Signer::key).collect();
         let operators = vec![operator().key()];
@@ -48,7 +48,7 @@ impl Member {
         let members = genesis.begin().unwrap();
         let config = Config {
             members: members.clone(),
-            signer: signers[usize::from(seat)].clone(),
+            signer: signers[usize::from(index)].clone(),
             guard: None,
             pace: Pace::default(),
             window,
@@ -56,7 +56,7 @@ impl Member {
         };
         let replica = Replica::restored(config, 0, []).unwrap();
         let (now, parent) = (Time::from_millis(1), Digest::default());
-        let mut member = Self { replica, seat, members, signers, now, parent };
+        let mut member = Self { replica, index, members, signers, now, parent };
         // Discard the initial status.
         member.replica.tick(now);
         member.effects();
@@ -68,34 +68,34 @@ impl Member {
     }
 
     /// The messages sent to one peer, so that each broadcast appears once.
-    fn says(&mut self) -> Vec<Message> {
-        let other = self.signers[usize::from((self.seat + 1) % 4)].key();
-        let told = self.effects().into_iter().filter_map(|effect| {
+    fn sent(&mut self) -> Vec<Message> {
+        let other = self.signers[usize::from((self.index + 1) % 4)].key();
+        let output = self.effects().into_iter().filter_map(|effect| {
             let Effect::Send { to, message, .. } = effect else { return None };
             (to == other).then_some(message)
         });
-        told.collect()
+        output.collect()
     }
 
     /// The member's own votes among those messages.
     fn votes(&mut self) -> Vec<(Step, Option<Digest>)> {
-        let seat = Seat(self.seat);
-        let own = self.says().into_iter().filter_map(|message| {
-            let Message::Vote(Signed { statement: said, .. }) = message else { return None };
-            (said.seat == seat).then_some((said.step, said.value))
+        let index = Seat(self.index);
+        let own = self.sent().into_iter().filter_map(|message| {
+            let Message::Vote(Signed { statement: item, .. }) = message else { return None };
+            (item.seat == index).then_some((item.step, item.value))
         });
         own.collect()
     }
 
-    fn liars(&mut self) -> Vec<u8> {
+    fn faulty(&mut self) -> Vec<u8> {
         let named = self.effects().into_iter().filter_map(|effect| {
-            let Effect::Accuse { liar, .. } = effect else { return None };
-            self.members.seat_of(liar).map(|seat| seat.0)
+            let Effect::Accuse { liar: byz, .. } = effect else { return None };
+            self.members.seat_of(byz).map(|index| index.0)
         });
         named.collect()
     }
 
-    fn hears(&mut self, from: u8, message: Message) {
+    fn receive(&mut self, from: u8, message: Message) {
         self.replica.receive(self.now, self.signers[usize::from(from)].key(), message);
     }
 
@@ -106,18 +106,18 @@ impl Member {
         step: Step,
         value: Option<Digest>,
     ) -> Signed {
-        let said = Statement { seat: Seat(by), height, round, step, value, lock: None };
-        self.members.council().sign(&self.signers[usize::from(by)], said)
+        let item = Statement { seat: Seat(by), height, round, step, value, lock: None };
+        self.members.council().sign(&self.signers[usize::from(by)], item)
     }
 
     /// Delivers a vote for the current height from its signer.
-    fn hears_vote(&mut self, by: u8, round: u32, step: Step, value: Option<Digest>) {
+    fn receive_vote(&mut self, by: u8, round: u32, step: Step, value: Option<Digest>) {
         let vote = self.signed(by, (self.replica.height(), round), step, value);
-        self.hears(by, Message::Vote(vote));
+        self.receive(by, Message::Vote(vote));
     }
 
     fn proposal(&self, batch: &Batch) -> (Message, Digest) {
-        let (body, value) = bodied(batch);
+        let (body, value) = encode(batch);
         let height = self.replica.height();
         let leader = self.members.council().proposer(height, 0);
         let signed = self.signed(leader.0, (height, 0), Step::Propose, Some(value));
@@ -125,10 +125,10 @@ impl Member {
     }
 
     /// Proposes `batch` and returns whether the member prevotes for it.
-    fn takes(&mut self, batch: &Batch) -> bool {
+    fn accepts(&mut self, batch: &Batch) -> bool {
         let (message, value) = self.proposal(batch);
         let leader = self.members.council().proposer(self.replica.height(), 0).0;
-        self.hears(leader, message);
+        self.receive(leader, message);
         match self.votes().as_slice() {
             [(Step::Prevote, voted)] => voted.map(|voted| assert_eq!(voted, value)).is_some(),
             other => panic!("{other:?}"),
@@ -143,10 +143,10 @@ impl Member {
     /// Like `learns`, but returns the effects.
     fn adopts(&mut self, commands: Vec<Bytes>) -> Vec<Effect> {
         let (height, parent) = (self.replica.height(), self.parent);
-        let (body, value) = bodied(&Batch { parent, commands, amendment: None });
+        let (body, value) = encode(&Batch { parent, commands, amendment: None });
         let votes = [1, 2, 3].map(|by| self.signed(by, (height, 0), Step::Precommit, Some(value)));
         let certificate = Certificate::of(0, value, &votes).unwrap();
-        self.hears((self.seat + 1) % 4, Message::Decided(Decision { certificate, body }));
+        self.receive((self.index + 1) % 4, Message::Decided(Decision { certificate, body }));
         assert_eq!(self.replica.height(), height + 1);
         self.parent = value;
         self.effects()
@@ -154,11 +154,11 @@ impl Member {
 
     /// Decides `heights` heights and returns those that caused a checkpoint.
     fn forgets(&mut self, heights: u64) -> Vec<u64> {
-        let anew = |height: &u64| {
+        let checkpoints = |height: &u64| {
             let effects = self.adopts(vec![command(&height.to_string())]);
             effects.iter().any(|effect| matches!(effect, Effect::Forget { .. }))
         };
-        (1..=heights).filter(anew).collect()
+        (1..=heights).filter(checkpoints).collect()
     }
 
     fn batch(&self, commands: Vec<Bytes>) -> Batch {
@@ -166,10 +166,10 @@ impl Member {
     }
 
     /// Advances one status interval and returns the status sent.
-    fn tells(&mut self) -> Option<Status> {
+    fn next_status(&mut self) -> Option<Status> {
         self.now += STATUS;
         self.replica.tick(self.now);
-        self.says().into_iter().find_map(|message| {
+        self.sent().into_iter().find_map(|message| {
             let Message::Status(status) = message else { return None };
             Some(status)
         })
@@ -182,7 +182,7 @@ impl Member {
         while let Some(due) = self.replica.poll_timeout().filter(|due| *due <= end) {
             self.now = self.now.max(due);
             self.replica.tick(self.now);
-            count += self.says().iter().filter(|said| matches!(said, Message::Status(_))).count();
+            count += self.sent().iter().filter(|item| matches!(item, Message::Status(_))).count();
         }
         self.now = end;
         count
@@ -201,10 +201,10 @@ fn wanted(members: &Members, change: Change) -> Amendment {
 }
 
 #[test]
-fn only_what_is_sound_gets_a_vote() {
-    let mut begun = Member::new(0);
-    begun.learns(vec![command("known")]);
-    let admit = wanted(&begun.members, Change::Admit(Signer::from_seed([5; 32]).key()));
+fn only_valid_batches_get_prevote() {
+    let mut initial = Member::new(0);
+    initial.learns(vec![command("known")]);
+    let admit = wanted(&initial.members, Change::Admit(Signer::from_seed([5; 32]).key()));
     let other = Change::Admit(Signer::from_seed([6; 32]).key());
     let forged = Amendment { change: other, ..admit.clone() };
     let many = |count: usize, bytes: usize| -> Vec<Bytes> {
@@ -212,33 +212,33 @@ fn only_what_is_sound_gets_a_vote() {
             |number: usize| [&number.to_be_bytes()[..], &vec![0; bytes - 8]].concat().into();
         (0..count).map(number).collect()
     };
-    let sound = begun.batch(vec![command("one")]);
-    let with = |commands| Batch { commands, ..sound.clone() };
-    for (what, batch, is_sound) in [
-        ("one command", sound.clone(), true),
+    let valid = initial.batch(vec![command("one")]);
+    let with = |commands| Batch { commands, ..valid.clone() };
+    for (what, batch, is_valid) in [
+        ("one command", valid.clone(), true),
         ("a change alone", Batch { amendment: Some(admit), ..with(Vec::new()) }, true),
         (
             "as much as may be",
             with(many(BATCH_BYTES_MAX / COMMAND_BYTES_MAX, COMMAND_BYTES_MAX)),
             true,
         ),
-        ("after something else", Batch { parent: Digest::of(b"else"), ..sound.clone() }, false),
+        ("after something else", Batch { parent: Digest::of(b"else"), ..valid.clone() }, false),
         ("nothing", with(Vec::new()), false),
         ("one thing twice", with(vec![command("one"), command("one")]), false),
         ("what was decided", with(vec![command("known")]), false),
         ("too many", with(many(4097, 8)), false),
         ("a large one", with(many(1, COMMAND_BYTES_MAX + 1)), false),
         ("too much", with(many(BATCH_BYTES_MAX / COMMAND_BYTES_MAX + 1, COMMAND_BYTES_MAX)), false),
-        ("an unauthorized change", Batch { amendment: Some(forged), ..sound.clone() }, false),
+        ("an unauthorized change", Batch { amendment: Some(forged), ..valid.clone() }, false),
     ] {
         let mut member = Member::new(0);
         member.learns(vec![command("known")]);
-        assert_eq!(member.takes(&batch), is_sound, "{what}");
+        assert_eq!(member.accepts(&batch), is_valid, "{what}");
     }
 }
 
 #[test]
-fn what_was_decided_long_ago_may_be_decided_again() {
+fn old_commands_leave_dedup_window() {
     for (heights, each) in [(1024, 1), (16, 4096)] {
         let mut member = Member::new(0);
         let commands = |height: usize| -> Vec<Bytes> {
@@ -246,15 +246,15 @@ fn what_was_decided_long_ago_may_be_decided_again() {
         };
         (0..heights).for_each(|height| member.learns(commands(height)));
         let again = member.batch(vec![command("0 0")]);
-        assert!(!member.takes(&again), "it is known after {heights} heights");
+        assert!(!member.accepts(&again), "it is known after {heights} heights");
         member.learns(commands(heights));
         let again = member.batch(vec![command("0 0")]);
-        assert!(member.takes(&again), "it is forgotten after {heights} heights and one");
+        assert!(member.accepts(&again), "it is forgotten after {heights} heights and one");
     }
 }
 
 #[test]
-fn it_knows_what_was_decided_at_which_height() {
+fn decided_commands_are_listed_by_height() {
     let mut member = Member::new(0);
     let [one, two, three] = ["one", "two", "three"].map(command);
     member.learns(vec![one.clone()]);
@@ -265,7 +265,7 @@ fn it_knows_what_was_decided_at_which_height() {
 }
 
 #[test]
-fn so_much_waits_and_no_more() {
+fn mempool_is_bounded() {
     let mut member = Member::new(1);
     let commands: Vec<Bytes> = (0..16_384).map(|number| command(&number.to_string())).collect();
     assert_eq!(member.replica.submit(member.now, &commands), Ok(()));
@@ -276,44 +276,44 @@ fn so_much_waits_and_no_more() {
 }
 
 #[test]
-fn who_leads_proposes_what_fits() {
+fn proposer_fills_batch_to_limit() {
     let mut member = Member::new(1);
     let commands: Vec<Bytes> = (0..20_u8).map(|number| Bytes::from(vec![number; 60_000])).collect();
     member.replica.submit(member.now, &commands).unwrap();
-    let said = member.says();
-    let outlined = said.iter().find_map(|message| {
+    let item = member.sent();
+    let outlined = item.iter().find_map(|message| {
         let Message::Outline { digests, .. } = message else { return None };
         Some(digests.len())
     });
-    assert_eq!(outlined, Some(BATCH_BYTES_MAX / 60_000), "{said:?}");
+    assert_eq!(outlined, Some(BATCH_BYTES_MAX / 60_000), "{item:?}");
 }
 
 #[test]
-fn a_proposal_needs_no_commands_that_are_there() {
+fn compact_proposal_uses_pending_commands() {
     let mut member = Member::new(0);
     let (one, other) = (command("one"), command("other"));
     let batch = member.batch(vec![other.clone(), one.clone()]);
     let (Message::Proposal { signed, .. }, value) = member.proposal(&batch) else { unreachable!() };
     let digests = batch.commands.iter().map(|command| Digest::of(command)).collect();
     let outline = Message::Outline { signed, digests, amendment: None, polka: None };
-    member.hears(2, Message::Commands(vec![one]));
+    member.receive(2, Message::Commands(vec![one]));
     member.votes();
-    member.hears(1, outline.clone());
+    member.receive(1, outline.clone());
     assert_eq!((member.votes(), member.replica.poll_timeout()), (vec![], Some(member.now)));
     member.replica.tick(member.now);
-    assert!(matches!(member.says()[..], [Message::Status(_)]), "it requests the full proposal");
-    member.hears(1, outline.clone());
+    assert!(matches!(member.sent()[..], [Message::Status(_)]), "it requests the full proposal");
+    member.receive(1, outline.clone());
     assert_ne!(member.replica.poll_timeout(), Some(member.now), "and does so once");
-    member.hears(2, Message::Commands(vec![other]));
-    member.hears(1, outline);
+    member.receive(2, Message::Commands(vec![other]));
+    member.receive(1, outline);
     assert_eq!(member.votes(), [(Step::Prevote, Some(value))]);
 }
 
 #[test]
-fn a_proposal_of_more_than_may_be_is_not_put_together() {
+fn oversized_compact_proposal_is_ignored() {
     let mut member = Member::new(0);
     let large = Bytes::from(vec![7; COMMAND_BYTES_MAX]);
-    member.hears(1, Message::Commands(vec![large.clone(), command("small")]));
+    member.receive(1, Message::Commands(vec![large.clone(), command("small")]));
     for (command, times) in [(large, 17), (command("small"), 4097)] {
         let batch = member.batch(vec![command.clone(); times]);
         let (Message::Proposal { signed, .. }, _value) = member.proposal(&batch) else {
@@ -321,35 +321,35 @@ fn a_proposal_of_more_than_may_be_is_not_put_together() {
         };
         member.effects();
         let digests = vec![Digest::of(&command); times];
-        member.hears(1, Message::Outline { signed, digests, amendment: None, polka: None });
+        member.receive(1, Message::Outline { signed, digests, amendment: None, polka: None });
         assert_eq!(member.effects(), [], "nothing is logged or sent");
     }
 }
 
 #[test]
-fn one_change_of_the_members_waits_at_a_time() {
+fn only_one_reconfiguration_is_pending() {
     let mut member = Member::new(0);
     let [one, other] = [5, 6]
         .map(|seed| wanted(&member.members, Change::Admit(Signer::from_seed([seed; 32]).key())));
     let forged = Amendment { change: other.change.clone(), ..one.clone() };
     let idle = member.replica.poll_timeout();
-    member.hears(1, Message::Amend(forged));
+    member.receive(1, Message::Amend(forged));
     assert_eq!(member.replica.poll_timeout(), idle, "nobody has signed it");
-    member.hears(1, Message::Amend(one.clone()));
+    member.receive(1, Message::Amend(one.clone()));
     assert!(member.replica.poll_timeout() < idle, "there is something to decide");
     assert_eq!(member.replica.amend(member.now, one), Ok(()));
     assert_eq!(member.replica.amend(member.now, other), Err(BadChange::Busy));
 }
 
 #[test]
-fn signatures_are_looked_at_where_they_may_change_something() {
+fn signatures_are_verified_lazily() {
     let mut member = Member::new(0);
     let batch = member.batch(vec![command("one")]);
-    assert!(member.takes(&batch));
+    assert!(member.accepts(&batch));
     let (_message, value) = member.proposal(&batch);
     let value = Some(value);
     let mut heard = |by, step| {
-        member.hears_vote(by, 0, step, value);
+        member.receive_vote(by, 0, step, value);
         (member.replica.signatures_checked(), member.votes())
     };
     assert_eq!(heard(1, Step::Prevote), (1, vec![]), "the proposal, and no vote yet");
@@ -361,53 +361,53 @@ fn signatures_are_looked_at_where_they_may_change_something() {
 }
 
 #[test]
-fn it_follows_two_to_a_later_round_but_not_far() {
+fn round_skip_needs_two_members_and_is_bounded() {
     let round = |member: &Member| {
         let shown = format!("{:?}", member.replica);
         shown.split("round: ").nth(1).unwrap().split(',').next().unwrap().parse::<u32>().unwrap()
     };
     for (later, reached) in [(2, 2), (16, 16), (17, 0)] {
         let mut member = Member::new(0);
-        member.hears_vote(1, later, Step::Prevote, None);
-        member.hears_vote(1, later, Step::Precommit, None);
+        member.receive_vote(1, later, Step::Prevote, None);
+        member.receive_vote(1, later, Step::Precommit, None);
         assert_eq!((round(&member), member.replica.signatures_checked()), (0, 0), "one may lie");
-        member.hears_vote(2, later, Step::Prevote, None);
+        member.receive_vote(2, later, Step::Prevote, None);
         assert_eq!(round(&member), reached);
     }
 }
 
 #[test]
-fn who_contradicts_himself_is_named_at_once() {
+fn equivocator_is_accused_at_once() {
     let [one, other] = [b"one", b"two"].map(|value| Some(Digest::of(value)));
     let mut member = Member::new(0);
-    member.hears_vote(1, 0, Step::Prevote, one);
-    assert_eq!(member.liars(), []);
-    member.hears_vote(1, 0, Step::Prevote, one);
-    assert_eq!(member.liars(), [], "a duplicate is not equivocation");
-    member.hears_vote(1, 0, Step::Prevote, other);
-    assert_eq!(member.liars(), [1]);
+    member.receive_vote(1, 0, Step::Prevote, one);
+    assert_eq!(member.faulty(), []);
+    member.receive_vote(1, 0, Step::Prevote, one);
+    assert_eq!(member.faulty(), [], "a duplicate is not equivocation");
+    member.receive_vote(1, 0, Step::Prevote, other);
+    assert_eq!(member.faulty(), [1]);
     // The conflicting vote may also be relayed by another member.
     let mut member = Member::new(0);
-    member.hears_vote(1, 0, Step::Prevote, one);
+    member.receive_vote(1, 0, Step::Prevote, one);
     let shown = member.signed(1, (1, 0), Step::Prevote, other);
-    member.hears(2, Message::Vote(shown));
-    assert_eq!(member.liars(), [1]);
+    member.receive(2, Message::Vote(shown));
+    assert_eq!(member.faulty(), [1]);
 }
 
 #[test]
-fn only_who_leads_proposes() {
+fn only_proposer_may_propose() {
     let mut member = Member::new(0);
-    let (body, value) = bodied(&member.batch(vec![command("one")]));
-    let (value, place) = (Some(value), (1, 0));
+    let (body, value) = encode(&member.batch(vec![command("one")]));
+    let (value, proc) = (Some(value), (1, 0));
     let propose = |signed| Message::Proposal { signed, body: body.clone(), polka: None };
-    let other = member.signed(2, place, Step::Propose, value);
-    let vote = member.signed(1, place, Step::Prevote, value);
-    let mut locked = member.signed(1, place, Step::Propose, value).statement;
+    let other = member.signed(2, proc, Step::Propose, value);
+    let vote = member.signed(1, proc, Step::Prevote, value);
+    let mut locked = member.signed(1, proc, Step::Propose, value).statement;
     locked.lock = Some(0);
     let locked = member.members.council().sign(&member.signers[1], locked);
-    let mut forged = member.signed(1, place, Step::Propose, value);
+    let mut forged = member.signed(1, proc, Step::Propose, value);
     forged.signature.0[0] ^= 1;
-    let changed = member.signed(1, place, Step::Propose, Some(Digest::of(b"other")));
+    let changed = member.signed(1, proc, Step::Propose, Some(Digest::of(b"other")));
     for (what, signed) in [
         ("another leads", other),
         ("a vote is no proposal", vote),
@@ -415,67 +415,67 @@ fn only_who_leads_proposes() {
         ("nobody has signed it", forged),
         ("it is of something else", changed),
     ] {
-        member.hears(1, propose(signed));
+        member.receive(1, propose(signed));
         assert_eq!(member.votes(), [], "{what}");
     }
-    member.hears(1, propose(member.signed(1, place, Step::Propose, value)));
+    member.receive(1, propose(member.signed(1, proc, Step::Propose, value)));
     assert_eq!(member.votes(), [(Step::Prevote, value)]);
 }
 
 #[test]
-fn who_leads_waits_for_something_to_propose() {
+fn proposer_waits_for_commands() {
     let mut member = Member::new(1);
-    member.hears_vote(2, 0, Step::Prevote, None);
+    member.receive_vote(2, 0, Step::Prevote, None);
     let is_proposal = |message: &Message| matches!(message, Message::Outline { .. });
-    assert!(!member.says().iter().any(is_proposal), "the other has something to decide");
+    assert!(!member.sent().iter().any(is_proposal), "the other has something to decide");
     member.replica.submit(member.now, &[command("one")]).unwrap();
-    assert!(member.says().iter().any(is_proposal));
+    assert!(member.sent().iter().any(is_proposal));
 }
 
 /// Measures the proposal timeout of the current height.
-fn patience(member: &mut Member) -> Duration {
-    let (begun, text) = (member.now, format!("{}", member.replica.height()));
-    member.hears(1, Message::Commands(vec![command(&text)]));
+fn proposal_timeout(member: &mut Member) -> Duration {
+    let (initial, text) = (member.now, format!("{}", member.replica.height()));
+    member.receive(1, Message::Commands(vec![command(&text)]));
     member.effects();
     loop {
         member.now = member.replica.poll_timeout().unwrap();
         member.replica.tick(member.now);
         if member.votes() == [(Step::Prevote, None)] {
-            return member.now.since(begun);
+            return member.now.since(initial);
         }
     }
 }
 
 #[test]
-fn who_has_let_its_turn_go_by_is_waited_for_less() {
+fn suspected_proposer_gets_shorter_timeout() {
     let ms = Duration::from_millis;
     let mut member = Member::new(0);
     let next_turn = |member: &mut Member| {
         (0..4).for_each(|nth| member.learns(vec![command(&format!("{nth} of {}", member.now))]));
     };
-    assert_eq!(patience(&mut member), ms(100));
+    assert_eq!(proposal_timeout(&mut member), ms(100));
     // The others vote nil, and the member does not wait for the suspected proposer.
-    member.hears_vote(2, 0, Step::Prevote, None);
-    member.hears_vote(3, 0, Step::Prevote, None);
+    member.receive_vote(2, 0, Step::Prevote, None);
+    member.receive_vote(3, 0, Step::Prevote, None);
     assert_eq!(member.votes(), [(Step::Precommit, None)]);
-    member.hears_vote(2, 0, Step::Precommit, None);
-    member.hears_vote(3, 0, Step::Precommit, None);
+    member.receive_vote(2, 0, Step::Precommit, None);
+    member.receive_vote(3, 0, Step::Precommit, None);
     assert_eq!(member.replica.poll_timeout(), Some(member.now), "the round is over");
     next_turn(&mut member);
-    assert_eq!(patience(&mut member), ms(25), "it was missing");
+    assert_eq!(proposal_timeout(&mut member), ms(25), "it was missing");
     next_turn(&mut member);
     let batch = member.batch(vec![command("again")]);
-    assert!(member.takes(&batch));
+    assert!(member.accepts(&batch));
     next_turn(&mut member);
-    assert_eq!(patience(&mut member), ms(100), "it is there again");
+    assert_eq!(proposal_timeout(&mut member), ms(100), "it is there again");
 }
 
 #[test]
-fn whoever_asks_again_and_again_is_answered_seldom() {
+fn status_replies_are_rate_limited() {
     let mut member = Member::with_window(0, 2);
     let status = |height| Message::Status(Status { height, heard: Vec::new(), named: 0 });
     let answers = |member: &mut Member, height| {
-        member.hears(1, status(height));
+        member.receive(1, status(height));
         let effects = member.effects();
         let shown = effects.iter().filter(|effect| {
             matches!(
@@ -491,90 +491,90 @@ fn whoever_asks_again_and_again_is_answered_seldom() {
     member.now += STATUS;
     assert_eq!(answers(&mut member, 1), 1);
     // Replies about the current height are larger, so their limit is lower.
-    member.hears(2, Message::Commands(vec![command("open")]));
+    member.receive(2, Message::Commands(vec![command("open")]));
     let batch = member.batch(vec![command("open")]);
-    assert!(member.takes(&batch));
+    assert!(member.accepts(&batch));
     let mut open = 0;
     for _time in 0..5 {
-        member.hears(2, status(4));
+        member.receive(2, status(4));
         open += usize::from(!member.effects().is_empty());
     }
     assert_eq!(open, 2);
 }
 
 #[test]
-fn what_is_decided_stays_at_hand_for_a_while_and_the_log_begins_anew() {
+fn recent_decisions_are_cached_and_log_is_checkpointed() {
     let mut member = Member::with_window(0, 2);
     assert_eq!(member.forgets(4), [1, 3]);
-    for (height, is_at_hand) in [(2, false), (3, true), (4, true)] {
-        member.hears(1, Message::Status(Status { height, heard: Vec::new(), named: 0 }));
+    for (height, is_cached) in [(2, false), (3, true), (4, true)] {
+        member.receive(1, Message::Status(Status { height, heard: Vec::new(), named: 0 }));
         let effects = member.effects();
         let recalls = effects.iter().any(|effect| matches!(effect, Effect::Recall { .. }));
-        assert_eq!(!recalls, is_at_hand, "height {height}");
+        assert_eq!(!recalls, is_cached, "height {height}");
     }
 }
 
 #[test]
-fn members_begin_their_logs_anew_one_after_the_other() {
-    let heights = [0, 1, 2, 3].map(|seat| Member::with_window(seat, 8).forgets(16));
+fn checkpoints_are_staggered() {
+    let heights = [0, 1, 2, 3].map(|index| Member::with_window(index, 8).forgets(16));
     assert_eq!(heights, [[7, 15], [5, 13], [3, 11], [1, 9]]);
 }
 
 #[test]
-fn who_is_late_asks_as_soon_as_it_knows_more() {
+fn lagging_member_sends_status_at_once() {
     let mut member = Member::new(0);
     member.learns(vec![command("one")]);
     assert_ne!(member.replica.poll_timeout(), Some(member.now), "it is not late");
-    member.hears(1, Message::Status(Status { height: 4, heard: Vec::new(), named: 0 }));
+    member.receive(1, Message::Status(Status { height: 4, heard: Vec::new(), named: 0 }));
     member.learns(vec![command("two")]);
     assert_eq!(member.replica.poll_timeout(), Some(member.now));
 }
 
 #[test]
-fn it_says_who_has_lied_and_proves_it_to_who_does_not_know() {
+fn evidence_is_sent_to_members_that_lack_it() {
     let mut member = Member::new(0);
     let [one, other] = [b"one", b"two"].map(|value| Some(Digest::of(value)));
-    for liar in [1, 3] {
-        member.hears_vote(liar, 0, Step::Prevote, one);
-        member.hears_vote(liar, 0, Step::Prevote, other);
+    for byz in [1, 3] {
+        member.receive_vote(byz, 0, Step::Prevote, one);
+        member.receive_vote(byz, 0, Step::Prevote, other);
     }
     member.effects();
     let proofs = |member: &mut Member, named| {
-        member.hears(1, Message::Status(Status { height: 1, heard: Vec::new(), named }));
-        member.says().iter().filter(|said| matches!(said, Message::Lie(_))).count()
+        member.receive(1, Message::Status(Status { height: 1, heard: Vec::new(), named }));
+        member.sent().iter().filter(|item| matches!(item, Message::Lie(_))).count()
     };
     assert_eq!([0b1010, 0b0010].map(|named| proofs(&mut member, named)), [0, 1]);
-    let named = member.tells().map(|status| status.named);
+    let named = member.next_status().map(|status| status.named);
     assert_eq!(named, Some(0b1010));
 }
 
 #[test]
-fn it_says_whom_it_has_heard() {
+fn status_lists_received_votes() {
     let mut member = Member::new(0);
     let batch = member.batch(vec![command("one")]);
-    assert!(member.takes(&batch));
-    member.hears_vote(2, 0, Step::Prevote, None);
-    member.hears_vote(3, 0, Step::Prevote, None);
+    assert!(member.accepts(&batch));
+    member.receive_vote(2, 0, Step::Prevote, None);
+    member.receive_vote(3, 0, Step::Prevote, None);
     member.effects();
-    let told = member.tells();
+    let output = member.next_status();
     let heard = vec![(0, [0b0010, 0b1101, 0b0001])];
-    assert_eq!(told, Some(Status { height: 1, heard, named: 0 }));
+    assert_eq!(output, Some(Status { height: 1, heard, named: 0 }));
 }
 
 #[test]
-fn a_late_word_against_the_decision_is_shown_to_all() {
+fn late_conflicting_vote_is_accused() {
     let mut member = Member::new(0);
     let batch = member.batch(vec![command("one")]);
-    assert!(member.takes(&batch));
+    assert!(member.accepts(&batch));
     let value = Some(member.proposal(&batch).1);
     for step in [Step::Prevote, Step::Precommit] {
-        (1..3).for_each(|by| member.hears_vote(by, 0, step, value));
+        (1..3).for_each(|by| member.receive_vote(by, 0, step, value));
     }
     assert_eq!(member.replica.height(), 2);
     member.effects();
     let late = |member: &mut Member, round, value: Option<Digest>| {
         let vote = member.signed(3, (1, round), Step::Precommit, value);
-        member.hears(3, Message::Vote(vote));
+        member.receive(3, Message::Vote(vote));
         member.effects()
     };
     let shown = |effects: Vec<Effect>| {
@@ -587,64 +587,64 @@ fn a_late_word_against_the_decision_is_shown_to_all() {
 }
 
 #[test]
-fn a_stray_is_shown_once() {
+fn dissenting_vote_is_relayed_once() {
     let mut member = Member::new(0);
     let batch = member.batch(vec![command("one")]);
-    assert!(member.takes(&batch));
+    assert!(member.accepts(&batch));
     let value = Some(member.proposal(&batch).1);
     for step in [Step::Prevote, Step::Precommit] {
-        (1..3).for_each(|by| member.hears_vote(by, 0, step, value));
+        (1..3).for_each(|by| member.receive_vote(by, 0, step, value));
     }
     member.effects();
     let stray = member.signed(3, (1, 0), Step::Precommit, Some(Digest::of(b"other")));
-    member.hears(3, Message::Vote(stray));
-    assert_eq!(member.says(), [Message::Vote(stray)]);
-    member.hears(3, Message::Vote(stray));
-    assert_eq!(member.says(), []);
+    member.receive(3, Message::Vote(stray));
+    assert_eq!(member.sent(), [Message::Vote(stray)]);
+    member.receive(3, Message::Vote(stray));
+    assert_eq!(member.sent(), []);
 }
 
 #[test]
-fn what_comes_early_is_kept_for_the_next_height() {
+fn early_messages_are_buffered_for_next_height() {
     // Messages buffered per member.
     const EARLY: u32 = 64;
-    for (before, is_kept) in [(EARLY - 1, true), (EARLY, false)] {
+    for (before, is_buffered) in [(EARLY - 1, true), (EARLY, false)] {
         let mut member = Member::new(0);
-        let (_body, first) = bodied(&member.batch(vec![command("one")]));
+        let (_body, first) = encode(&member.batch(vec![command("one")]));
         let next = Batch { parent: first, commands: vec![command("two")], amendment: None };
-        let (body, value) = bodied(&next);
+        let (body, value) = encode(&next);
         for round in 0..before {
             let noise = member.signed(2, (2, round), Step::Prevote, None);
-            member.hears(2, Message::Vote(noise));
+            member.receive(2, Message::Vote(noise));
         }
         let signed = member.signed(2, (2, 0), Step::Propose, Some(value));
-        member.hears(2, Message::Proposal { signed, body, polka: None });
+        member.receive(2, Message::Proposal { signed, body, polka: None });
         member.effects();
         let votes = [1, 2, 3].map(|by| member.signed(by, (1, 0), Step::Precommit, Some(first)));
         let certificate = Certificate::of(0, first, &votes).unwrap();
-        let (body, _value) = bodied(&member.batch(vec![command("one")]));
-        member.hears(1, Message::Decided(Decision { certificate, body }));
+        let (body, _value) = encode(&member.batch(vec![command("one")]));
+        member.receive(1, Message::Decided(Decision { certificate, body }));
         let voted = member.votes().contains(&(Step::Prevote, Some(value)));
-        assert_eq!(voted, is_kept, "after {before} others");
+        assert_eq!(voted, is_buffered, "after {before} others");
     }
 }
 
 #[test]
-fn a_member_that_is_idle_says_so_seldom() {
+fn idle_member_sends_status_less_often() {
     let second = Duration::from_secs(1);
     let mut member = Member::new(0);
     assert_eq!(member.statuses(10 * second), 10);
     let status = |height| Message::Status(Status { height, heard: Vec::new(), named: 0 });
-    member.hears(1, status(1));
+    member.receive(1, status(1));
     member.effects();
     assert_eq!(member.statuses(10 * second), 10, "the other is no further");
-    member.hears(1, Message::Commands(Vec::new()));
+    member.receive(1, Message::Commands(Vec::new()));
     assert_eq!(member.statuses(10 * second), 10, "there is nothing to decide");
-    member.hears(1, status(2));
+    member.receive(1, status(2));
     member.effects();
     assert_eq!(member.replica.poll_timeout(), Some(member.now + STATUS), "it is late");
     assert_eq!(member.statuses(second), 10);
     let mut member = Member::new(0);
-    member.hears(1, Message::Commands(vec![command("one")]));
+    member.receive(1, Message::Commands(vec![command("one")]));
     assert_eq!(member.statuses(second), 10, "there is something to decide");
 }
 
@@ -656,7 +656,7 @@ struct Older {
 }
 
 #[test]
-fn who_names_nobody_is_read_by_older_members() {
+fn status_without_accused_matches_old_encoding() {
     let status = |named| Status { height: 7, heard: vec![(0, [1, 2, 3])], named };
     let older = cbor::encode(&Older { height: 7, heard: vec![(0, [1, 2, 3])] });
     assert_eq!(cbor::encode(&status(0)), older);

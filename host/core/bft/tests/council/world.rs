@@ -12,7 +12,7 @@ use quorate_proof::council::{Seat, Signer, VoteKey};
 use quorate_types::rng::Rng;
 use quorate_types::{Character, Time};
 
-use crate::judges::Judges;
+use crate::checker::Checker;
 
 /// A small checkpoint interval, so that lagging members need the archive.
 const WINDOW: u64 = 3;
@@ -27,23 +27,23 @@ enum Event {
     /// A process's clock jumps forward by this many microseconds.
     Jumps(usize, u64),
     /// A process crashes as soon as it has an unsynced record.
-    Ambush(usize),
+    CrashUnsynced(usize),
     Submits,
     /// The operator submits a reconfiguration.
-    Amends,
+    Reconfigure,
     /// Clients retry their commands.
-    Repeats,
+    Retry,
 }
 
 /// A process with a key; a twin has two processes. A genesis member's validator index is its
 /// number. The other processes follow and may become members.
-struct Place {
-    seat: Seat,
-    liar: Option<Liar>,
+struct Process {
+    index: Seat,
+    byz: Option<Liar>,
     /// Restricts the process to even or odd validators.
     parity: Option<u8>,
     replica: Option<Replica>,
-    life: u32,
+    boot: u32,
     /// The number of purged records.
     forgotten: u64,
     records: Vec<Record>,
@@ -61,9 +61,9 @@ struct Place {
     ahead: Duration,
 }
 
-impl Place {
-    fn character(&self) -> Option<Character> {
-        self.liar.as_ref().map(Liar::character)
+impl Process {
+    fn kind(&self) -> Option<Character> {
+        self.byz.as_ref().map(Liar::character)
     }
 
     fn written(&self) -> u64 {
@@ -78,22 +78,22 @@ pub(crate) struct World {
     members: Members,
     operator: Signer,
     signers: Vec<Signer>,
-    places: Vec<Place>,
+    procs: Vec<Process>,
     queue: BTreeMap<(Time, u64), Event>,
     events: u64,
     loss_ppm: u32,
     slowest_us: u64,
-    parted: bool,
+    split: bool,
     /// The length of a partition phase; zero without a plan.
     phase: Duration,
     /// Whether all processes lose power at the next reported decision.
     blackout: bool,
     /// Whether fault injection has ended.
-    peaceful: bool,
+    stable: bool,
     commands: Vec<Bytes>,
     trace: u64,
     faults: Faults,
-    pub(crate) judges: Judges,
+    pub(crate) checker: Checker,
 }
 
 impl World {
@@ -104,7 +104,7 @@ impl World {
     /// A council, plus followers that may join it.
     pub(crate) fn with_followers(members: u8, followers: u8, rng: Rng) -> Self {
         let signers: Vec<Signer> =
-            (0..members + followers).map(|seat| Signer::from_seed([seat + 1; 32])).collect();
+            (0..members + followers).map(|index| Signer::from_seed([index + 1; 32])).collect();
         let keys: Vec<VoteKey> = signers.iter().map(Signer::key).collect();
         let operator = Signer::from_seed([255; 32]);
         let genesis = Genesis {
@@ -112,40 +112,40 @@ impl World {
             members: keys[..usize::from(members)].to_vec(),
             operators: vec![operator.key()],
         };
-        let begun = genesis.begin().unwrap();
+        let initial = genesis.begin().unwrap();
         let mut world = Self {
             now: Time::from_millis(1),
             rng,
-            judges: Judges::new(begun.clone(), keys),
-            members: begun,
+            checker: Checker::new(initial.clone(), keys),
+            members: initial,
             operator,
             signers,
-            places: Vec::new(),
+            procs: Vec::new(),
             queue: BTreeMap::new(),
             events: 0,
             loss_ppm: 0,
             slowest_us: 500,
-            parted: false,
+            split: false,
             phase: Duration::ZERO,
             blackout: false,
-            peaceful: false,
+            stable: false,
             commands: Vec::new(),
             trace: 0,
             faults: Faults::default(),
         };
-        for seat in 0..members + followers {
-            world.add(Seat(seat), None);
+        for index in 0..members + followers {
+            world.add(Seat(index), None);
         }
         world
     }
 
-    fn add(&mut self, seat: Seat, parity: Option<u8>) {
-        let place = Place {
-            seat,
-            liar: None,
+    fn add(&mut self, index: Seat, parity: Option<u8>) {
+        let proc = Process {
+            index,
+            byz: None,
             parity,
             replica: None,
-            life: 0,
+            boot: 0,
             forgotten: 0,
             records: Vec::new(),
             marks: BTreeMap::new(),
@@ -157,8 +157,8 @@ impl World {
             wakes_at: None,
             ahead: Duration::ZERO,
         };
-        self.places.push(place);
-        self.after(0, Event::Starts(self.places.len() - 1));
+        self.procs.push(proc);
+        self.after(0, Event::Starts(self.procs.len() - 1));
     }
 
     fn after(&mut self, us: u64, event: Event) {
@@ -167,37 +167,37 @@ impl World {
     }
 
     /// Injects these bugs into all members.
-    pub(crate) fn plant(&mut self, faults: Faults) {
+    pub(crate) fn inject(&mut self, faults: Faults) {
         self.faults = faults;
     }
 
     /// Makes a member Byzantine.
-    pub(crate) fn corrupt(&mut self, seat: u8, character: Character) {
-        let at = usize::from(seat);
-        self.judges.lies(Seat(seat));
-        self.places[at].liar = Some(self.liar(at, character));
-        if character == Character::Twin {
-            self.places[at].parity = Some(0);
-            self.add(Seat(seat), Some(1));
-            self.places.last_mut().unwrap().liar = Some(self.liar(at, character));
+    pub(crate) fn corrupt(&mut self, index: u8, kind: Character) {
+        let at = usize::from(index);
+        self.checker.mark_byzantine(Seat(index));
+        self.procs[at].byz = Some(self.byz(at, kind));
+        if kind == Character::Twin {
+            self.procs[at].parity = Some(0);
+            self.add(Seat(index), Some(1));
+            self.procs.last_mut().unwrap().byz = Some(self.byz(at, kind));
         }
     }
 
-    fn liar(&mut self, at: usize, character: Character) -> Liar {
-        Liar::new(character, self.signers[at].clone(), self.rng.fork())
+    fn byz(&mut self, at: usize, kind: Character) -> Liar {
+        Liar::new(kind, self.signers[at].clone(), self.rng.fork())
     }
 
     /// Partitions the honest members by the parity of their index.
-    pub(crate) fn part(&mut self) {
-        self.parted = true;
+    pub(crate) fn partition(&mut self) {
+        self.split = true;
     }
 
     /// Runs a partition plan. Each of `sides` is one phase, with a bit per process. The network
     /// heals after the last phase.
-    pub(crate) fn part_by(&mut self, phase: Duration, sides: &[u16]) {
+    pub(crate) fn run_partitions(&mut self, phase: Duration, sides: &[u16]) {
         self.phase = phase;
-        for (at, place) in self.places.iter_mut().enumerate() {
-            place.sides = sides.iter().map(|bits| bits >> at & 1 == 1).collect();
+        for (at, proc) in self.procs.iter_mut().enumerate() {
+            proc.sides = sides.iter().map(|bits| bits >> at & 1 == 1).collect();
         }
         self.after(0, Event::Submits);
         let end = self.now + phase * u32::try_from(sides.len()).unwrap();
@@ -207,19 +207,19 @@ impl World {
     /// Schedules `changes` reconfigurations, evenly spread over `span`.
     pub(crate) fn amend(&mut self, changes: u64, span: Duration) {
         let apart = u64::try_from(span.as_micros()).unwrap() / changes;
-        (0..changes).for_each(|change| self.after(change * apart, Event::Amends));
+        (0..changes).for_each(|change| self.after(change * apart, Event::Reconfigure));
     }
 
     /// Restores a replica from a log that lacks its last `records` records.
-    pub(crate) fn put_old_log_back(&self, at: usize, records: usize) -> Result<Replica, BadLog> {
-        let place = &self.places[at];
-        let older = place.records.len().saturating_sub(records);
-        let config = self.config(place);
-        Replica::restored(config, place.forgotten, place.records[..older].iter().cloned())
+    pub(crate) fn restore_stale_log(&self, at: usize, records: usize) -> Result<Replica, BadLog> {
+        let proc = &self.procs[at];
+        let older = proc.records.len().saturating_sub(records);
+        let config = self.config(proc);
+        Replica::restored(config, proc.forgotten, proc.records[..older].iter().cloned())
     }
 
     /// Runs with client commands, message loss, delays and crashes.
-    pub(crate) fn trouble(&mut self, span: Duration) {
+    pub(crate) fn run_faulty(&mut self, span: Duration) {
         self.loss_ppm = u32::try_from(self.rng.below(200_000)).unwrap();
         self.slowest_us = 100 + self.rng.below(10_000);
         let span_us = u64::try_from(span.as_micros()).unwrap();
@@ -227,46 +227,49 @@ impl World {
             let at = self.rng.below(span_us);
             self.after(at, Event::Submits);
         }
-        for place in 0..self.places.len() {
-            let forgets = self.places[place].character() == Some(Character::Amnesiac);
+        for proc in 0..self.procs.len() {
+            let forgets = self.procs[proc].kind() == Some(Character::Amnesiac);
             for _crash in 0..if forgets { 4 } else { self.rng.below(3) } {
                 let at = self.rng.below(span_us);
                 let ambush = self.rng.chance(700_000);
-                self.after(at, if ambush { Event::Ambush(place) } else { Event::Crashes(place) });
+                self.after(
+                    at,
+                    if ambush { Event::CrashUnsynced(proc) } else { Event::Crashes(proc) },
+                );
             }
         }
         self.blackout = self.rng.chance(500_000);
         if self.rng.chance(300_000) {
-            let (place, at) = (self.anybody(), self.rng.below(span_us));
+            let (proc, at) = (self.random_process(), self.rng.below(span_us));
             let by = self.rng.below(10_000_000);
-            self.after(at, Event::Jumps(place, by));
+            self.after(at, Event::Jumps(proc, by));
         }
         let end = self.now + span;
         self.run(end, |_world| false);
     }
 
     /// Runs with only Byzantine faults. All submitted commands must be decided in this time.
-    pub(crate) fn peace(&mut self, within: Duration) {
-        (self.loss_ppm, self.slowest_us, self.peaceful) = (0, 1_000, true);
+    pub(crate) fn run_stable(&mut self, timeout: Duration) {
+        (self.loss_ppm, self.slowest_us, self.stable) = (0, 1_000, true);
         for command in 0..2 {
             self.after(command * 100_000, Event::Submits);
         }
-        for time in 1..within.as_secs() {
-            self.after(time * 500_000, Event::Repeats);
+        for time in 1..timeout.as_secs() {
+            self.after(time * 500_000, Event::Retry);
         }
-        let asked = self.now + Duration::from_millis(500);
-        let end = self.now + within;
-        self.run(end, |world| world.now > asked && world.judges.all_done());
-        if !self.judges.all_done() {
-            self.judges.late();
+        let requested = self.now + Duration::from_millis(500);
+        let end = self.now + timeout;
+        self.run(end, |world| world.now > requested && world.checker.all_done());
+        if !self.checker.all_done() {
+            self.checker.late();
         }
     }
 
     /// Whether every honest member accuses this member in time.
-    pub(crate) fn names(&mut self, liar: u8, within: Duration) -> bool {
-        let end = self.now + within;
-        self.run(end, |world| world.judges.all_name(Seat(liar)));
-        self.judges.all_name(Seat(liar))
+    pub(crate) fn is_accused(&mut self, byz: u8, timeout: Duration) -> bool {
+        let end = self.now + timeout;
+        self.run(end, |world| world.checker.all_accuse(Seat(byz)));
+        self.checker.all_accuse(Seat(byz))
     }
 
     pub(crate) fn trace(&self) -> u64 {
@@ -274,16 +277,15 @@ impl World {
     }
 
     /// Describes the state of every process.
-    pub(crate) fn told(&self) -> String {
-        let place = |place: &Place| {
-            format!("{}: {:?} {:?}\n", place.seat, place.character(), place.replica)
-        };
-        self.places.iter().map(place).collect()
+    pub(crate) fn describe(&self) -> String {
+        let proc =
+            |proc: &Process| format!("{}: {:?} {:?}\n", proc.index, proc.kind(), proc.replica);
+        self.procs.iter().map(proc).collect()
     }
 
     fn run(&mut self, end: Time, done: impl Fn(&Self) -> bool) {
         while let Some(((at, number), event)) = self.queue.pop_first() {
-            if at > end || self.judges.broken().is_some() {
+            if at > end || self.checker.violation().is_some() {
                 self.queue.insert((at, number), event);
                 self.now = end;
                 return;
@@ -302,63 +304,63 @@ impl World {
             Event::Arrives(at, from, message) => {
                 self.act(at, |replica, now| replica.receive(now, from, *message));
             }
-            Event::Wakes(at, life) if self.places[at].life == life => {
-                self.places[at].wakes_at = None;
+            Event::Wakes(at, boot) if self.procs[at].boot == boot => {
+                self.procs[at].wakes_at = None;
                 self.act(at, |replica, now| {
                     if replica.poll_timeout().is_some_and(|due| due <= now) {
                         replica.tick(now);
                     }
                 });
             }
-            Event::Synced(at, life, records) if self.places[at].life == life => {
-                let place = &mut self.places[at];
-                place.durable = place.durable.max(records);
-                let later = place.marks.split_off(&(records + 1));
-                let marked = std::mem::replace(&mut place.marks, later).into_values().max();
-                place.guard = place.guard.max(marked);
-                let held = std::mem::take(&mut self.places[at].held);
+            Event::Synced(at, boot, records) if self.procs[at].boot == boot => {
+                let proc = &mut self.procs[at];
+                proc.durable = proc.durable.max(records);
+                let later = proc.marks.split_off(&(records + 1));
+                let marked = std::mem::replace(&mut proc.marks, later).into_values().max();
+                proc.guard = proc.guard.max(marked);
+                let held = std::mem::take(&mut self.procs[at].held);
                 let (free, held) = held.into_iter().partition(|(after, _effect)| *after <= records);
-                self.places[at].held = held;
+                self.procs[at].held = held;
                 let free: Vec<(u64, Effect)> = free;
-                free.into_iter().for_each(|(_after, effect)| self.carry_out(at, effect));
+                free.into_iter().for_each(|(_after, effect)| self.execute(at, effect));
             }
             Event::Wakes(..) | Event::Synced(..) => {}
             Event::Starts(at) => self.starts(at),
             Event::Crashes(at) => self.crashes(at),
             Event::Jumps(at, us) => {
-                self.places[at].ahead += Duration::from_micros(us);
+                self.procs[at].ahead += Duration::from_micros(us);
                 self.act(at, Replica::tick);
             }
-            Event::Ambush(at) => {
-                let place = &self.places[at];
-                if place.replica.is_some() && place.durable < place.written() {
+            Event::CrashUnsynced(at) => {
+                let proc = &self.procs[at];
+                if proc.replica.is_some() && proc.durable < proc.written() {
                     self.crashes(at);
-                } else if !self.peaceful {
-                    self.after(100, Event::Ambush(at));
+                } else if !self.stable {
+                    self.after(100, Event::CrashUnsynced(at));
                 }
             }
             Event::Submits => {
                 let command = Bytes::from(format!("command {}", self.commands.len()));
-                self.judges.submitted(&command);
+                self.checker.submitted(&command);
                 self.commands.push(command.clone());
-                let asked = self.anybody();
-                self.act(asked, |replica, now| replica.submit(now, &[command]).unwrap());
+                let requested = self.random_process();
+                self.act(requested, |replica, now| replica.submit(now, &[command]).unwrap());
             }
-            Event::Amends => {
+            Event::Reconfigure => {
                 let change = self.change();
-                let members = self.judges.newest();
+                let members = self.checker.newest();
                 let signed = members.sign(&change, &self.operator).unwrap();
                 let warrant = members.warrant(&change, &[signed]).unwrap();
                 let amendment = Amendment { change, warrant };
-                for at in 0..self.places.len() {
+                for at in 0..self.procs.len() {
                     let amendment = amendment.clone();
                     // The change may be invalid, another may be pending, or the member may lag.
                     self.act(at, |replica, now| replica.amend(now, amendment).unwrap_or(()));
                 }
             }
-            Event::Repeats => {
+            Event::Retry => {
                 for command in self.commands.clone() {
-                    for at in 0..self.places.len() {
+                    for at in 0..self.procs.len() {
                         let command = command.clone();
                         self.act(at, |replica, now| replica.submit(now, &[command]).unwrap());
                     }
@@ -368,22 +370,22 @@ impl World {
     }
 
     /// A random process.
-    fn anybody(&mut self) -> usize {
-        let places = u64::try_from(self.places.len()).unwrap();
-        usize::try_from(self.rng.below(places)).unwrap()
+    fn random_process(&mut self) -> usize {
+        let procs = u64::try_from(self.procs.len()).unwrap();
+        usize::try_from(self.rng.below(procs)).unwrap()
     }
 
     /// A random change to the latest validator set, not necessarily a valid one.
     fn change(&mut self) -> Change {
-        let members = self.judges.newest().council().members.clone();
+        let members = self.checker.newest().council().members.clone();
         let keys: Vec<VoteKey> = self.signers.iter().map(Signer::key).collect();
         let (inside, outside): (Vec<_>, Vec<_>) =
             keys.into_iter().partition(|key| members.contains(key));
-        let mut drawn = |keys: &[VoteKey]| {
+        let mut random = |keys: &[VoteKey]| {
             let count = u64::try_from(keys.len()).unwrap().max(1);
             keys.get(usize::try_from(self.rng.below(count)).unwrap()).copied()
         };
-        match (drawn(&inside), drawn(&outside), self.rng.below(4)) {
+        match (random(&inside), random(&outside), self.rng.below(4)) {
             (Some(old), Some(new), 0) => Change::Replace(old, new),
             (Some(_), Some(new), 1 | 2) => Change::Admit(new),
             (Some(old), ..) => Change::Evict(old),
@@ -391,11 +393,11 @@ impl World {
         }
     }
 
-    fn config(&self, place: &Place) -> Config {
+    fn config(&self, proc: &Process) -> Config {
         Config {
             members: self.members.clone(),
-            signer: self.signers[usize::from(place.seat.0)].clone(),
-            guard: place.guard,
+            signer: self.signers[usize::from(proc.index.0)].clone(),
+            guard: proc.guard,
             pace: Pace::default(),
             window: WINDOW,
             faults: self.faults,
@@ -403,136 +405,136 @@ impl World {
     }
 
     fn starts(&mut self, at: usize) {
-        let config = self.config(&self.places[at]);
-        let place = &mut self.places[at];
-        let records = place.records.iter().cloned();
-        let restored = Replica::restored(config, place.forgotten, records);
-        place.replica = Some(restored.expect("its own log"));
+        let config = self.config(&self.procs[at]);
+        let proc = &mut self.procs[at];
+        let records = proc.records.iter().cloned();
+        let restored = Replica::restored(config, proc.forgotten, records);
+        proc.replica = Some(restored.expect("its own log"));
         self.act(at, |_replica, _now| {});
     }
 
     fn crashes(&mut self, at: usize) {
-        let place = &mut self.places[at];
-        if place.replica.take().is_none() {
+        let proc = &mut self.procs[at];
+        if proc.replica.take().is_none() {
             return;
         }
-        place.life += 1;
-        place.wakes_at = None;
-        place.held.clear();
+        proc.boot += 1;
+        proc.wakes_at = None;
+        proc.held.clear();
         // Some unsynced records may survive the crash.
-        let (durable, all) = (place.durable, place.written());
+        let (durable, all) = (proc.durable, proc.written());
         let mut left = durable + self.rng.below(all - durable + 1);
-        if place.character() == Some(Character::Amnesiac) {
-            (left, place.forgotten, place.guard) = (0, 0, None);
+        if proc.kind() == Some(Character::Amnesiac) {
+            (left, proc.forgotten, proc.guard) = (0, 0, None);
         }
-        place.records.truncate(usize::try_from(left - place.forgotten).unwrap());
-        place.marks.clear();
-        place.durable = left;
+        proc.records.truncate(usize::try_from(left - proc.forgotten).unwrap());
+        proc.marks.clear();
+        proc.durable = left;
         let away = 1_000 + self.rng.below(300_000);
         self.after(away, Event::Starts(at));
     }
 
     /// Calls into a replica and executes the resulting effects.
     fn act(&mut self, at: usize, what: impl FnOnce(&mut Replica, Time)) {
-        let now = self.now + self.places[at].ahead;
-        let Some(replica) = &mut self.places[at].replica else { return };
+        let now = self.now + self.procs[at].ahead;
+        let Some(replica) = &mut self.procs[at].replica else { return };
         what(replica, now);
-        while let Some(effect) = self.places[at].replica.as_mut().and_then(Replica::poll_effect) {
+        while let Some(effect) = self.procs[at].replica.as_mut().and_then(Replica::poll_effect) {
             match effect {
                 Effect::Log { record, mark } => {
-                    let place = &mut self.places[at];
-                    place.records.push(record);
-                    let (life, records) = (place.life, place.written());
-                    place.marks.extend(mark.map(|mark| (records, mark)));
-                    let takes = 50 + self.rng.below(1_000);
-                    self.after(takes, Event::Synced(at, life, records));
+                    let proc = &mut self.procs[at];
+                    proc.records.push(record);
+                    let (boot, records) = (proc.boot, proc.written());
+                    proc.marks.extend(mark.map(|mark| (records, mark)));
+                    let accepts = 50 + self.rng.below(1_000);
+                    self.after(accepts, Event::Synced(at, boot, records));
                 }
                 Effect::Send { after, .. } | Effect::Decided { after, .. }
-                    if after > self.places[at].durable =>
+                    if after > self.procs[at].durable =>
                 {
-                    self.places[at].held.push((after, effect));
+                    self.procs[at].held.push((after, effect));
                 }
-                Effect::Forget { before } if before > self.places[at].durable => {
-                    self.places[at].held.push((before, effect));
+                Effect::Forget { before } if before > self.procs[at].durable => {
+                    self.procs[at].held.push((before, effect));
                 }
                 free @ (Effect::Send { .. }
                 | Effect::Decided { .. }
                 | Effect::Forget { .. }
                 | Effect::Recall { .. }
                 | Effect::Accuse { .. }) => {
-                    self.carry_out(at, free);
+                    self.execute(at, free);
                 }
             }
         }
-        let place = &mut self.places[at];
-        let due = place.replica.as_ref().and_then(Replica::poll_timeout);
+        let proc = &mut self.procs[at];
+        let due = proc.replica.as_ref().and_then(Replica::poll_timeout);
         // After a restart, messages may arrive before the replayed outputs run.
         let soon = Duration::from_micros(1 + self.rng.below(200));
         let due = due.map(|due| due.max(now + soon));
-        if let Some(due) = due.filter(|due| place.wakes_at.is_none_or(|at| *due < at)) {
-            place.wakes_at = Some(due);
-            let life = place.life;
+        if let Some(due) = due.filter(|due| proc.wakes_at.is_none_or(|at| *due < at)) {
+            proc.wakes_at = Some(due);
+            let boot = proc.boot;
             let us = u64::try_from(due.since(now).as_micros()).unwrap();
-            self.after(us, Event::Wakes(at, life));
+            self.after(us, Event::Wakes(at, boot));
         }
     }
 
-    fn carry_out(&mut self, at: usize, effect: Effect) {
-        let seat = self.places[at].seat;
-        let is_honest = self.places[at].liar.is_none();
+    fn execute(&mut self, at: usize, effect: Effect) {
+        let index = self.procs[at].index;
+        let is_honest = self.procs[at].byz.is_none();
         match effect {
             Effect::Send { to: key, message, .. } => {
                 let Some(to) = self.signers.iter().position(|signer| signer.key() == key) else {
                     unreachable!("every key belongs to a process")
                 };
                 let to = Seat(u8::try_from(to).unwrap());
-                let Some(liar) = &mut self.places[at].liar else {
-                    self.judges.hears(seat, &message);
+                let Some(byz) = &mut self.procs[at].byz else {
+                    self.checker.receive(index, &message);
                     return self.send(at, to, message);
                 };
-                let character = liar.character();
-                let lies = liar.says(self.members.council(), seat, to, message.clone());
+                let kind = byz.character();
+                let tampered = byz.says(self.members.council(), index, to, message.clone());
                 // A twin misbehaves once its other copy has sent too, and an amnesiac once it has
                 // restarted.
                 let is_other =
-                    |one: &Place| one.seat == seat && one.parity != self.places[at].parity;
-                let has_spoken = |one: &Place| one.liar.as_ref().is_some_and(Liar::has_spoken);
-                let is_misdeed = lies != [message]
-                    || self.places.iter().any(|one| is_other(one) && has_spoken(one))
-                    || character == Character::Amnesiac && self.places[at].life > 0;
-                if is_misdeed && self.judges.is_honest(to) {
-                    self.judges.misdeed();
+                    |one: &Process| one.index == index && one.parity != self.procs[at].parity;
+                let has_spoken = |one: &Process| one.byz.as_ref().is_some_and(Liar::has_spoken);
+                let is_fault = tampered != [message]
+                    || self.procs.iter().any(|one| is_other(one) && has_spoken(one))
+                    || kind == Character::Amnesiac && self.procs[at].boot > 0;
+                if is_fault && self.checker.is_honest(to) {
+                    self.checker.record_fault();
                 }
-                lies.into_iter().for_each(|lie| self.send(at, to, lie));
+                tampered.into_iter().for_each(|lie| self.send(at, to, lie));
             }
             Effect::Decided { decision, .. } => {
                 if std::mem::take(&mut self.blackout) {
-                    (0..self.places.len()).for_each(|place| self.after(0, Event::Crashes(place)));
+                    (0..self.procs.len()).for_each(|proc| self.after(0, Event::Crashes(proc)));
                 }
                 let height = decision.certificate.height;
-                let is_early = self.places[at].marks.values().any(|mark| mark.height == height);
+                let is_early = self.procs[at].marks.values().any(|mark| mark.height == height);
                 if is_honest && is_early {
-                    self.judges.early(seat, &decision.certificate);
+                    self.checker.early(index, &decision.certificate);
                 }
                 if is_honest {
-                    self.judges.decides(seat, &decision, &decision.commands());
+                    self.checker.decides(index, &decision, &decision.commands());
                 }
-                self.places[at].archive.insert(decision.certificate.height, decision);
+                self.procs[at].archive.insert(decision.certificate.height, decision);
             }
             Effect::Forget { before } => {
-                let place = &mut self.places[at];
-                place.records.drain(..usize::try_from(before - 1 - place.forgotten).unwrap());
-                place.forgotten = before - 1;
+                let proc = &mut self.procs[at];
+                proc.records.drain(..usize::try_from(before - 1 - proc.forgotten).unwrap());
+                proc.forgotten = before - 1;
             }
             Effect::Recall { to, height } => {
-                let decision = self.places[at].archive.get(&height).cloned();
+                let decision = self.procs[at].archive.get(&height).cloned();
                 if let Some(decision) = decision {
                     let message = Message::Decided(decision);
-                    self.carry_out(at, Effect::Send { to, message, after: 0 });
+                    self.execute(at, Effect::Send { to, message, after: 0 });
                 }
             }
-            Effect::Accuse { liar, evidence } if is_honest => {
-                self.judges.accuses(seat, liar, &evidence);
+            Effect::Accuse { liar: byz, evidence } if is_honest => {
+                self.checker.accuses(index, byz, &evidence);
             }
             Effect::Accuse { .. } => {}
             Effect::Log { .. } => unreachable!("log effects are handled earlier"),
@@ -543,32 +545,32 @@ impl World {
     fn are_together(&self, one: usize, other: usize) -> bool {
         let phase =
             self.now.since(Time::from_millis(1)).as_micros() / self.phase.as_micros().max(1);
-        let side = |at: usize| self.places[at].sides.get(usize::try_from(phase).unwrap());
+        let side = |at: usize| self.procs[at].sides.get(usize::try_from(phase).unwrap());
         side(one) == side(other)
     }
 
     fn send(&mut self, from: usize, to: Seat, message: Message) {
-        let (seat, honest) = (self.places[from].seat, self.places[from].liar.is_none());
-        let key = self.signers[usize::from(seat.0)].key();
-        for place in 0..self.places.len() {
-            let there = &self.places[place];
+        let (index, honest) = (self.procs[from].index, self.procs[from].byz.is_none());
+        let key = self.signers[usize::from(index.0)].key();
+        for proc in 0..self.procs.len() {
+            let there = &self.procs[proc];
             let meets = |parity: Option<u8>, other: Seat| parity.is_none_or(|of| other.0 % 2 == of);
             let apart =
-                self.parted && honest && there.liar.is_none() && seat.0 % 2 != there.seat.0 % 2;
+                self.split && honest && there.byz.is_none() && index.0 % 2 != there.index.0 % 2;
             // Twins of different members also stay on their own side.
-            let sides = self.places[from].parity.zip(there.parity);
-            let strangers = sides.is_some_and(|(one, other)| one != other);
+            let sides = self.procs[from].parity.zip(there.parity);
+            let opposed = sides.is_some_and(|(one, other)| one != other);
             let meet = match sides {
-                Some(_both) => !strangers,
-                None => meets(self.places[from].parity, to) && meets(there.parity, seat),
+                Some(_both) => !opposed,
+                None => meets(self.procs[from].parity, to) && meets(there.parity, index),
             };
             let meet =
-                if self.phase.is_zero() { meet && !apart } else { self.are_together(from, place) };
-            if there.seat != to || !meet || self.rng.chance(self.loss_ppm) {
+                if self.phase.is_zero() { meet && !apart } else { self.are_together(from, proc) };
+            if there.index != to || !meet || self.rng.chance(self.loss_ppm) {
                 continue;
             }
-            let takes = 50 + self.rng.below(self.slowest_us);
-            self.after(takes, Event::Arrives(place, key, Box::new(message.clone())));
+            let accepts = 50 + self.rng.below(self.slowest_us);
+            self.after(accepts, Event::Arrives(proc, key, Box::new(message.clone())));
         }
     }
 }

@@ -7,70 +7,70 @@ use quorate_types::council::{CouncilReply, Liar, MemberSeat, Standing};
 use quorate_types::kv::Value;
 use quorate_types::{Refusal, Wire, cbor};
 
-use super::{LIARS_MAX, Turning};
-use crate::counts::Counts;
-use crate::door::{Answer, Told};
+use super::{EQUIVOCATORS_MAX, EventLoop};
+use crate::inbox::{CouncilResult, Responder};
+use crate::metrics::Counts;
 
-impl<RT: AsyncRuntime, W: Wire> Turning<RT, W> {
+impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
     pub(super) fn accuse(&mut self, key: VoteKey, evidence: &Evidence) {
-        let said = evidence.one.statement;
-        let node = self.lines.node_of(key);
-        tracing::error!(%key, node = node.map(|node| node.0), height = said.height, "Byzantine council member detected: it signed conflicting votes");
-        if self.liars.len() < LIARS_MAX || self.liars.contains_key(&key) {
+        let stmt = evidence.one.statement;
+        let node = self.sessions.node_of(key);
+        tracing::error!(%key, node = node.map(|node| node.0), height = stmt.height, "Byzantine council member detected: it signed conflicting votes");
+        if self.accused.len() < EQUIVOCATORS_MAX || self.accused.contains_key(&key) {
             let evidence = Value(cbor::encode(evidence).into());
             // Retain the newest evidence, since evidence is valid only in its own epoch.
-            self.liars.insert(key, Liar { key: key.into(), node, height: said.height, evidence });
+            self.accused.insert(key, Liar { key: key.into(), node, height: stmt.height, evidence });
         }
     }
 
-    pub(super) fn counted(&self) -> Counts {
+    pub(super) fn current_metrics(&self) -> Counts {
         let members = self.replica.members();
         Counts {
             height: self.replica.height() - 1,
             epoch: members.council().epoch,
-            votes: members.seat_of(self.signer.key()).is_some() && self.barred.is_none(),
-            liars: self.liars.len() as u64,
+            votes: members.seat_of(self.signer.key()).is_some() && self.non_voting.is_none(),
+            liars: self.accused.len() as u64,
             signatures: self.replica.signatures_checked(),
             ..self.counts
         }
     }
 
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn status(&self) -> Standing {
         let members = self.replica.members();
         let own = self.signer.key();
-        let seat = |key: &VoteKey| MemberSeat {
+        let member = |key: &VoteKey| MemberSeat {
             key: (*key).into(),
-            node: if *key == own { Some(self.node) } else { self.lines.node_of(*key) },
+            node: if *key == own { Some(self.node) } else { self.sessions.node_of(*key) },
         };
         let council = members.council();
         Standing {
             council: council.id,
             epoch: council.epoch,
             height: self.replica.height() - 1,
-            members: council.members.iter().map(seat).collect(),
-            seat: members.seat_of(own).map(|seat| seat.0),
-            barred: self.barred.clone(),
-            liars: self.liars.iter().map(|(key, liar)| self.at_its_node(*key, liar)).collect(),
+            members: council.members.iter().map(member).collect(),
+            seat: members.seat_of(own).map(|index| index.0),
+            barred: self.non_voting.clone(),
+            liars: self.accused.iter().map(|(key, entry)| self.with_node(*key, entry)).collect(),
         }
     }
 
     /// Fills in the node id, which is unknown when evidence is replayed after a restart.
-    fn at_its_node(&self, key: VoteKey, liar: &Liar) -> Liar {
-        Liar { node: liar.node.or_else(|| self.lines.node_of(key)), ..liar.clone() }
+    fn with_node(&self, key: VoteKey, entry: &Liar) -> Liar {
+        Liar { node: entry.node.or_else(|| self.sessions.node_of(key)), ..entry.clone() }
     }
 
     /// Builds the replies for all pending reconfigurations after one has been decided.
-    pub(super) fn amended(&mut self, decision: &Decision) -> Vec<(Told, Answer)> {
-        let (decided, standing) = (decision.amendment(), Box::new(self.standing()));
+    pub(super) fn reconfigured(&mut self, decision: &Decision) -> Vec<(Responder, CouncilResult)> {
+        let (decided, status) = (decision.amendment(), Box::new(self.status()));
         let answer = |amendment: Amendment| {
             if decided == Some(amendment) {
-                return Ok(CouncilReply::Standing(standing.clone()));
+                return Ok(CouncilReply::Standing(status.clone()));
             }
             let why =
                 "another reconfiguration was decided first; sign this change again".to_owned();
             Err(Refusal::Conflict(why))
         };
-        let all = std::mem::take(&mut self.amending).into_iter();
-        all.map(|(amendment, told)| (told, answer(amendment))).collect()
+        let all = std::mem::take(&mut self.reconfiguring).into_iter();
+        all.map(|(amendment, reply_to)| (reply_to, answer(amendment))).collect()
     }
 }

@@ -17,7 +17,7 @@ use quorate_types::council::Mandate;
 use quorate_types::{Digest, Lane, NodeId, cbor};
 
 use self::samples::{check, check_bytes, variants, wrap};
-use super::{Heard, Lines};
+use super::{Received, Sessions};
 
 const DIGEST: Digest = Digest([0xd1; 32]);
 const SIGNATURE: Signature = Signature([0x51; 64]);
@@ -86,17 +86,17 @@ fn messages_match_frozen_samples() {
 fn handshake_and_tagged_frames_match_frozen_samples() {
     let member = |id: u8| {
         let mut member =
-            Lines::new(&[id; 32], DIGEST, NodeId(id.into()), Arc::new(move || [id; 16]));
+            Sessions::new(&[id; 32], DIGEST, NodeId(id.into()), Arc::new(move || [id; 16]));
         let greeting = member.up(NodeId((3 - id).into()));
         (member, Signer::from_seed([id; 32]).key(), greeting)
     };
     let (mut sender, sender_key, _greeting) = member(1);
     let (mut receiver, receiver_key, greeting) = member(2);
-    let Heard::Answer(reply) = sender.hear(NodeId(2), Lane::Vote, &greeting) else {
+    let Received::Reply(reply) = sender.receive(NodeId(2), Lane::Vote, &greeting) else {
         panic!("a first greeting gets a reply");
     };
     let body = Bytes::from("message");
-    let mut send = |lane| sender.say(receiver_key, lane, &body).remove(0).1;
+    let mut send = |lane| sender.frames_for(receiver_key, lane, &body).remove(0).1;
     let encoded = [
         ("greeting", greeting),
         ("greeting-reply", reply),
@@ -105,10 +105,10 @@ fn handshake_and_tagged_frames_match_frozen_samples() {
     ];
     let frozen = check_bytes("bft-frames", &encoded);
 
-    let mut receive = |name: &str, lane| receiver.hear(NodeId(1), lane, frozen[name]);
-    assert!(matches!(receive("greeting-reply", Lane::Vote), Heard::Nothing));
+    let mut receive = |name: &str, lane| receiver.receive(NodeId(1), lane, frozen[name]);
+    assert!(matches!(receive("greeting-reply", Lane::Vote), Received::Nothing));
     for (name, lane) in [("vote-lane", Lane::Vote), ("append-lane", Lane::Append)] {
-        let Heard::Message(from, message) = receive(name, lane) else {
+        let Received::Message(from, message) = receive(name, lane) else {
             panic!("{name} is dropped")
         };
         assert_eq!((from, &message), (sender_key, &body));
