@@ -31,7 +31,9 @@ use args::runs_once;
 use bytes::Bytes;
 use percentile::percentile;
 use quorate_bft::{Config, Effect, Faults, Members, Message, Pace, Replica};
-use quorate_proof::council::{Council, Seat, Signed, Signer, Statement, Step, VoteKey, liars_max};
+use quorate_signing::council::{
+    Council, Seat, Signed, Signer, Statement, Step, VoteKey, liars_max,
+};
 use quorate_types::{Digest, Time, cbor};
 use serde::Serialize;
 use table::Table;

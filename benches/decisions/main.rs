@@ -24,7 +24,7 @@ use cluster::args::{list, number, runs_once};
 use cluster::percentile::percentile;
 use cluster::table::{Table, digits, note};
 use council_cluster::CouncilCluster;
-use quorate_proof::council::{Council, Seat, Signer, Statement, Step};
+use quorate_signing::council::{Council, Seat, Signer, Statement, Step};
 use quorate_types::Digest;
 use tokio::runtime::Builder;
 

@@ -8,9 +8,9 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use quorate_proof::council::{Certificate, Seat, Signature, Signer, Statement, Step};
-use quorate_proof::decision::{Batch, Decision};
-use quorate_proof::members::{Genesis, Members};
+use quorate_signing::council::{Certificate, Seat, Signature, Signer, Statement, Step};
+use quorate_signing::decision::{Batch, Decision};
+use quorate_signing::members::{Genesis, Members};
 use quorate_types::{Digest, cbor};
 
 const HEIGHT: u64 = 5;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use quorate_bft::{Config, Decision, Effect, Faults, Genesis, Members, Message, Pace, Replica};
-use quorate_proof::council::{Certificate, Seat, Signed, Signer, Statement, Step};
+use quorate_signing::council::{Certificate, Seat, Signed, Signer, Statement, Step};
 use quorate_types::{Digest, Time, cbor};
 
 const BYZANTINE: Seat = Seat(3);

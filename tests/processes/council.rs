@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::Client;
-use quorate_proof::decision::{Batch, Decision};
-use quorate_proof::members::Change;
+use quorate_signing::decision::{Batch, Decision};
+use quorate_signing::members::Change;
 use quorate_types::council::{Decided, Heed, Motion};
 use quorate_types::kv::Value;
 use quorate_types::plugin::LibraryChange;

@@ -66,11 +66,11 @@ async fn untrusted_plugins_are_denied_and_audited() {
 
     let component = PolicyGuest::named("guest").component();
     let signed = |version, grants: &[&str]| {
-        quorate_proof::seal(&component, manifest(version, grants), &SEED)
+        quorate_signing::seal(&component, manifest(version, grants), &SEED)
     };
     denied(&client, component.clone(), "is not signed").await;
     denied(&client, signed("1.1.0", &[]), "does not trust").await;
-    let key = quorate_proof::publisher_of(&SEED);
+    let key = quorate_signing::publisher_of(&SEED);
     let publisher = Publisher { key, name: "acme".to_owned(), grants: BTreeSet::new() };
     client.change_library(&LibraryChange::Trust(publisher)).await.expect("trusted");
     apply(&client, signed("1.1.0", &[])).await.expect("a trusted plugin is accepted");

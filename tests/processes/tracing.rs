@@ -100,7 +100,7 @@ async fn trace_id_propagates_from_api_to_plugin() {
     assert_eq!(placed["fields"]["policy_epoch"], 0);
     cluster.wait_for_log(leads, TASK_TRACE, "quorate_kernel", "submission proposed");
     for node in 0..3 {
-        cluster.wait_for_log(node, TASK_TRACE, "quorate_crank", "applied");
+        cluster.wait_for_log(node, TASK_TRACE, "quorate_runtime", "applied");
     }
     cluster.wait_for_log(hosts, TASK_TRACE, "quorate_wasm", "work begins");
     cluster.wait_for_log(hosts, TASK_TRACE, "quorate::agent", "digger");

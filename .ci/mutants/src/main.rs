@@ -35,7 +35,7 @@ use crate::tree::Tree;
 
 const PACKAGES: [&str; 6] = [
     "quorate-types",
-    "quorate-proof",
+    "quorate-signing",
     "quorate-ledger",
     "quorate-storage",
     "quorate-raft",

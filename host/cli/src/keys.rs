@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
-use quorate_proof::council::{Signer, VoteKey};
+use quorate_signing::council::{Signer, VoteKey};
 use quorate_types::Digest;
 
 /// Reads a secret from a file, first generating it with mode 0600 if the file is missing.

@@ -11,7 +11,7 @@ use std::process::Command;
 /// The paths that a run depends on, relative to this crate.
 const PARTS: [&str; 6] = [
     ".",
-    "../crank",
+    "../runtime",
     "../../core",
     "../../adapters/raft",
     "../../adapters/storage",

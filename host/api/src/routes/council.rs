@@ -7,7 +7,7 @@ use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use axum::response::sse::Event as SseEvent;
-use quorate_proof::members::{Amendment, Change, Genesis};
+use quorate_signing::members::{Amendment, Change, Genesis};
 use quorate_types::council::{
     Amend, CouncilReply, CouncilRequest, Decided, FEATURE_LEVEL, Heed, Motion,
 };

@@ -40,7 +40,7 @@ pub(crate) async fn change(
 /// Checks that the release metadata matches the manifest that the publisher signed.
 fn check(release: &Release, component: &[u8]) -> Result<(), Refusal> {
     let wrong = |why: &str| Refusal::Invalid(format!("blob {}: {why}", release.digest.short()));
-    let signed = quorate_proof::open(component).map_err(|error| wrong(&error.to_string()))?;
+    let signed = quorate_signing::open(component).map_err(|error| wrong(&error.to_string()))?;
     let manifest = signed.ok_or_else(|| wrong("the plugin is not signed"))?;
     let size = u64::try_from(component.len()).unwrap_or(u64::MAX);
     let Release { name, version, publisher, size: stated, .. } = release;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quorate_proof::council::VoteKey;
+use quorate_signing::council::VoteKey;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use quorate_proof::decision::{BATCH_BYTES_MAX, Batch};
-use quorate_proof::members::{Amendment, Members};
+use quorate_signing::decision::{BATCH_BYTES_MAX, Batch};
+use quorate_signing::members::{Amendment, Members};
 use quorate_types::{Digest, cbor};
 use serde::{Deserialize, Serialize};
 

@@ -16,7 +16,7 @@ mod withholder;
 
 use std::collections::VecDeque;
 
-use quorate_proof::council::{Council, Seat, Signer};
+use quorate_signing::council::{Council, Seat, Signer};
 use quorate_types::Character;
 use quorate_types::rng::Rng;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proof::council::{Certificate, Evidence, Signer, Statement, Step, VoteKey};
-use quorate_proof::decision::Decision;
-use quorate_proof::members::Members;
+use quorate_signing::council::{Certificate, Evidence, Signer, Statement, Step, VoteKey};
+use quorate_signing::decision::Decision;
+use quorate_signing::members::Members;
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 

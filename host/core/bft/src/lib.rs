@@ -40,8 +40,8 @@ pub use faults::Faults;
 pub use io::{BadLog, Config, Effect, Mark, Pace, Record, Refused};
 pub use malachite::Timer;
 pub use message::{Message, Status};
-pub use quorate_proof::decision::{BATCH_BYTES_MAX, Decision};
-pub use quorate_proof::members::{
+pub use quorate_signing::decision::{BATCH_BYTES_MAX, Decision};
+pub use quorate_signing::members::{
     Amendment, BadChain, BadChange, BadGenesis, Change, Genesis, Members, SIZES, Warrant,
 };
 pub use replica::Replica;

@@ -10,7 +10,7 @@ use std::fmt;
 use arc_malachitebft_core_driver::{Driver, Input, Output, ThresholdParams};
 use arc_malachitebft_core_types as malachite;
 use arc_malachitebft_core_types::{NilOrVal, Round, TimeoutKind, Validity, VoteType};
-use quorate_proof::council::{
+use quorate_signing::council::{
     Certificate, Council, Seat, Signature, Signed, Statement, Step, VoteKey,
 };
 use quorate_types::Digest;

@@ -1,9 +1,9 @@
 //! Messages between council members.
 
 use bytes::Bytes;
-use quorate_proof::council::{Certificate, Evidence, Signed};
-use quorate_proof::decision::Decision;
-use quorate_proof::members::Amendment;
+use quorate_signing::council::{Certificate, Evidence, Signed};
+use quorate_signing::decision::Decision;
+use quorate_signing::members::Amendment;
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 

@@ -11,9 +11,9 @@ mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorate_proof::council::{Evidence, Seat, Signed, Statement, Step, VoteKey};
-use quorate_proof::decision::Decision;
-use quorate_proof::members::Members;
+use quorate_signing::council::{Evidence, Seat, Signed, Statement, Step, VoteKey};
+use quorate_signing::decision::Decision;
+use quorate_signing::members::Members;
 use quorate_types::{Digest, Time};
 
 use crate::batch::{Added, Bodies, COMMAND_BYTES_MAX, Mempool};

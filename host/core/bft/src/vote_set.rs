@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use quorate_proof::council::{Certificate, Council, Evidence, Seat, Signed, Step, liars_max};
+use quorate_signing::council::{Certificate, Council, Evidence, Seat, Signed, Step, liars_max};
 use quorate_types::Digest;
 
 use crate::message::Status;

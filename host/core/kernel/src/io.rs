@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_ledger::{Ledger, Outcome};
 use quorate_policy::Snapshot;
-use quorate_proof::council::Signer;
+use quorate_signing::council::Signer;
 use quorate_types::plugin::{PluginOrigin, Seal, Trust};
 use quorate_types::progress::Word;
 use quorate_types::view::{CallEvent, CallSpec};

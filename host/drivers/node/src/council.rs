@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openraft_rt_tokio::TokioRuntime;
 use quorate_bft::{Genesis, Members};
-use quorate_council::{Chamber, Ear, Parts};
+use quorate_bft_runtime::{Chamber, Ear, Parts};
 use quorate_storage::Log;
 use quorate_transport::Transport;
 use quorate_types::{Faults, NodeId};
@@ -60,7 +60,7 @@ pub(crate) async fn open(
     let character = faults.character;
     let parts = Parts { node, members, seed, log, disk, safe, wire, ear: inbox, draw, character };
     // The replica's polls are long and its messages wait for the disk thread, so check every poll.
-    let thread = RuntimeThread::start("quorate-council", 1).map_err(StartError::Thread)?;
-    let opened = thread.run(quorate_council::open(parts)).await.map_err(StartError::Thread)?;
+    let thread = RuntimeThread::start("quorate-bft-runtime", 1).map_err(StartError::Thread)?;
+    let opened = thread.run(quorate_bft_runtime::open(parts)).await.map_err(StartError::Thread)?;
     Ok(CouncilReplica { replica: opened.map_err(|error| bad(error.into()))?, thread })
 }

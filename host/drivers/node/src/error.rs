@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_crank::AdmissionError;
+use quorate_runtime::AdmissionError;
 
 /// A failure to start a node.
 #[derive(Debug, thiserror::Error)]

@@ -31,7 +31,7 @@ pub use config::{ConfigError, NodeConfig};
 pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use error::StartError;
 pub use node::{Node, builtin_balancers};
-pub use quorate_crank::AdmissionError;
+pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{
     Class, CompilerProgram, Grant, Outline, PolicyHost, PolicyLimits, builtin::World,

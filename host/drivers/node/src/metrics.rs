@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use openraft_rt_tokio::TokioRuntime;
-use quorate_council::{Chamber, Counts as CouncilCounts};
-use quorate_crank::Groups;
+use quorate_bft_runtime::{Chamber, Counts as CouncilCounts};
 use quorate_raft::GroupStatus;
+use quorate_runtime::Groups;
 use quorate_storage::{Log, LogCounts};
 use quorate_transport::{Counts, LaneCounts, PeerState, Peers, Transport};
 use quorate_types::metrics::Page;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_crank::boot::{Network, NoteFormers};
-use quorate_crank::{Contact, Dial};
+use quorate_runtime::boot::{Network, NoteFormers};
+use quorate_runtime::{Contact, Dial};
 use quorate_transport::{PeerAddress, StartError, Transport, TransportOptions};
 use quorate_types::{Inbox, NodeId};
 

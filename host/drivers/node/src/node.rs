@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use openraft_rt_tokio::TokioRuntime;
-use quorate_council::{Ear, Hall};
-use quorate_crank::admission::Desk;
-use quorate_crank::boot::{AdmitError, Admitted, Kept};
-use quorate_crank::{Crank, Handle, Origin, Parts};
+use quorate_bft_runtime::{Ear, Hall};
 use quorate_kernel::{Kernel, KernelConfig, LEASE_TERM, LocalAgent, MemberInfo};
-use quorate_proof::council::Signer;
 use quorate_raft::{Profile, RaftOptions};
+use quorate_runtime::admission::Desk;
+use quorate_runtime::boot::{AdmitError, Admitted, Kept};
+use quorate_runtime::{Crank, Handle, Origin, Parts};
+use quorate_signing::council::Signer;
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
 use quorate_types::service::Borrowed;

@@ -10,8 +10,8 @@ pub(crate) mod trust;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_crank::Guests;
 use quorate_kernel::{Fit, Preparation, Unfit, WorkFault, WorkOrder};
+use quorate_runtime::Guests;
 use quorate_types::plugin::AGENT_SLOTS;
 use quorate_types::progress::Listener;
 use quorate_types::service::Pending;

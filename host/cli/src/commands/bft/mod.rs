@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_bft::{Decision, Genesis, Members};
-use quorate_proof::council::VoteKey;
+use quorate_signing::council::VoteKey;
 use quorate_types::council::{Decided, Motion, Standing};
 use quorate_types::kv::Value;
 use quorate_types::limits::FRAME_BYTES_MAX;
@@ -74,7 +74,7 @@ fn init(file: &Path, genesis: &Genesis, output: Output) -> anyhow::Result<()> {
     std::fs::write(file, toml::to_string(genesis)?)
         .with_context(|| format!("cannot write {}", file.display()))?;
     let members = members.council().members.len();
-    let tolerated = quorate_proof::council::liars_max(members);
+    let tolerated = quorate_signing::council::liars_max(members);
     output.emit(&CouncilCreated { council: genesis.id(), members, tolerated }, |created| {
         let CouncilCreated { council, members, tolerated } = created;
         format!("created council {council} with {members} members; {tolerated} may be Byzantine")

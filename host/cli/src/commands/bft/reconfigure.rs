@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorate_bft::{Amendment, BadChange, Change, Decision, Members, Warrant};
 use quorate_client::{ClientError, PolicySource};
-use quorate_proof::council::{BadCertificate, Signed, Signer};
+use quorate_signing::council::{BadCertificate, Signed, Signer};
 use quorate_types::council::{Amend, Heed, Mandate, Standing};
 use quorate_types::kv::Value;
 use quorate_types::limits::FRAME_BYTES_MAX;

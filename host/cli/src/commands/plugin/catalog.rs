@@ -37,7 +37,7 @@ pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow
         format!("quorate plugin sign {path} --version {next}")
     };
     let name = || default_plugin_name(&component, file).unwrap_or_default();
-    let manifest = quorate_proof::open(&component)
+    let manifest = quorate_signing::open(&component)
         .map_err(|error| fatal(Exit::CheckFailed, format!("{path}: {error}"), sign(&name())))?
         .ok_or_else(|| fatal(Exit::Usage, format!("{path} is not signed"), sign(&name())))?;
     let same = |old: &&Release| (&old.name, old.version) == (&manifest.name, manifest.version);

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use quorate_balancer_sim::stats::latency;
+use quorate_balancer_sim::{Entrant, Replay};
 use quorate_client::{Client, ClientOptions};
-use quorate_scenario::stats::latency;
-use quorate_scenario::{Entrant, Replay};
 use quorate_types::replay::{Recorded, Seen};
 use serde::Serialize;
 

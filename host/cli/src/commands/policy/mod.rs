@@ -5,8 +5,8 @@ pub(crate) mod decisions;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_balancer_sim::Entrant;
 use quorate_client::{ClientError, PolicySource, PolicyTerms};
-use quorate_scenario::Entrant;
 use quorate_types::council::Mandate;
 use quorate_types::http::ArmView;
 use quorate_types::plugin::Release;

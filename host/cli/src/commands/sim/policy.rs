@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_balancer_sim::stats::{latency, share};
+use quorate_balancer_sim::{Chart, Comparison, Entrant, Figures, Scenario, Setup, Standing};
 use quorate_node::{Class, PolicyHost, PolicyLimits};
-use quorate_scenario::stats::{latency, share};
-use quorate_scenario::{Chart, Comparison, Entrant, Figures, Scenario, Setup, Standing};
 
 use crate::args::sim::SimPolicyArgs;
 use crate::exit::{Exit, fatal};

@@ -1,6 +1,6 @@
 //! Sends one vote to even-numbered validators and a conflicting vote to odd-numbered ones.
 
-use quorate_proof::council::{Seat, Statement, Step};
+use quorate_signing::council::{Seat, Statement, Step};
 use quorate_types::Digest;
 
 use super::{Context, Message};

@@ -1,6 +1,6 @@
 //! Forges another member's votes with its own key, and accuses that member of equivocation.
 
-use quorate_proof::council::{Evidence, Statement};
+use quorate_signing::council::{Evidence, Statement};
 use quorate_types::Digest;
 
 use super::{Context, Message};

@@ -1,7 +1,7 @@
 //! Sends proposals and decisions whose body does not match the signed digest.
 
 use bytes::Bytes;
-use quorate_proof::decision::Decision;
+use quorate_signing::decision::Decision;
 
 use crate::message::Message;
 

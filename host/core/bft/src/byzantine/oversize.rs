@@ -1,8 +1,8 @@
 //! Proposes a correctly signed batch that exceeds the size limit.
 
 use bytes::Bytes;
-use quorate_proof::council::Statement;
-use quorate_proof::decision::BATCH_BYTES_MAX;
+use quorate_signing::council::Statement;
+use quorate_signing::decision::BATCH_BYTES_MAX;
 use quorate_types::Digest;
 
 use super::{Context, Message};

@@ -1,6 +1,6 @@
 //! Sends messages to only half of the members.
 
-use quorate_proof::council::Seat;
+use quorate_signing::council::Seat;
 
 use crate::message::Message;
 

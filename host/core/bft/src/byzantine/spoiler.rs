@@ -1,6 +1,6 @@
 //! Signs votes with an extra lock field, which would make any certificate that has them invalid.
 
-use quorate_proof::council::Statement;
+use quorate_signing::council::Statement;
 
 use super::{Context, Message};
 

@@ -1,6 +1,6 @@
 //! Votes in past rounds and in rounds far in the future.
 
-use quorate_proof::council::Statement;
+use quorate_signing::council::Statement;
 
 use super::{Context, Message};
 

@@ -1,6 +1,6 @@
 //! Sends its proposals to only one member, and is otherwise correct.
 
-use quorate_proof::council::Seat;
+use quorate_signing::council::Seat;
 
 use super::{Context, Message};
 

@@ -1,7 +1,7 @@
 //! Commits a height, from votes or from a peer's decision, and starts the next.
 
-use quorate_proof::decision::Decision;
-use quorate_proof::members::Members;
+use quorate_signing::decision::Decision;
+use quorate_signing::members::Members;
 use quorate_types::{Digest, Time};
 
 use super::Replica;

@@ -5,7 +5,7 @@
 //! both. Evidence is logged and sent to peers whose status lacks it. Consensus never waits for
 //! this.
 
-use quorate_proof::council::{Evidence, Signed, VoteKey};
+use quorate_signing::council::{Evidence, Signed, VoteKey};
 
 use super::Replica;
 use crate::io::{Effect, Stored};

@@ -2,8 +2,8 @@
 
 use std::collections::btree_map::Entry;
 
-use quorate_proof::council::{Certificate, Signed, Statement, Step};
-use quorate_proof::members::Amendment;
+use quorate_signing::council::{Certificate, Signed, Statement, Step};
+use quorate_signing::members::Amendment;
 use quorate_types::{Digest, Time};
 
 use super::Replica;

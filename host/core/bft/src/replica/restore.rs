@@ -1,6 +1,6 @@
 //! Recovery: replays the log, skipping outputs that it shows as done and queuing the rest.
 
-use quorate_proof::decision::Decision;
+use quorate_signing::decision::Decision;
 use quorate_types::Time;
 
 use super::Replica;

@@ -1,7 +1,7 @@
 //! Accepts client commands and reconfigurations.
 
 use bytes::Bytes;
-use quorate_proof::members::{Amendment, BadChange};
+use quorate_signing::members::{Amendment, BadChange};
 use quorate_types::Time;
 
 use super::Replica;

@@ -5,7 +5,7 @@
 //! costs only milliseconds per turn. A slow member is still heard, because proposal timeouts grow
 //! with each round, and after the first round all votes are awaited.
 
-use quorate_proof::council::{Seat, Step, VoteKey};
+use quorate_signing::council::{Seat, Step, VoteKey};
 use quorate_types::Time;
 
 use super::Replica;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_bft::{Decision, Members, Message};
-use quorate_proof::council::{Certificate, Evidence, Seat, Signed, Statement, Step, VoteKey};
+use quorate_signing::council::{Certificate, Evidence, Seat, Signed, Statement, Step, VoteKey};
 use quorate_types::Digest;
 
 pub(crate) struct Checker {

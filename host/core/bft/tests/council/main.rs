@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_bft::{BadLog, Faults};
-use quorate_proof::council::liars_max;
+use quorate_signing::council::liars_max;
 use quorate_types::Character;
 use quorate_types::rng::Rng;
 use world::World;

@@ -7,8 +7,8 @@ use quorate_bft::{
     Amendment, BATCH_BYTES_MAX, BadChange, COMMAND_BYTES_MAX, Change, Config, Decision, Effect,
     Faults, Genesis, Members, Message, Pace, Refused, Replica, Status,
 };
-use quorate_proof::council::{Certificate, Seat, Signed, Signer, Statement, Step};
-use quorate_proof::decision::Batch;
+use quorate_signing::council::{Certificate, Seat, Signed, Signer, Statement, Step};
+use quorate_signing::decision::Batch;
 use quorate_types::{Digest, Time, cbor};
 use serde::Serialize;
 

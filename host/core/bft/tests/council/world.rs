@@ -8,7 +8,7 @@ use quorate_bft::{
     Amendment, BadLog, Change, Config, Decision, Effect, Faults, Genesis, Liar, Mark, Members,
     Message, Pace, Record, Replica,
 };
-use quorate_proof::council::{Seat, Signer, VoteKey};
+use quorate_signing::council::{Seat, Signer, VoteKey};
 use quorate_types::rng::Rng;
 use quorate_types::{Character, Time};
 

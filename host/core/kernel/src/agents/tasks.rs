@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_proof::attestation;
+use quorate_signing::attestation;
 use quorate_types::attestation::{Failure, Found};
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::text::clipped;

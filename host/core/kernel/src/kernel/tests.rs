@@ -23,7 +23,7 @@ use bytes::Bytes;
 use quorate_dispatch::NativeSource;
 use quorate_ledger::{Command, Ledger, NodeDown, Outcome, SystemCommand};
 use quorate_membership::Membership;
-use quorate_proof::council::Signer;
+use quorate_signing::council::Signer;
 use quorate_types::member::peer_of_key;
 use quorate_types::plugin::Seal;
 use quorate_types::progress::Word;

@@ -8,7 +8,7 @@
 //! A node that fails or goes silent gets only a few attempts, so a Byzantine node cannot use up the
 //! attempts of the others. The task is dead-lettered once more than N nodes have failed it.
 
-use quorate_proof::attestation::is_signed;
+use quorate_signing::attestation::is_signed;
 use quorate_types::attestation::{Failure, Finding, Found};
 use quorate_types::{Digest, NodeId, Payload, Refusal, TaskId, Token};
 

@@ -6,8 +6,8 @@
 //! all reach the same verdict. Two things are taken on trust: the council's genesis, from the first
 //! entry that carries it, and a snapshot that the leader sends to a lagging node.
 
-use quorate_proof::decision::Decision;
-use quorate_proof::members::{Genesis, Members};
+use quorate_signing::decision::Decision;
+use quorate_signing::members::{Genesis, Members};
 use quorate_types::council::{Followed, Heed};
 use quorate_types::{PolicyEpoch, Refusal, cbor};
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_proof::members::Members;
+use quorate_signing::members::Members;
 use quorate_types::plugin::{
     AuditEntry, LibraryChange, PluginOrigin, Publisher, PublisherKey, Release, Trust, Version,
 };

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
+use quorate_http_egress::Web;
 use quorate_types::http_egress::{WEB_BYTES_MAX, WebRequest, WebResponse};
 use quorate_types::kv::{
     AGENTS, Act, ClientId, Done, Expect, KvFound, KvRead, KvRequest, Nonce, Numbers, Op, OpDone,
@@ -13,7 +14,6 @@ use quorate_types::service::{Consistency, Pending};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{Digest, Door, Refusal, Reply, Request};
 use quorate_wasm::{AgentCall, AgentEnv};
-use quorate_web::Web;
 
 use crate::secrets::entropy;
 

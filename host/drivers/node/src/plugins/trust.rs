@@ -88,7 +88,7 @@ impl TrustPolicy {
             let accepted = self.unsigned || is_builtin || preparation.is_agreed();
             return if accepted { Ok(Provenance::default()) } else { denied(TOO_EARLY.to_owned()) };
         };
-        let manifest = match quorate_proof::open(component) {
+        let manifest = match quorate_signing::open(component) {
             Ok(manifest) => manifest,
             Err(error) => return denied(error.to_string()),
         };
@@ -120,7 +120,7 @@ impl TrustPolicy {
         if self.unsigned || self.builtins.contains(&Digest::of(component)) {
             return Ok(Seal::Needless);
         }
-        let manifest = quorate_proof::open(component).map_err(|error| error.to_string())?;
+        let manifest = quorate_signing::open(component).map_err(|error| error.to_string())?;
         Ok(manifest.map_or(Seal::Missing, |manifest| Seal::Signed(Box::new(manifest))))
     }
 }

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_crank::boot::{Admitted, Kept, Network, NoteFormers};
-use quorate_crank::queue::Queue;
-use quorate_crank::{Contact, Crank, Dial, Listener, Parts};
 use quorate_dispatch::NativeSource;
 use quorate_kernel::{Kernel, KernelConfig, LEASE_TERM, LocalAgent, MemberInfo, WEIGHT_DEFAULT};
 use quorate_ledger::Ledger;
 use quorate_raft::{Observer, Profile, RaftOptions};
+use quorate_runtime::boot::{Admitted, Kept, Network, NoteFormers};
+use quorate_runtime::queue::Queue;
+use quorate_runtime::{Contact, Crank, Dial, Listener, Parts};
 use quorate_storage::{DirectoryId, Identity};
 use quorate_types::plugin::Seal;
 use quorate_types::rng::Rng;

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use quorate_crank::Handle;
-use quorate_crank::queue::Queue;
-use quorate_proof::council::Signer;
+use quorate_runtime::Handle;
+use quorate_runtime::queue::Queue;
+use quorate_signing::council::Signer;
 use quorate_types::member::peer_of_key;
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, Faults, GroupId, NodeId};

@@ -342,8 +342,8 @@ impl Wire for SimTransport {
 
 #[cfg(test)]
 mod tests {
-    use quorate_crank::repair::Ear;
     use quorate_raft::Profile;
+    use quorate_runtime::repair::Ear;
 
     use super::*;
     use crate::config::Plan;

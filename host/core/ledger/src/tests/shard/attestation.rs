@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_proof::attestation::sign;
-use quorate_proof::council::Signer;
+use quorate_signing::attestation::sign;
+use quorate_signing::council::Signer;
 use quorate_types::attestation::{Failure, Finding, Found, Witness};
 use quorate_types::{
     AgentId, Digest, Faults, Incarnation, NodeId, Payload, Refusal, TaskId, TaskSpec, TaskState,

@@ -1,8 +1,8 @@
 //! Genuine and forged council decisions.
 
-use quorate_proof::council::{Certificate, Signed, Signer, Statement, Step};
-use quorate_proof::decision::{Batch, Decision};
-use quorate_proof::members::{Amendment, Change, Genesis, Members};
+use quorate_signing::council::{Certificate, Signed, Signer, Statement, Step};
+use quorate_signing::decision::{Batch, Decision};
+use quorate_signing::members::{Amendment, Change, Genesis, Members};
 use quorate_types::council::{Heed, Mandate};
 use quorate_types::kv::Value;
 use quorate_types::plugin::LibraryChange;

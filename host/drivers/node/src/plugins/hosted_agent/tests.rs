@@ -71,7 +71,7 @@ fn signed_agent_is_limited_to_manifest_grants() {
             publisher: PublisherKey::new([0; 32]),
         };
         let file = dir.path().join("indexer.wasm");
-        std::fs::write(&file, quorate_proof::seal(component, manifest, &[5; 32]))
+        std::fs::write(&file, quorate_signing::seal(component, manifest, &[5; 32]))
             .expect("writable");
         let section = AgentSection { plugin: file.display().to_string(), ..section("indexer", 1) };
         HostedAgent::new(&section, &fixture.hosts, &fixture.trust_policy, &fixture.shared_env, &[])

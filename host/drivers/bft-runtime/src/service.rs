@@ -6,7 +6,7 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender, Watch, WatchReceiver};
 use quorate_bft::Decision;
-use quorate_crank::queue::Queue;
+use quorate_runtime::queue::Queue;
 use quorate_types::council::{
     Amend, CouncilReply, CouncilRequest, DECISIONS_MAX, Decided, Decisions, Motion,
 };

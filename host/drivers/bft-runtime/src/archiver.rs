@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Select2, Watch, WatchSender as _};
 use quorate_bft::Decision;
-use quorate_crank::queue::Queue;
-use quorate_proof::council::VoteKey;
+use quorate_runtime::queue::Queue;
+use quorate_signing::council::VoteKey;
 use quorate_storage::{Log, is_full};
 use quorate_types::{Disk, GroupId, Index, Term, cbor};
 

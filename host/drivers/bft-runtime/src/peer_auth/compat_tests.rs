@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_bft::{Message, Status};
-use quorate_proof::council::{
+use quorate_signing::council::{
     Certificate, Evidence, Seat, Signature, Signed, Signer, Statement, Step, VoteKey,
 };
-use quorate_proof::decision::{Batch, Decision};
-use quorate_proof::members::{Amendment, Change, Warrant};
+use quorate_signing::decision::{Batch, Decision};
+use quorate_signing::members::{Amendment, Change, Warrant};
 use quorate_types::council::Mandate;
 use quorate_types::{Digest, Lane, NodeId, cbor};
 

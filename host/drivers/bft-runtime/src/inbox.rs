@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use quorate_bft::{Amendment, Decision};
-use quorate_crank::queue::Queue;
-use quorate_proof::council::VoteKey;
+use quorate_runtime::queue::Queue;
+use quorate_signing::council::VoteKey;
 use quorate_types::council::{CouncilReply, Motion};
 use quorate_types::{Inbox, Lane, NodeId, Refusal, WireEvent};
 

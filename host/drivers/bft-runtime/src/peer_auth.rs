@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quorate_bft::Message;
-use quorate_proof::council::{Signer, VoteKey};
-use quorate_proof::frame_auth::{Greeting, Line, LinkSecret, Session, Tag};
+use quorate_signing::council::{Signer, VoteKey};
+use quorate_signing::frame_auth::{Greeting, Line, LinkSecret, Session, Tag};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Digest, Lane, NodeId, cbor};
 use serde::{Deserialize, Serialize};

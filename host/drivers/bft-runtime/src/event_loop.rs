@@ -11,8 +11,8 @@ use quorate_bft::{
     Amendment, BadLog, Config, Decision, Effect, Liar as Tamperer, Mark, Members, Message, Pace,
     Replica,
 };
-use quorate_crank::queue::{Queue, step_aside};
-use quorate_proof::council::{Signer, VoteKey};
+use quorate_runtime::queue::{Queue, step_aside};
+use quorate_signing::council::{Signer, VoteKey};
 use quorate_storage::Log;
 use quorate_types::council::{CouncilReply, Liar};
 use quorate_types::limits::FRAME_BYTES_MAX;

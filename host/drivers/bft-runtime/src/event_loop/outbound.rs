@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use quorate_bft::Message;
-use quorate_proof::council::VoteKey;
+use quorate_signing::council::VoteKey;
 use quorate_types::{Lane, NodeId, Wire, cbor};
 
 use super::EventLoop;

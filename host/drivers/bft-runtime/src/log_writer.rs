@@ -8,7 +8,7 @@ use std::io;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
 use quorate_bft::Mark;
-use quorate_crank::queue::Queue;
+use quorate_runtime::queue::Queue;
 use quorate_storage::{Log, LogError, Record, SubmitError};
 use quorate_types::{Disk, GroupId, Index, Term};
 

@@ -9,7 +9,7 @@ use std::io;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use quorate_bft::Mark;
-use quorate_proof::council::VoteKey;
+use quorate_signing::council::VoteKey;
 use quorate_types::{Digest, Disk, DiskFile, Open, cbor};
 
 const PAGE_BYTES: usize = 512;
@@ -71,7 +71,7 @@ fn read(page: &[u8]) -> Option<Mark> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proof::council::Step;
+    use quorate_signing::council::Step;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use openraft_rt::AsyncRuntime;
 use quorate_bft::{Amendment, Decision};
-use quorate_proof::council::{Evidence, VoteKey};
+use quorate_signing::council::{Evidence, VoteKey};
 use quorate_types::council::{CouncilReply, Liar, MemberSeat, Standing};
 use quorate_types::kv::Value;
 use quorate_types::{Refusal, Wire, cbor};
